@@ -22,6 +22,9 @@ from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import OnlineSession
+from gossipchat.store.reader import Thread
+from gossipchat.store.rows import Level
+from gossipchat.types import EntryId
 
 NAME_PREFIXES = ("#", "&", "@")
 """The first characters of a public room's, a private room's and a person's name."""
@@ -166,6 +169,14 @@ class Caller(ClusterCaller):
             incoming.abort()
 
     # --- Names ------------------------------------------------------------------------
+
+    async def timeline_or_thread(
+        self, conversation: Conversation, thread: str | None
+    ) -> Level | Thread:
+        """Resolve the optional ``thread`` of a request."""
+        if thread is None:
+            return Level.TOP
+        return await self.view.threads.find(EntryId.parse(thread), conversation)
 
     def resolve_person(self, text: str) -> Person:
         """Look up a person by nick or ID, ignoring a leading ``@``."""

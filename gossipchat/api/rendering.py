@@ -13,12 +13,13 @@ from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.modes import describe_rule_change
-from gossipchat.chat.model.replies import ParentState, ReplyParent
+from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
 from gossipchat.node.attachments.file_links import FileLink
 from gossipchat.node.messaging.mention_warnings import has_at_sign
 from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.messaging.threads import ListedThread
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.times import iso_time
 from gossipchat.types import EntryId
@@ -118,6 +119,8 @@ class MessageRenderer:
         target = message.target
         reply_to = message.reply_to
         parent = message.parent
+        thread = message.thread
+        replies = message.replies
         claimed_ms = message.claimed_ms
         return schema.Message(
             id=str(message.id),
@@ -145,6 +148,8 @@ class MessageRenderer:
             reactions=self._reactions(message),
             reply_to=None if reply_to is None else str(reply_to.id),
             quote=None if parent is None else self._quote(parent, message.conversation),
+            thread=None if thread is None else str(thread.id),
+            replies=self._replies(replies) if replies and replies.count else None,
             target=None if target is None else str(target.id),
             claimed_time=None if claimed_ms is None else iso_time(claimed_ms),
             late=message.late,
@@ -162,6 +167,43 @@ class MessageRenderer:
         it changes. If replies to a message may have arrived before it, the message
         includes the quote to show above those replies.
         """
+        if self._is_following and message.thread is not None:
+            return Deferred.fromCoroutine(self._render_with_thread(message))
+        return self._render_with_target(message)
+
+    def render_thread(self, listed: ListedThread) -> schema.ThreadInfo:
+        """Render an item in the reader's list of threads."""
+        conversation = listed.thread.conversation
+        first = ReplyParent(state=ParentState.UNAVAILABLE)
+        if listed.first is not None:
+            first = listed.first.as_parent()
+        return schema.ThreadInfo(
+            id=str(listed.thread.first.id),
+            conversation=conversation.id,
+            room=self._view.name_of(conversation),
+            first=self._quote(first, conversation),
+            replies=self._replies(listed.replies),
+            unread=listed.unread,
+        )
+
+    async def _render_with_thread(self, message: ChatMessage) -> schema.Message:
+        summary = await self._view.threads.summary_for(message)
+        rendered = self._render_with_target(message)
+        if isinstance(rendered, Deferred):
+            rendered = await rendered
+        return replace(rendered, thread_replies=self._replies(summary))
+
+    def _replies(self, summary: ThreadSummary) -> schema.RepliesInfo:
+        return schema.RepliesInfo(
+            count=summary.count,
+            people=summary.people,
+            nicks=tuple(map(self._nick_of, summary.people)),
+            last=None if summary.last_ms is None else iso_time(summary.last_ms),
+        )
+
+    def _render_with_target(
+        self, message: ChatMessage
+    ) -> schema.Message | Deferred[schema.Message]:
         if message.target is not None:
             return Deferred.fromCoroutine(self._render_amendment(message))
         # A parent sorts before its replies, so it is late if any of them came first.

@@ -67,6 +67,7 @@ def upload_file(
     path: Path,
     *,
     caption: str = "",
+    thread: str | None = None,
     original: bool = False,
     token: str | None = None,
     report: ReportProgress = _ignore_progress,
@@ -79,6 +80,7 @@ def upload_file(
         room: The conversation.
         path: A regular file. If it grows in the meantime, the new part is not sent.
         caption: The text of the message.
+        thread: The thread to send the file to, if any.
         original: Whether to send an image unchanged, with all of its metadata.
         token: An idempotency token.
         report: Receives the progress.
@@ -92,7 +94,9 @@ def upload_file(
         start = schema.UploadRequest(room=room, name=name, size=size, original=original)
         upload = client.request(start).upload
         client.request(schema.UploadDataRequest(upload=upload))
-        request = schema.SendFileRequest(upload=upload, text=caption, token=token)
+        request = schema.SendFileRequest(
+            upload=upload, text=caption, thread=thread, token=token
+        )
         try:
             _send_content(client, file, size, report)
             return _send_message(client, request)

@@ -17,7 +17,7 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import accumulate
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from gossipchat.api import schema
 from gossipchat.chat.model.bodies import MessageKind
@@ -37,6 +37,8 @@ INDENT = " " * 8
 MAX_MESSAGE_LINES = 20
 MAX_MESSAGE_CHARACTERS = 4000
 """Maximum number of characters that are displayed, counted after escaping."""
+
+MAX_NAMED_REPLIERS = 3
 
 MAX_REACTION_CHARACTERS = 32
 
@@ -128,6 +130,8 @@ def format_message(message: schema.Message, show_room: bool = False) -> str | No
         return None
     room = f" {escape_controls(message.room)}" if show_room else ""
     line = f"{format_time(message.time)}{room} {body}{format_annotations(message)}"
+    if message.replies is not None:
+        line += f"\n{format_replies_line(message.replies)}"
     if message.quote is None:
         return line
     return f"{format_quote(message.quote)}\n{line}"
@@ -137,6 +141,34 @@ def format_quote(quote: schema.QuoteInfo) -> str:
     """Format the line above a reply, which shows the message that it answers."""
     # The quote is indented less than a message's further lines, which could imitate it.
     return f"      ┌ in reply to {escape_controls(quote.text)}"
+
+
+def format_replies_line(replies: schema.RepliesInfo) -> str:
+    """Format the line below the first message of a thread."""
+    return f"      └ {format_replies(replies)}"
+
+
+def format_replies(replies: schema.RepliesInfo) -> str:
+    """Summarize a thread, as in ``3 replies from anna, bert``."""
+    count = "999+" if replies.count > 999 else str(replies.count)
+    noun = "reply" if replies.count == 1 else "replies"
+    nicks = ", ".join(map(escape_invisible, replies.nicks[:MAX_NAMED_REPLIERS]))
+    others = " and others" if len(replies.nicks) > MAX_NAMED_REPLIERS else ""
+    return f"{count} {noun} from {nicks}{others}"
+
+
+def format_thread(thread: schema.ThreadInfo) -> str:
+    """Format an item in the list of threads as one line."""
+    unread = f"[{format_unread_count(thread.unread)} new] " if thread.unread else ""
+    start = escape_controls(f"{thread.room} {thread.first.text}")
+    return f"{unread}{start} ({format_replies(thread.replies)})"
+
+
+def as_shown_in_thread(message: schema.Message) -> schema.Message:
+    """Remove what goes without saying where a message is shown in its thread."""
+    answers_first = message.thread is not None and message.reply_to == message.thread
+    quote = None if answers_first else message.quote
+    return replace(message, thread=None, replies=None, quote=quote)
 
 
 def format_placeholder(message: schema.Message) -> str:
@@ -228,6 +260,7 @@ def format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
     applies = {
         "this nick used to be someone else's": message.is_new_holder,
+        "in a thread": message.thread is not None and message.target is None,
         "edited": message.edited,
         "late": is_noticeably_late(message),
         "from a forked log": message.fork,

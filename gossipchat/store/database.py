@@ -102,13 +102,30 @@ def _add_range(run: str, step: int) -> str:
     """
 
 
-_MENTIONED_WORDS = """json_each(
-    '[' || replace(json_quote({row}.mentions), ' ', '","') || ']'
-)"""
+def _words_in(text: str) -> str:
+    """Build a FROM clause for the words in an SQL expression, as rows of ``value``."""
+    return f"""json_each('[' || replace(json_quote({text}), ' ', '","') || ']')"""
+
+
+def _follow_first_message(condition: str) -> str:
+    """Build the statement that adds the followers that a first message names."""
+    return f"""
+        INSERT OR IGNORE INTO followers SELECT value, conversation, thread FROM (
+            SELECT conversation, thread, sender || coalesce(' ' || mentions, '') words
+            FROM first_messages WHERE {condition}
+        ), {_words_in("words")} WHERE {_IS_PERSON};
+    """
+
+
+EVERYONE = "*"
+"""Stands for ``@here`` in ``entries.mentions``, and for everyone in ``followers``."""
+
+_IS_PERSON = f"value != '{EVERYONE}' AND value NOT LIKE '>%'"
+"""An SQL condition for the words in ``entries.mentions`` that are people's IDs."""
 
 _FORGET_MENTIONS = f"""
     DELETE FROM mentioned
-    WHERE word IN (SELECT value FROM {_MENTIONED_WORDS.format(row="old")})
+    WHERE word IN (SELECT value FROM {_words_in("old.mentions")})
         AND n = old.n;
 """
 
@@ -233,7 +250,8 @@ SCHEMA = f"""
         kind TEXT NOT NULL,
         token TEXT,
         target BLOB,  -- see pack_reference
-        mentions TEXT,  -- PersonIds, rows.EVERYONE and rows.reply_marker, with spaces
+        thread INTEGER,  -- a row of threads. A thread's first message has none.
+        mentions TEXT,  -- PersonIds, EVERYONE and rows.reply_marker, with spaces
         tags TEXT NOT NULL,  -- IRC client-only tags
         body BLOB,  -- the body without its text, or NULL for a plain "say"
         text TEXT NOT NULL,  -- the text as it was typed
@@ -259,12 +277,61 @@ SCHEMA = f"""
     CREATE TRIGGER mentions_added AFTER INSERT ON entries
         WHEN new.mentions IS NOT NULL BEGIN
         INSERT OR IGNORE INTO mentioned SELECT value, new.n, new.conversation
-        FROM {_MENTIONED_WORDS.format(row="new")};
+        FROM {_words_in("new.mentions")};
     END;
     CREATE TRIGGER mentions_deleted AFTER DELETE ON entries
         WHEN old.mentions IS NOT NULL BEGIN {_FORGET_MENTIONS} END;
     CREATE TRIGGER mentions_erased AFTER UPDATE OF erased ON entries
         WHEN old.mentions IS NOT NULL BEGIN {_FORGET_MENTIONS} END;
+
+    -- One row per thread that has entries. It describes the first message, which need
+    -- not be stored. The epoch is that of the first reference, since a fork changes it.
+    CREATE TABLE threads (
+        id INTEGER PRIMARY KEY,
+        conversation INTEGER NOT NULL,
+        order_key INTEGER NOT NULL,
+        author BLOB NOT NULL,
+        epoch INTEGER NOT NULL,
+        seq INTEGER NOT NULL,
+        newest INTEGER NOT NULL,  -- the highest arrival number of a reply
+        UNIQUE (order_key, conversation, author, seq)
+    ) STRICT;
+    CREATE INDEX threads_by_id ON threads (author, seq);
+    CREATE INDEX threads_by_activity ON threads (newest);
+    CREATE INDEX replies ON entries (conversation) WHERE thread IS NOT NULL;
+    CREATE INDEX thread_by_arrival ON entries (thread, conversation)
+        WHERE thread IS NOT NULL;
+    CREATE INDEX thread_by_order ON entries (thread, conversation, order_key)
+        WHERE thread IS NOT NULL;
+    CREATE VIEW first_messages (thread, conversation, order_key, sender, mentions) AS
+        SELECT threads.id, conversation, order_key, sender, mentions
+        FROM threads CROSS JOIN entries USING (conversation, order_key, seq)
+        CROSS JOIN feeds ON feeds.id = feed AND feeds.author = threads.author;
+
+    -- The people who wrote or were mentioned in each thread, including its first
+    -- message. The rows outlive those messages.
+    CREATE TABLE followers (
+        person TEXT, conversation INTEGER, thread INTEGER, PRIMARY KEY (thread, person)
+    ) STRICT, WITHOUT ROWID;
+    CREATE INDEX followers_by_person ON followers (person, conversation);
+    CREATE TRIGGER thread_added AFTER INSERT ON threads BEGIN
+        {_follow_first_message("thread = new.id")}
+        INSERT INTO followers SELECT '{EVERYONE}', id, new.id FROM conversations
+        WHERE id = new.conversation AND first_person IS NOT NULL;
+    END;
+    CREATE TRIGGER first_message_added AFTER INSERT ON entries
+        WHEN EXISTS (SELECT 1 FROM threads WHERE order_key = new.order_key)
+        BEGIN {_follow_first_message("order_key = new.order_key")} END;
+    CREATE TRIGGER reply_added AFTER INSERT ON entries WHEN new.thread IS NOT NULL BEGIN
+        INSERT OR IGNORE INTO followers SELECT value, new.conversation, new.thread
+        FROM {_words_in("new.sender || coalesce(' ' || new.mentions, '')")}
+        WHERE {_IS_PERSON} OR value = '{EVERYONE}';
+    END;
+    CREATE TRIGGER thread_emptied AFTER DELETE ON entries WHEN old.thread IS NOT NULL
+        AND NOT EXISTS (SELECT 1 FROM entries WHERE thread = old.thread) BEGIN
+        DELETE FROM followers WHERE thread = old.thread;
+        DELETE FROM threads WHERE id = old.thread;
+    END;
 
     -- Each shard's words are in a table named words_ID, which search creates.
     CREATE TABLE shards (

@@ -385,9 +385,9 @@ class Eraser:
         self._database.execute(
             """
             INSERT OR IGNORE INTO entries (n, feed, seq, order_key, wall, arrived, late,
-                gap, erased, conversation, sender, kind, tags, body, text)
+                gap, erased, conversation, thread, sender, kind, tags, body, text)
             SELECT :n, :feed, :seq, :order_key, :wall, arrived, 0, 0,
-                1, conversation, sender, :kind, '', :body, ''
+                1, conversation, thread, sender, :kind, '', :body, ''
             FROM entries WHERE n = :redaction
             """,
             {

@@ -7,6 +7,8 @@ unread messages sort among those that have been read. A ``ReadPosition`` is ther
 version vector, with the sequence number of the last message that has been read *in each
 feed*, and the gaps before it.
 
+A feed's thread replies have an element of their own, because they are read separately.
+
 Every node stores what a device publishes, and a large room has hundreds of feeds. The
 vector is therefore divided into *pages*, and reading usually rewrites only one of them.
 """
@@ -14,7 +16,7 @@ vector is therefore divided into *pages*, and reading usually rewrites only one 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Annotated, NamedTuple
@@ -30,6 +32,7 @@ from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.store.database import fetch_value, kind_in, to_signed, to_unsigned
 from gossipchat.store.feeds import read_ranges
 from gossipchat.store.reader import Reader, scope_filter
+from gossipchat.store.rows import Level
 
 MAX_FEEDS = 768
 """Number of feeds that a position lists. 200 people write to about 400 at a time, so
@@ -49,8 +52,16 @@ feed. No honest feed gets that far."""
 
 MAX_EXAMINED_AFTER_CLOSING = 1000
 
-_TAG = "hex(substr(author, 1, 6)) || printf('%08X', epoch & 0xFFFFFFFF)"
-"""An SQL expression on ``feeds`` for the short name of a feed in a position, in hex."""
+
+def _tag(epoch: str) -> str:
+    """Build an SQL expression on ``feeds`` for a feed's name in a position, in hex."""
+    return f"hex(substr(author, 1, 6)) || printf('%08X', {epoch} & 0xFFFFFFFF)"
+
+
+_TAGS = {Level.TOP: _tag("epoch"), Level.REPLIES: _tag("~epoch")}
+
+_TAG = _tag(f"iif({Level.TOP}, epoch, ~epoch)")
+"""The name under which a position lists a row of ``entries``."""
 
 
 def _field(index: int) -> str:
@@ -128,6 +139,8 @@ class PageHeader(Struct, frozen=True, array_like=True):
     """The order key up to which the messages of unlisted feeds count as read."""
     revision: _Seq = 0
     """The ``Bookmark.revision`` that the position was derived from."""
+    replies_marker: _Seq = 0
+    """Like ``marker``, for thread replies."""
 
 
 class Page(PageHeader, frozen=True, array_like=True):
@@ -176,9 +189,9 @@ def advance_position(
     reader: Reader,
     conversation: Conversation,
     previous: ReadPosition,
-    read: Ranges,
+    read: Mapping[Level, Ranges],
     *,
-    covered: Ranges,
+    covered: Mapping[Level, Ranges],
     until_ms: int | None,
     revision: int,
 ) -> dict[int, bytes]:
@@ -190,7 +203,7 @@ def advance_position(
         conversation: The conversation.
         previous: The position that this device has published.
         read: The arrival numbers of the messages that the person has read.
-        covered: Arrival numbers that ``previous`` was already derived from.
+        covered: Arrival numbers that ``previous`` was derived from, beyond its markers.
         until_ms: See ``PageHeader``.
         revision: See ``PageHeader``.
 
@@ -199,12 +212,25 @@ def advance_position(
     """
     listed = previous.feeds()
     feeds = {tag: position for tag, (_, position) in listed.items()}
-    changed = dict(_newly_read(reader, conversation, read, covered, feeds))
+    header = previous.header
+    markers = {Level.TOP: header.marker, Level.REPLIES: header.replies_marker}
+    changed: dict[bytes, FeedPosition] = {}
+    for level, ranges in read.items():
+        # The numbers start over if the database has been replaced.
+        marker = markers[level] if markers[level] <= ranges.prefix else 0
+        added_ranges = ranges.minus(span(1, marker)).minus(
+            covered.get(level, NO_RANGES)
+        )
+        if added_ranges:
+            changed.update(
+                _newly_read(reader, conversation, level, ranges, added_ranges, feeds)
+            )
+        markers[level] = ranges.prefix
     for tag, position in changed.items():
         feeds[tag] = position.merge(feeds.get(tag))
 
     keys = sorted((position.order_key for position in feeds.values()), reverse=True)
-    floor = max([previous.header.floor, *keys[MAX_FEEDS:]])
+    floor = max([header.floor, *keys[MAX_FEEDS:]])
     feeds = _above(floor, feeds)
     contents: list[dict[bytes, FeedPosition]] = [{} for _ in previous.pages]
     for tag, (index, position) in listed.items():
@@ -212,8 +238,9 @@ def advance_position(
             contents[index][tag] = position
     added = {tag: feeds[tag] for tag in changed if tag in feeds}
     page = Page(
-        version=previous.header.version + 1,
-        marker=read.prefix,
+        version=header.version + 1,
+        marker=markers[Level.TOP],
+        replies_marker=markers[Level.REPLIES],
         until_ms=until_ms,
         floor=floor,
         revision=revision,
@@ -302,17 +329,18 @@ def first_arrival_after(
 def _newly_read(
     reader: Reader,
     conversation: Conversation,
+    level: Level,
     read: Ranges,
-    covered: Ranges,
+    added: Ranges,
     known: dict[bytes, FeedPosition],
 ) -> Iterator[tuple[bytes, FeedPosition]]:
-    """Yield the position in each feed in which more than ``covered`` has been read."""
+    """Yield the position in each feed that has messages among the ``added`` ones."""
     unread: dict[int, Ranges] = {}
-    for part in _feed_parts(reader, conversation, span(1, MAX_SEQ).minus(read)):
+    for part in _feed_parts(reader, conversation, level, span(1, MAX_SEQ).minus(read)):
         unread[part.feed] = span(part.first, part.last).union(
             unread.get(part.feed, NO_RANGES)
         )
-    for part in _feed_parts(reader, conversation, read.minus(covered), whole=True):
+    for part in _feed_parts(reader, conversation, level, added, whole=True):
         tag = bytes.fromhex(part.tag)
         last = max(part.last, known[tag].last if tag in known else 0)
         stored = Ranges(read_ranges(reader.database, part.feed))
@@ -338,7 +366,12 @@ class _FeedPart(NamedTuple):
 
 
 def _feed_parts(
-    reader: Reader, conversation: Conversation, arrivals: Ranges, *, whole: bool = False
+    reader: Reader,
+    conversation: Conversation,
+    level: Level,
+    arrivals: Ranges,
+    *,
+    whole: bool = False,
 ) -> list[_FeedPart]:
     """Group messages by feed, and unless ``whole``, also by their range of arrivals."""
     in_conversation, parameters = scope_filter(conversation)
@@ -347,7 +380,8 @@ def _feed_parts(
         SELECT feed, {_TAG}, floor, min(seq), max(seq), max(order_key)
         FROM json_each(:arrivals) AS part CROSS JOIN entries
         CROSS JOIN feeds ON feeds.id = feed
-        WHERE {in_conversation} AND {_HAS_TEXT} AND n BETWEEN {RANGE_BOUNDS}
+        WHERE {in_conversation} AND {level} AND {_HAS_TEXT}
+            AND n BETWEEN {RANGE_BOUNDS}
         GROUP BY feed {"" if whole else ", part.key"}
         """,
         {"arrivals": json.dumps(arrivals), **parameters},
@@ -386,14 +420,16 @@ def _fill_emptiest_pages(
 
 def _follow_forks(reader: Reader, feeds: dict[bytes, FeedPosition]) -> None:
     """Apply each position to the branch that its last message has since moved to."""
-    branches = reader.database.execute(
+    query = " UNION ALL ".join(
         f"""
-        SELECT id, {_TAG}, (
-            SELECT json_group_array({_TAG}) FROM feeds
+        SELECT id, {tag}, (
+            SELECT json_group_array({tag}) FROM feeds
             WHERE author = branch.author AND signed = branch.signed AND id != branch.id
         ) FROM feeds AS branch WHERE signed != epoch
         """
-    ).fetchall()
+        for tag in _TAGS.values()
+    )
+    branches = reader.database.execute(query).fetchall()
     for branch_row, branch_tag, related_tags in branches:
         tag = bytes.fromhex(branch_tag)
         for related in json.loads(related_tags):

@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from itertools import chain, islice
 from math import inf
 from pathlib import Path
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 from gossipchat.chat.core.deletions import empty_body
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
+    WRITTEN_KINDS,
     Amendment,
     Edit,
     Hide,
@@ -41,7 +43,7 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
 )
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.replies import ParentState, ReplyParent
+from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.effects import Gap
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
@@ -71,6 +73,7 @@ from gossipchat.store.people import read_unloaded_people
 from gossipchat.store.rows import (
     SELECT_MESSAGES,
     ConversationType,
+    Level,
     conversation_from_id,
     message_from_row,
 )
@@ -120,6 +123,11 @@ MAX_REACTIONS = 1024
 MAX_LOADED_REACTIONS = 2 * MAX_REACTIONS
 """Maximum number of reactions to a message that are loaded, in order of arrival. This
 includes withdrawn ones. A malicious member can send about 400,000 per day."""
+
+MAX_SUMMARIZED_REPLIES = 1000
+"""Number of a thread's latest replies that its summary covers."""
+
+MAX_SUMMARIZED_PEOPLE = 20
 
 OLDEST_FIRST = "ORDER BY order_key, author, epoch, seq"
 """The *display order* of messages, which is the same on every node."""
@@ -173,6 +181,27 @@ ConversationScope = Conversation | PartialRoom
 Scope = ConversationScope | Readable | None
 """The conversations that a query covers. None means all of them, whoever they belong
 to."""
+
+
+class Thread(Struct, frozen=True, kw_only=True):
+    """A thread, which may have no replies yet, or no first message. See ``threads``."""
+
+    scope: ConversationScope
+    first: Reference
+    first_n: int | None
+    """The arrival number of the first message, or None if it is not in the scope."""
+    row: int | None
+    """The ID in the ``threads`` table, or None if there are no replies."""
+
+    @property
+    def conversation(self) -> Conversation:
+        """The conversation that the thread is in."""
+        return self.scope.room if isinstance(self.scope, PartialRoom) else self.scope
+
+    @property
+    def has_reply(self) -> str:
+        """An SQL condition on ``entries`` for the thread's replies."""
+        return "FALSE" if self.row is None else f"thread = {self.row}"
 
 
 class ScopeFilter(NamedTuple):
@@ -274,6 +303,7 @@ class Reader:
         limit: int,
         from_oldest: bool,
         kinds: Sequence[MessageKind] | None,
+        within: Level | Thread | None = None,
     ) -> list[ChatMessage]:
         """
         Return a page of messages in display order, oldest first.
@@ -290,6 +320,8 @@ class Reader:
             from_oldest: Whether to return the oldest messages within the bounds instead
                 of the newest.
             kinds: The kinds of message to include, or None for all kinds.
+            within: The part of the conversation to read, if not all of it. A thread
+                includes its first message.
 
         Raises:
             UsageError: An ID is ambiguous, or is not a message in the conversation.
@@ -304,8 +336,14 @@ class Reader:
             conditions.append(self.bound_condition(conversation, "<", before))
 
         order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
-        where = f"{' AND '.join(conditions)} {order}"
-        page = self.read_page(self.select(where, limit, **parameters))
+        # With OR, SQLite would not read the replies in the order of their index.
+        parts = [
+            self.select(
+                f"{' AND '.join(conditions)} AND {part} {order}", limit, **parameters
+            )
+            for part in _conditions_for(within, from_oldest=from_oldest)
+        ]
+        page = self.read_page(islice(chain(*parts), max(limit, 0)))
         return page if from_oldest else page[::-1]
 
     def attachments(
@@ -487,6 +525,18 @@ class Reader:
         matches = self.resolve(amendment.target, amendment.conversation)
         return self.apply_amendments(matches)[0] if len(matches) == 1 else None
 
+    def by_level(self, numbers: Iterable[int]) -> dict[Level, list[int]]:
+        """Divide the arrival numbers of stored messages by their level."""
+        rows = self.database.execute(
+            f"SELECT n, {Level.TOP} FROM entries"
+            " WHERE n IN (SELECT value FROM json_each(?))",
+            (json.dumps(list(numbers)),),
+        )
+        divided: dict[Level, list[int]] = {}
+        for n, is_top in rows:
+            divided.setdefault(Level.TOP if is_top else Level.REPLIES, []).append(n)
+        return divided
+
     def find_by_token(self, sender: PersonId, token: str) -> EntryId | None:
         """Return the ID of a local person's first message with an idempotency token."""
         where = "token = :token AND sender = :sender ORDER BY n"
@@ -534,7 +584,7 @@ class Reader:
         If there are more than ``MAX_CONVERSATIONS``, the public rooms that have been
         quiet the longest are left out first.
         """
-        condition, parameters = _conversations_in(scope)
+        condition, parameters = conversations_in(scope)
         messages = """
             FROM entries CROSS JOIN feeds ON feeds.id = feed
             WHERE conversation = conversations.id
@@ -667,7 +717,7 @@ class Reader:
     def resolve(self, target: Reference, scope: Scope = None) -> list[ChatMessage]:
         """Return every entry that a reference could mean, preferring an exact match."""
         author, epoch, seq = target.id
-        in_scope, parameters = _without_early_messages(_conversations_in(scope), scope)
+        in_scope, parameters = _without_early_messages(conversations_in(scope), scope)
         candidates = self.select(
             f"feed IN (SELECT id FROM {_RELATED_FEEDS}) AND seq = :seq AND {in_scope}",
             MAX_SEQ,
@@ -725,23 +775,70 @@ class Reader:
     # superseded, and loses its text when its target is redacted or hidden.
 
     def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
-        """Return the current state of messages, including the parents of replies."""
+        """Return the current state of messages, with their parents and replies."""
         messages = self._amend_all(entries)
-        parents: dict[
-            tuple[Reference, Conversation], tuple[Reference, ReplyParent]
-        ] = {}
+        find_parent = cache(self._find_parent)
         for position, message in enumerate(messages):
             body = message.body
-            if not isinstance(body, Written) or body.reply_to is None:
+            if not isinstance(body, Written) or not (body.reply_to or body.thread):
                 continue
-            key = (body.reply_to, message.conversation)
-            if key not in parents:
-                parents[key] = self._find_parent(*key)
-            reference, parent = parents[key]
-            messages[position] = replace(
-                message, body=replace(body, reply_to=reference), parent=parent
+            parent = None
+            if body.reply_to is not None:
+                reference, parent = find_parent(body.reply_to, message.conversation)
+                body = replace(body, reply_to=reference)
+            if body.thread is not None:
+                reference, _ = find_parent(body.thread, message.conversation)
+                body = replace(body, thread=reference)
+            messages[position] = replace(message, body=body, parent=parent)
+        return self._with_replies(messages)
+
+    def _with_replies(self, messages: list[ChatMessage]) -> list[ChatMessage]:
+        """Add a summary to each message that starts a thread."""
+        keys = [to_signed(message.order_key) for message in messages]
+        rows = self.database.execute(
+            """
+            SELECT order_key, author, seq, name, threads.id FROM threads
+            CROSS JOIN conversations ON conversations.id = conversation
+            WHERE order_key IN (SELECT value FROM json_each(?))
+            """,
+            (json.dumps(keys),),
+        )
+        thread_rows = {row[:-1]: row[-1] for row in rows}
+        if not thread_rows:
+            return messages
+        for position, message in enumerate(messages):
+            author, _, seq = message.id
+            row = thread_rows.get(
+                (keys[position], author, seq, message.conversation.id)
             )
+            if row is not None:
+                summary = self.summarize(row, message.conversation)
+                messages[position] = replace(message, replies=summary)
         return messages
+
+    def summarize(
+        self, thread_row: int | None, scope: ConversationScope
+    ) -> ThreadSummary:
+        """Count the replies in a thread that have not been deleted."""
+        in_scope, parameters = scope_filter(scope)
+        rows = self.database.execute(
+            f"""
+            SELECT sender, wall, count(*), max(order_key) AS last FROM (
+                SELECT sender, wall, order_key FROM entries
+                WHERE thread = :thread AND {in_scope}
+                    AND {kind_in(WRITTEN_KINDS)} AND NOT erased
+                ORDER BY order_key DESC LIMIT {MAX_SUMMARIZED_REPLIES}
+            ) GROUP BY sender ORDER BY last DESC, sender
+            """,
+            {"thread": thread_row, **parameters},
+        ).fetchall()
+        people = tuple(row[0] for row in rows[:MAX_SUMMARIZED_PEOPLE])
+        self._named.update(people)
+        return ThreadSummary(
+            count=sum(row[2] for row in rows),
+            people=people,
+            last_ms=rows[0][1] if rows else None,
+        )
 
     def _find_parent(
         self, reference: Reference, conversation: Conversation
@@ -849,9 +946,17 @@ def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
     return sorted(messages, key=lambda message: (message.order_key, message.id))
 
 
+def _conditions_for(within: Level | Thread | None, *, from_oldest: bool) -> list[str]:
+    """Return the SQL conditions for consecutive parts of a page, in reading order."""
+    if not isinstance(within, Thread):
+        return [within or "TRUE"]
+    parts = [f"n = {within.first_n or 0}", within.has_reply]
+    return parts if from_oldest else parts[::-1]
+
+
 def scope_filter(scope: Scope) -> ScopeFilter:
     """Build the SQL condition that selects the messages within ``scope``."""
-    condition, parameters = _conversations_in(scope)
+    condition, parameters = conversations_in(scope)
     if isinstance(scope, ConversationScope):
         # This form lets SQLite use the indexes that start with the conversation.
         condition = f"conversation = (SELECT id FROM conversations WHERE {condition})"
@@ -880,12 +985,12 @@ def _without_early_messages(whole: ScopeFilter, scope: Scope) -> ScopeFilter:
     return ScopeFilter(condition=condition, parameters=parameters)
 
 
-def _conversations_in(scope: Scope) -> ScopeFilter:
+def conversations_in(scope: Scope) -> ScopeFilter:
     """Build the SQL condition that selects a scope's rows in ``conversations``."""
     if scope is None:
         return ScopeFilter(condition="TRUE", parameters={})
     if isinstance(scope, PartialRoom):
-        return _conversations_in(scope.room)
+        return conversations_in(scope.room)
     if not isinstance(scope, Readable):
         return ScopeFilter(condition="name = :scope", parameters={"scope": scope.id})
     return ScopeFilter(

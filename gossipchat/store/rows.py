@@ -27,11 +27,8 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
-from gossipchat.store.database import to_unsigned
+from gossipchat.store.database import EVERYONE, to_unsigned
 from gossipchat.types import AuthorKey, EntryId
-
-EVERYONE = "*"
-"""Stands for ``@here`` in the ``mentions`` column."""
 
 SELECT_MESSAGES = """
     SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap, erased,
@@ -51,6 +48,24 @@ class ConversationType(StrEnum):
     PUBLIC = "public"
     PRIVATE = "private"
     DIRECT = "direct"
+
+
+class Level(StrEnum):
+    """
+    The two parts of a conversation, as SQL conditions on ``entries``.
+
+    People read them independently, so each has a read set of its own. With one set, a
+    thread that is left unread would split it at every reply.
+    """
+
+    TOP = "thread IS NULL"
+    """The conversation's timeline, including the first messages of threads."""
+    REPLIES = "thread IS NOT NULL"
+
+    @classmethod
+    def of(cls, message: ChatMessage) -> Level:
+        """Return the level that a message is on."""
+        return cls.TOP if message.thread is None else cls.REPLIES
 
 
 class ContentColumns(NamedTuple):

@@ -78,6 +78,7 @@ from gossipchat.store.rows import (
     content_columns,
     conversation_columns,
 )
+from gossipchat.store.threads import register_thread
 from gossipchat.types import AuthorKey, FeedId, Reference
 
 WAL_BYTES_PER_ROW = 1_500
@@ -102,7 +103,9 @@ _REQUIRED_ENTRY_COLUMNS = (
     "n, feed, seq, order_key, wall, arrived, late, gap, erased, conversation, sender,"
     " kind, tags, text"
 )
-_OPTIONAL_ENTRY_COLUMNS = "token, target, mentions, body, spans, search_text, claimed"
+_OPTIONAL_ENTRY_COLUMNS = (
+    "token, target, thread, mentions, body, spans, search_text, claimed"
+)
 """The columns of ``entries`` that are NULL for most messages. The sqlite3 module takes
 ten times as long to bind None as a number, so these are omitted if possible."""
 
@@ -766,6 +769,7 @@ class LogTables:
         is_ours = is_local or message.id.author == self._local_author
         content = content_columns(message)
         target = message.target
+        conversation_row = self._conversation_row(message.conversation)
         required = (
             n,
             feed_row,
@@ -776,7 +780,7 @@ class LogTables:
             int(message.late),
             int(message.gap),
             int(message.redacted),
-            self._conversation_row(message.conversation),
+            conversation_row,
             message.sender,
             message.kind.value,
             message.tags,
@@ -785,6 +789,7 @@ class LogTables:
         optional = (
             message.token if is_ours else None,
             pack_reference(target) if target else None,
+            register_thread(self.database, message, conversation_row, n),
             content.mentions,
             content.body,
             content.spans,

@@ -15,8 +15,10 @@ from __future__ import annotations
 
 import heapq
 import json
+from collections import defaultdict
 from collections.abc import Collection, Iterator
 from itertools import chain, groupby, islice
+from operator import itemgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -34,7 +36,7 @@ from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.database import kind_in, to_signed
+from gossipchat.store.database import EVERYONE, kind_in, to_signed
 from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE, RANGE_BOUNDS
 from gossipchat.store.reader import (
     PageLimiter,
@@ -42,11 +44,13 @@ from gossipchat.store.reader import (
     Readable,
     Reader,
     ScopeFilter,
+    Thread,
     in_display_order,
     scope_filter,
 )
-from gossipchat.store.rows import EVERYONE, ConversationType, reply_marker
-from gossipchat.types import AuthorKey, Reference, SortPosition, batched
+from gossipchat.store.rows import ConversationType, Level, reply_marker
+from gossipchat.store.threads import IS_FOLLOWER, select_threads, thread_of
+from gossipchat.types import AuthorKey, EntryId, Reference, SortPosition, batched
 
 MAX_COUNT = 100
 """Number of unread messages or mentions in a conversation at which counting stops."""
@@ -71,14 +75,20 @@ _IS_IN_GAP = (
 
 _IS_LISTED = "n IN (SELECT value FROM json_each(:numbers))"
 
+_IS_FOLLOWED = f"""EXISTS (
+    SELECT 1 FROM followers WHERE followers.thread = entries.thread AND {IS_FOLLOWER}
+)"""
+
 
 class UnreadQuery(Struct, frozen=True, kw_only=True):
     """The inputs for counting a person's unread messages in one conversation."""
 
     person: PersonId
     conversation: Conversation
+    within: Level | Thread = Level.TOP
+    """What to count. Of all the replies, only those in the person's threads count."""
     read: Ranges = NO_RANGES
-    """The arrival numbers of the messages that the person has read."""
+    """The arrival numbers of the messages on that level that the person has read."""
     marked: tuple[Reference, ...] = ()
     """The messages that the person has marked as unread, which overrides the rest."""
     read_positions: str | None = None
@@ -144,6 +154,48 @@ def count_unread(
     )
 
 
+def count_unread_replies(reader: Reader, query: UnreadQuery) -> dict[EntryId, int]:
+    """
+    Count the unread replies in each of a conversation's threads that a person follows.
+
+    Only threads with a reply in a gap of the read ranges are examined, the most recent
+    first, and counting stops at ``MAX_CANDIDATES`` replies in all.
+    """
+    scope = query.part or query.conversation
+    is_counted, parameters = _counted(query)
+    parameters["gaps"] = json.dumps(span(1, MAX_SEQ).minus(query.read))
+    where = f"""
+        threads.id IN ({_followed_threads(query)}) AND newest > {query.read.prefix}
+        AND EXISTS (
+            SELECT 1 FROM json_each(:gaps)
+            CROSS JOIN entries INDEXED BY thread_by_arrival
+            CROSS JOIN feeds ON feeds.id = feed
+            WHERE thread = threads.id AND n BETWEEN {RANGE_BOUNDS} AND {is_counted}
+        ) ORDER BY newest DESC
+    """
+    unread: defaultdict[EntryId, set[int]] = defaultdict(set)
+    for message in marked_messages(reader, query):
+        unread[thread_of(reader, message, scope).first.id].add(message.n)
+    remaining = MAX_CANDIDATES
+    for thread in select_threads(reader, scope, where, parameters):
+        found = _find_unread(reader, replace(query, within=thread), MAX_SEQ, None)
+        unread[thread.first.id].update(found)
+        remaining -= len(found)
+        if remaining <= 0:
+            break
+    return {id: min(len(each), MAX_COUNT) for id, each in unread.items() if each}
+
+
+def newest_followed_reply(reader: Reader, query: UnreadQuery) -> int:
+    """Return the last arrival number in the threads that a person follows, or 0."""
+    _, parameters = scope_filter(query.conversation)
+    (newest,) = reader.database.execute(
+        f"SELECT max(newest) FROM threads WHERE id IN ({_followed_threads(query)})",
+        {"person": query.person, **parameters},
+    ).fetchone()
+    return newest or 0
+
+
 def first_unread(
     reader: Reader, query: UnreadQuery, before: SortPosition | None, limit: int
 ) -> list[ChatMessage]:
@@ -174,7 +226,7 @@ def first_unread(
             f"""
             SELECT n FROM json_each(:gaps) CROSS JOIN entries INDEXED BY late_entries
             WHERE late AND {in_conversation} AND n BETWEEN {RANGE_BOUNDS}
-                AND order_key <= :last_key
+                AND order_key <= :last_key AND {_within(query)}
             ORDER BY order_key LIMIT {MAX_CANDIDATES}
             """,
             {
@@ -200,7 +252,13 @@ def marked_references(sort_keys: tuple[str, ...]) -> tuple[Reference, ...]:
 
 
 def marked_messages(reader: Reader, query: UnreadQuery) -> list[ChatMessage]:
-    """Return the messages that are marked as unread and can still be shown."""
+    """Return those of ``all_marked_messages`` that a query is about."""
+    marked = all_marked_messages(reader, query)
+    return [message for message in marked if _is_within(message, query.within)]
+
+
+def all_marked_messages(reader: Reader, query: UnreadQuery) -> list[ChatMessage]:
+    """Return a conversation's messages that are marked as unread and can be shown."""
     scope = query.part or query.conversation
     resolved = (reader.resolve(reference, scope) for reference in query.marked)
     return list(_still_visible(reader, chain.from_iterable(resolved)))
@@ -217,7 +275,7 @@ def close_gaps(reader: Reader, query: UnreadQuery, newest: int) -> Ranges:
     Args:
         reader: The reader to query.
         query: What has been read.
-        newest: The arrival number of the conversation's last message.
+        newest: The arrival number up to which gaps are closed.
     """
     is_counted, parameters = _counted(query)
     select = f"""
@@ -237,6 +295,25 @@ def close_gaps(reader: Reader, query: UnreadQuery, newest: int) -> Ranges:
             last = reader.database.execute(f"{select} DESC LIMIT 1", bounds).fetchone()
         gaps.append((first[0], last[0]))
     return everything.minus(Ranges(gaps))
+
+
+def stretches_of(reader: Reader, query: UnreadQuery, thread: Thread) -> Ranges:
+    """Return ranges that cover a thread's replies, and no other unread reply."""
+    is_unread, parameters = unread_filter(query)
+    rows = reader.database.execute(
+        f"""
+        SELECT n, {thread.has_reply} FROM entries CROSS JOIN feeds ON feeds.id = feed
+        WHERE {is_unread} AND n > {query.read.prefix} ORDER BY n
+        """,
+        parameters,
+    )
+    stretches = []
+    for is_in_thread, run in groupby(rows, key=itemgetter(1)):
+        numbers = [n for n, _ in run]
+        if is_in_thread:
+            stretches.append((numbers[0], numbers[-1]))
+    marked = marked_messages(reader, replace(query, within=thread))
+    return Ranges(stretches).union(Ranges((each.n, each.n) for each in marked))
 
 
 def unread_filter(query: UnreadQuery) -> ScopeFilter:
@@ -322,7 +399,27 @@ def _counted(query: UnreadQuery) -> ScopeFilter:
     parameters["ignored"] = _ignored_senders(query)
     parameters["read_positions"] = query.read_positions
     conditions = [in_conversation, _UNREAD_KINDS, _FROM_OTHERS, IS_UNREAD_ELSEWHERE]
+    conditions.append(_within(query))
+    if query.within is Level.REPLIES:
+        conditions.append(_IS_FOLLOWED)
+        parameters["person"] = query.person
     return ScopeFilter(" AND ".join(conditions), parameters)
+
+
+def _within(query: UnreadQuery) -> str:
+    return query.within.has_reply if isinstance(query.within, Thread) else query.within
+
+
+def _followed_threads(query: UnreadQuery) -> str:
+    """Build an SQL query for the IDs of a person's threads in one conversation."""
+    in_conversation, _ = scope_filter(query.conversation)
+    return f"SELECT thread FROM followers WHERE {IS_FOLLOWER} AND {in_conversation}"
+
+
+def _is_within(message: ChatMessage, within: Level | Thread) -> bool:
+    if isinstance(within, Level):
+        return Level.of(message) is within
+    return message.thread == within.first
 
 
 def _newest_first(numbers: Collection[int]) -> tuple[int, ...]:
@@ -364,7 +461,7 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
         _mention_words(query.person, query.devices),
         f"{in_conversation} AND n > :after - {MAX_EDIT_LEAD}"
         f" AND ({_IS_IN_GAP} OR kind = '{MessageKind.EDIT}')"
-        f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE}",
+        f" AND {_within(query)} AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE}",
         {
             "after": query.read.prefix,
             "read": json.dumps(query.read),

@@ -582,11 +582,13 @@ class FullScreenApp:
         return True
 
     def _cancel(self) -> None:
-        """Close the panel, cancel the reply or jump to the latest message."""
+        """Close the panel, cancel the reply, leave the thread or jump to the end."""
         if self.session.panel is not None:
             self.session.panel = None
         elif self.session.draft.reply_to is not None:
             self.session.draft.reply_to = None
+        elif self.session.thread is not None:
+            self.session.switch_to(self.session.current)
         elif self.session.timeline.scroll_anchor is not None:
             self.session.timeline.jump_to_latest()
         else:

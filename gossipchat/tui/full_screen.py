@@ -25,6 +25,8 @@ from gossipchat.client.formatting import (
     escape_controls,
     format_availability,
     format_partition,
+    format_thread,
+    format_unread_count,
     people_table,
     wrap_text,
 )
@@ -129,8 +131,8 @@ class FullScreenSession(ChatSession):
         self.typists = Typists()
         self._dismissed_warnings: set[str] = set()
         self._commands: dict[str, schema.CommandInfo] = {}
-        self._timelines: dict[ConversationId, Timeline] = {}
-        """The timelines of the conversations that the user has visited."""
+        self._timelines: dict[tuple[ConversationId, str | None], Timeline] = {}
+        """The timelines of the conversations and threads that the user has visited."""
         self._reading = ReadingProgress(self._requests)
         self._search_results: dict[str, tuple[schema.Message, Row]] = {}
         self._search_error = ""
@@ -164,12 +166,13 @@ class FullScreenSession(ChatSession):
 
     @property
     def timeline(self) -> Timeline:
-        """The timeline of the current conversation."""
-        conversation = self.current.id
-        if conversation not in self._timelines:
-            timeline = Timeline(conversation, self._requests, self.is_muted)
-            self._timelines[conversation] = timeline
-        return self._timelines[conversation]
+        """The timeline of the current conversation or thread."""
+        key = (self.current.id, self.thread)
+        if key not in self._timelines:
+            self._timelines[key] = Timeline(
+                self.current.id, self._requests, self.is_muted, self.thread
+            )
+        return self._timelines[key]
 
     @property
     def prompt(self) -> str:
@@ -179,6 +182,9 @@ class FullScreenSession(ChatSession):
     @property
     def title(self) -> Row:
         """The title bar of the current conversation."""
+        if self.thread is not None:
+            name = escape_controls(self.current.name)
+            return [("bar current", f" Thread in {name} "), ("bar", " Esc to close")]
         room = self._private_rooms.by_name.get(self.current.name)
         person = self.people.by_id.get(self.current.person or PersonId(""))
         note = format_availability(self._as_displayed(person)) if person else ""
@@ -205,7 +211,7 @@ class FullScreenSession(ChatSession):
     @property
     def reading_bars(self) -> list[str]:
         """The lines that lead to messages which the user would otherwise miss."""
-        bars = [self._reading.bar]
+        bars = [self._reading.bar, self._threads_bar()]
         if self._partitions:
             partition = self._partitions[max(self._partitions)]
             bars.insert(0, f"{format_partition(partition)} Alt-O to catch up")
@@ -235,6 +241,7 @@ class FullScreenSession(ChatSession):
             outgoing.text
             for outgoing in self.outbox.queue
             if outgoing.conversation.id == self.current.id
+            and outgoing.thread == self.thread
             and not outgoing.may_be_command
         ]
         return [
@@ -253,6 +260,30 @@ class FullScreenSession(ChatSession):
         """Escape text, and add it to the current conversation as a notice."""
         self.show(notice(text))
 
+    def _other_unread_threads(self) -> list[tuple[schema.ConversationInfo, str]]:
+        return [
+            (conversation, thread)
+            for conversation in self._sorted_conversations()
+            for thread in conversation.unread_threads
+            if thread != self.thread
+        ]
+
+    def _threads_bar(self) -> str:
+        count = sum(each.unread_in(id) for each, id in self._other_unread_threads())
+        if not count:
+            return ""
+        noun = "reply" if count == 1 else "replies"
+        return f"{format_unread_count(count)} new {noun} in threads · Alt-T to show"
+
+    def _timelines_of(self, conversation: ConversationId) -> list[Timeline]:
+        return [each for (id, _), each in self._timelines.items() if id == conversation]
+
+    def _is_in_view(self, conversation: ConversationId, thread: str | None) -> bool:
+        return self.has_focus and (conversation, thread) == (
+            self.current.id,
+            self.thread,
+        )
+
     def _sorted_conversations(self) -> list[schema.ConversationInfo]:
         return sorted(self.conversations.values(), key=lambda each: each.sort_key)
 
@@ -268,7 +299,7 @@ class FullScreenSession(ChatSession):
 
     def _unread_count(self, conversation: schema.ConversationInfo) -> int:
         # The node takes a moment to count again after it is told what has been seen.
-        is_current = conversation.id == self.current.id and self.has_focus
+        is_current = self._is_in_view(conversation.id, thread=None)
         has_skipped = self._reading.skipped.count or self._reading.marked
         if is_current and self.timeline.is_at_end and not has_skipped:
             return 0
@@ -285,7 +316,7 @@ class FullScreenSession(ChatSession):
         """Send a typing indicator if the draft is a message and not a command."""
         text = self.draft.text.strip()
         is_message = bool(text) and not text.startswith(("/", ":"))
-        if not is_message or not self._is_connected or self.is_removed:
+        if not is_message or self.thread or not self._is_connected or self.is_removed:
             return
         if self.typists.claim_report(self.current.id, now):
             # A hint is not worth an error message.
@@ -314,7 +345,7 @@ class FullScreenSession(ChatSession):
 
     def set_focus(self, *, has_focus: bool) -> None:
         """Record whether the terminal window has focus."""
-        if has_focus and not self.has_focus and self.current.unread:
+        if has_focus and not self.has_focus and self.current.unread_in(self.thread):
             self.timeline.mark_first_unread()
         self.has_focus = has_focus
 
@@ -323,7 +354,7 @@ class FullScreenSession(ChatSession):
         if self.timeline.is_seeking:
             return
         self._reading.handle_shown(shown if self.has_focus else [], self.current.read)
-        self._reading.count_skipped(self.current, shown)
+        self._reading.count_skipped(self.current, self.thread, shown)
 
     def handle_panel_shown(self, rows: list[PanelRow]) -> None:
         """Record which of the panel's rows have just been drawn."""
@@ -374,12 +405,11 @@ class FullScreenSession(ChatSession):
     def _load_current(self) -> None:
         if not self.timeline.is_loaded:
             self.timeline.load_latest()
-            if self.current.unread:
+            if self.current.unread_in(self.thread):
                 self.timeline.jump_to_first_unread()
 
     def _display_message(self, message: schema.Message) -> None:
-        timeline = self._timelines.get(message.conversation)
-        if timeline is not None:
+        for timeline in self._timelines_of(message.conversation):
             timeline.handle_message(message)
         self.typists.handle_message(message)
         changed = message.updated or message
@@ -389,7 +419,7 @@ class FullScreenSession(ChatSession):
             self._search_results.pop(changed.id, None)
             if self.alert is not None and self.alert.id == changed.id:
                 self.alert = None
-        is_in_view = message.conversation == self.current.id and self.has_focus
+        is_in_view = self._is_in_view(message.conversation, message.thread)
         is_new = message.target is None and not message.redacted
         if is_new and not is_in_view and self._deserves_notification(message):
             self.alert = message
@@ -422,8 +452,9 @@ class FullScreenSession(ChatSession):
         # the whole room. Drop what is cached.
         if self.alert is not None and self.alert.conversation == conversation.id:
             self.alert = None
-        if conversation.id in self._timelines:
-            self._timelines[conversation.id].is_loaded = False
+        if timelines := self._timelines_of(conversation.id):
+            for timeline in timelines:
+                timeline.is_loaded = False
             self._load_current()
 
     def _handle_person(self, person: schema.PersonInfo) -> None:
@@ -461,6 +492,8 @@ class FullScreenSession(ChatSession):
                 self.open_people()
             case schema.ClientAction.MENTIONS:
                 self.open_mentions()
+            case schema.ClientAction.THREADS:
+                self.open_threads()
             case schema.ClientAction.BARE:
                 self.request_bare_view()
             case schema.ClientAction.NOTIFY:
@@ -472,14 +505,19 @@ class FullScreenSession(ChatSession):
 
     # --- Switching conversations ------------------------------------------------------
 
-    def switch_to(self, conversation: schema.ConversationInfo) -> None:
-        """Close any panel, and show a conversation."""
+    def switch_to(
+        self, conversation: schema.ConversationInfo, thread: str | None = None
+    ) -> None:
+        """Close any panel, and show a conversation or one of its threads."""
         self.panel = None
         self._reading = ReadingProgress(self._requests)
         self.timeline.first_new = None
         self.timeline.has_divider = True
-        super().switch_to(conversation)
-        if self.current.unread and not self.timeline.is_seeking:
+        if self.thread not in (None, thread):
+            # There is no limit to the number of threads, so they do not stay loaded.
+            del self._timelines[self.current.id, self.thread]
+        super().switch_to(conversation, thread)
+        if self.current.unread_in(thread) and not self.timeline.is_seeking:
             self.timeline.jump_to_first_unread()
 
     def go_to(self, conversation: schema.ConversationInfo) -> None:
@@ -509,16 +547,28 @@ class FullScreenSession(ChatSession):
         """
         Switch to the most important conversation that has unread messages.
 
-        Direct conversations come first, followed by rooms that mention the user. Once
-        everything has been read, this returns to where the user started.
+        Direct conversations come first, followed by rooms that mention the user, and
+        threads come last. Once everything has been read, this returns to where the user
+        started.
         """
-        unread = [tab for tab in self.tabs if tab.unread and not tab.is_current]
+        unread = [
+            tab
+            for tab in self.tabs
+            if tab.unread and (self.thread or not tab.is_current)
+        ]
         if unread:
             self._return_to = self._return_to or self.current.id
             self.go_to(max(unread, key=_unread_priority).conversation)
             return
-        if self._unread_count(self.current):
+        if (
+            self._unread_count(self.current)
+            or self.thread in self.current.unread_threads
+        ):
             self.show_first_unread()
+            return
+        if threads := self._other_unread_threads():
+            self._return_to = self._return_to or self.current.id
+            self.switch_to(*threads[0])
             return
         origin = self._return_to
         self._return_to = None
@@ -728,8 +778,45 @@ class FullScreenSession(ChatSession):
         if conversation is None:
             self.show_notice(f"Type /go {message.room} to open that conversation.")
             return
-        self.go_to(conversation)
+        if message.thread is None:
+            self.go_to(conversation)
+        else:
+            self.switch_to(conversation, message.thread)
         self.timeline.jump_to_message(message)
+
+    def open_threads(self) -> None:
+        """Open a panel of the user's threads."""
+        rows: list[PanelRow] = []
+
+        def add(thread: schema.ThreadInfo) -> None:
+            row: Row = [("bold" if thread.unread else "", f" {format_thread(thread)}")]
+            rows.append(PanelRow(row, partial(go, thread)))
+
+        def go(thread: schema.ThreadInfo) -> None:
+            if conversation := self.conversations.get(thread.conversation):
+                self.switch_to(conversation, thread.id)
+            else:
+                self.show_notice(f"Type /go {thread.room} to open that conversation.")
+
+        def get_rows(filter_text: str) -> list[PanelRow]:
+            wanted = filter_text.casefold()
+            matches = [each for each in rows if wanted in row_text(each.row).casefold()]
+            return matches or [PanelRow([("", " No threads. Alt-S starts one.")])]
+
+        self._requests.call(schema.ThreadsRequest(), "Could not list the threads", add)
+        self.panel = Panel(
+            title="Threads · Enter to open, Esc to close",
+            prompt="Filter threads> ",
+            get_rows=get_rows,
+        )
+
+    def open_thread_chooser(self) -> None:
+        """Open a panel of this conversation's messages, to open the thread of one."""
+        conversation = self.current
+        self._open_chooser(
+            "Start or open a thread",
+            lambda message: self.switch_to(conversation, message.thread or message.id),
+        )
 
     def open_reply_chooser(self) -> None:
         """Open a panel of this conversation's messages, to choose one to reply to."""
@@ -1011,6 +1098,18 @@ KEY_BINDINGS = (
         "Reply to a message",
         keys=("meta r",),
         action=FullScreenSession.open_reply_chooser,
+    ),
+    KeyBinding(
+        "Alt-S",
+        "Start or open a thread",
+        keys=("meta s",),
+        action=FullScreenSession.open_thread_chooser,
+    ),
+    KeyBinding(
+        "Alt-T",
+        "Show your threads",
+        keys=("meta t",),
+        action=FullScreenSession.open_threads,
     ),
     KeyBinding(
         "Ctrl-R",

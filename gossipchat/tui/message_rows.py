@@ -25,6 +25,7 @@ from gossipchat.client.formatting import (
     format_annotations,
     format_placeholder,
     format_quote,
+    format_replies_line,
     format_time,
     wrap_text,
 )
@@ -125,9 +126,11 @@ def message_rows(message: schema.Message, label: str, columns: int) -> list[Row]
         suffix += f"  {label}"
     time: Row = [("meta", f"{clock_time(message.time)} ")]
     rows = _lay_out_rows(time + heading, text, suffix, columns)
+    if message.replies is not None:
+        rows.append(_note_row(format_replies_line(message.replies), columns))
     if message.quote is None:
         return rows
-    return [_quote_row(message.quote, columns), *rows]
+    return [_note_row(format_quote(message.quote), columns), *rows]
 
 
 def source_text(message: schema.Message) -> tuple[str, str] | None:
@@ -170,6 +173,8 @@ def search_result_row(message: schema.Message) -> Row:
         context = Fragment(text=f"…{before[-2 * len(INDENT) :]}")
         line = [context, *line[first_match:]]
     time_and_room = f" {format_time(message.time)} {escape_controls(message.room)} "
+    if message.thread is not None:
+        time_and_room += "(thread) "
     return [("meta", time_and_room), *heading, *_styled(line, MAX_ROW_CHARACTERS)]
 
 
@@ -184,9 +189,9 @@ def row_text(row: Row) -> str:
     return "".join(text for _, text in row)
 
 
-def _quote_row(quote: schema.QuoteInfo, columns: int) -> Row:
-    """Render the line above a reply, shortened to fit on one row."""
-    wrapped = wrap_text(format_quote(quote), columns - 1)
+def _note_row(text: str, columns: int) -> Row:
+    """Render a line above or below a message, shortened to fit on one row."""
+    wrapped = wrap_text(text, columns - 1)
     first_row, is_shortened, _ = wrapped.partition("\n")
     return [("meta", f"{first_row}…" if is_shortened else first_row)]
 

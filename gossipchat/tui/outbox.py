@@ -20,6 +20,7 @@ class Outgoing(Struct, eq=False, kw_only=True):
 
     conversation: schema.ConversationInfo
     """The conversation in which the text was typed."""
+    thread: str | None = None
     text: str
     reply_to: ReplyTarget | None = None
     token: str = field(default_factory=lambda: secrets.token_hex(8))
@@ -113,6 +114,7 @@ class InputQueue:
             self.doubted = None
         request = schema.InputRequest(
             room=outgoing.conversation.id,
+            thread=outgoing.thread,
             text=outgoing.text,
             token=outgoing.token,
             doubted=is_doubted,

@@ -10,6 +10,7 @@ from gossipchat.client.formatting import (
     escape_controls,
     format_message,
     format_partition,
+    format_thread,
     format_time,
     members_table,
     people_table,
@@ -66,10 +67,12 @@ class PlainSession(ChatSession):
         self._output = []
         return lines
 
-    def switch_to(self, conversation: schema.ConversationInfo) -> None:
+    def switch_to(
+        self, conversation: schema.ConversationInfo, thread: str | None = None
+    ) -> None:
         """Announce a conversation, and display its recent messages."""
         self.show(notice(f"You are now in {conversation.name}."))
-        super().switch_to(conversation)
+        super().switch_to(conversation, thread)
 
     def _handle_partition(self, partition: schema.PartitionInfo) -> None:
         if partition.is_listed and partition.id not in self._partitions:
@@ -148,6 +151,8 @@ class PlainSession(ChatSession):
                 self._show_all(map(notice, people_table(self._list_people())))
             case schema.ClientAction.MENTIONS:
                 self._list_mentions()
+            case schema.ClientAction.THREADS:
+                self._list_threads()
             case _:
                 self.show(notice("That command needs the full-screen mode."))
 
@@ -157,6 +162,14 @@ class PlainSession(ChatSession):
             schema.MentionsRequest(limit=MAX_SEARCH_RESULTS),
             "Could not list the mentions",
             lambda message: self._print(message, show_room=True),
+        )
+
+    def _list_threads(self) -> None:
+        self.show(notice("Your threads:"))
+        self._requests.call(
+            schema.ThreadsRequest(limit=MAX_SEARCH_RESULTS),
+            "Could not list the threads",
+            lambda thread: self.show(notice(format_thread(thread))),
         )
 
     def _search(self, words: str) -> None:

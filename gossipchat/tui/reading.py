@@ -72,19 +72,24 @@ class ReadingProgress:
             self._seen[message.id] = seen
             is_new = seen.has_first_row and seen.has_last_row
             is_new = is_new and not (had_first and had_last)
-            if is_new and message.n > read_marker and message.id not in self.marked:
+            may_be_unread = message.n > read_marker or message.thread is not None
+            if is_new and may_be_unread and message.id not in self.marked:
                 by_room.setdefault(message.conversation, []).append(message.n)
         for room, numbers in by_room.items():
             for batch in batched(numbers, schema.MAX_SEEN):
                 self._change(schema.ReadRequest(room=room, seen=tuple(batch)))
 
     def count_skipped(
-        self, conversation: schema.ConversationInfo, shown: list[Shown]
+        self,
+        conversation: schema.ConversationInfo,
+        thread: str | None,
+        shown: list[Shown],
     ) -> None:
         """Count the unread messages above again, if they may have changed."""
-        if not conversation.unread:
+        unread = conversation.unread_in(thread)
+        if not unread:
             self._set_skipped(NOTHING)
-        if not conversation.unread or not shown or self._pending_count:
+        if not unread or not shown or self._pending_count:
             return
         begun = (
             each.message.sort_key
@@ -97,7 +102,9 @@ class ReadingProgress:
             self._counted = (conversation, before)
             self._pending_count += 1
             self._requests.call(
-                schema.CountUnreadRequest(room=conversation.id, before=before),
+                schema.CountUnreadRequest(
+                    room=conversation.id, thread=thread, before=before
+                ),
                 "Could not count the unread messages",
                 self._set_skipped,
                 self._finish_request,

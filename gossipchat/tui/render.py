@@ -16,6 +16,7 @@ from typing import NamedTuple
 from gossipchat.api import schema
 from gossipchat.client.formatting import (
     LOCK,
+    as_shown_in_thread,
     display_width,
     escape_controls,
     format_location,
@@ -202,7 +203,9 @@ class Viewport:
             rows: list[Row] = [[(style, line)] for line in lines]
         else:
             day = format_time(item.message.time)[: -CLOCK_WIDTH - 1]
-            rows = message_rows(item.message, label, self._columns)
+            is_thread = self._timeline.thread is not None
+            message = as_shown_in_thread(item.message) if is_thread else item.message
+            rows = message_rows(message, label, self._columns)
         item.rendered = RenderedItem(conditions=conditions, day=day, rows=rows)
         return item.rendered
 

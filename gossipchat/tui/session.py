@@ -79,6 +79,7 @@ class ChatSession(ABC):
 
     Attributes:
         current: The conversation that the user is viewing and sending to.
+        thread: The thread in it that the user is viewing and sending to, if any.
         conversations: The node's list of conversations, by ID.
         has_input_history: Whether the user can press Up to recall refused text.
         awaited: The command that must finish before further keystrokes are applied.
@@ -91,6 +92,7 @@ class ChatSession(ABC):
 
     def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
         self.current = LOBBY
+        self.thread: str | None = None
         self.conversations: dict[ConversationId, schema.ConversationInfo] = {}
         self.quit_requested = False
         self.has_input_history = False
@@ -111,7 +113,7 @@ class ChatSession(ABC):
         """The cached value of ``network``."""
         self._private_rooms = PrivateRoomsView()
         self._partitions: dict[int, schema.PartitionInfo] = {}
-        self._drafts: dict[ConversationId, Draft] = {}
+        self._drafts: dict[tuple[ConversationId, str | None], Draft] = {}
         self._has_command_failed = False
         self._is_connected = True
         self._last_message_number = since
@@ -344,8 +346,8 @@ class ChatSession(ABC):
 
     @property
     def draft(self) -> Draft:
-        """The input box and input history of the current conversation."""
-        return self._draft_of(self.current)
+        """The input box and input history of the current conversation or thread."""
+        return self._draft_of(self.current, self.thread)
 
     def submit_draft(self) -> None:
         """Handle Enter in the input box."""
@@ -359,7 +361,9 @@ class ChatSession(ABC):
         if strip_invisible(text).rstrip().lower() in QUIT_COMMANDS:
             self.quit_requested = True
             return
-        outgoing = Outgoing(conversation=self.current, text=text, reply_to=reply_to)
+        outgoing = Outgoing(
+            conversation=self.current, thread=self.thread, text=text, reply_to=reply_to
+        )
         if outgoing.may_be_command and self._is_connected:
             self.awaited = outgoing
         self.outbox.add(outgoing)
@@ -370,8 +374,11 @@ class ChatSession(ABC):
         """
         self.awaited = None
 
-    def switch_to(self, conversation: schema.ConversationInfo) -> None:
-        """Make a conversation the current one."""
+    def switch_to(
+        self, conversation: schema.ConversationInfo, thread: str | None = None
+    ) -> None:
+        """Make a conversation, or one of its threads, the current one."""
+        self.thread = thread
         self.current = self.conversations.get(conversation.id, conversation)
         self.outbox.doubted = None
         self._has_command_failed = False
@@ -382,7 +389,7 @@ class ChatSession(ABC):
         """List the text that would otherwise be lost when the session ends."""
         labeled = [
             (f"Unsent in {self._name_of(conversation_id, draft)}", text)
-            for conversation_id, draft in self._drafts.items()
+            for (conversation_id, _), draft in self._drafts.items()
             for text in draft.unsent
         ]
         labeled += [
@@ -431,7 +438,9 @@ class ChatSession(ABC):
         try:
             match name.lower():
                 case "/upload":
-                    self.transfers.upload(outgoing.conversation, arguments)
+                    self.transfers.upload(
+                        outgoing.conversation, arguments, outgoing.thread
+                    )
                 case "/download":
                     self.transfers.download(outgoing.conversation, arguments)
                 case "/files":
@@ -479,22 +488,27 @@ class ChatSession(ABC):
             self.awaited = None
         self.refusal_count += 1
         is_bare_command = outgoing.may_be_command and len(outgoing.text.split()) == 1
-        draft = self._draft_of(outgoing.conversation)
+        draft = self._draft_of(outgoing.conversation, outgoing.thread)
         draft.remember(
             outgoing.text, is_unsent=not is_bare_command, reply_to=outgoing.reply_to
         )
 
         is_current = outgoing.conversation.id == self.current.id
         where = "" if is_current else f" in {outgoing.conversation.name}"
+        if outgoing.thread not in (None, self.thread):
+            where = f" in a thread{where}"
         self.show(ErrorNotice(notice(f"Not sent{where}: {reason}")))
         if self.has_input_history and not is_bare_command:
             self.show(notice(f"Press Up{where} to get your text back."))
 
-    def _draft_of(self, conversation: schema.ConversationInfo) -> Draft:
+    def _draft_of(
+        self, conversation: schema.ConversationInfo, thread: str | None
+    ) -> Draft:
         # A draft outlives its conversation's tab, so closing a tab loses nothing.
-        if conversation.id not in self._drafts:
-            self._drafts[conversation.id] = Draft(conversation.name)
-        return self._drafts[conversation.id]
+        key = (conversation.id, thread)
+        if key not in self._drafts:
+            self._drafts[key] = Draft(conversation.name)
+        return self._drafts[key]
 
     def _name_of(self, conversation_id: ConversationId, draft: Draft) -> str:
         conversation = self.conversations.get(conversation_id)
@@ -506,6 +520,8 @@ class ChatSession(ABC):
         if line_count > 1:
             status = f"({line_count} lines)"
         name = escape_controls(self.current.name)
+        if self.thread is not None:
+            name += " (thread)"
         if self.draft.reply_to is not None:
             sender = self.people.by_id.get(self.draft.reply_to.sender)
             name += (

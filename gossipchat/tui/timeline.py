@@ -78,12 +78,13 @@ class TimelineItem(Struct, eq=False, kw_only=True):
 
 class Timeline:
     """
-    The loaded messages and the notices of one conversation, with its scroll position.
+    The loaded messages and the notices of a conversation or thread, and its position.
 
     Args:
         conversation: The conversation's ID.
         requests: Used to load messages.
         is_muted: Returns whether a message must be left out.
+        thread: The thread, unless this is the conversation's timeline.
 
     Attributes:
         has_older: Whether the node may have messages before the first item.
@@ -102,8 +103,10 @@ class Timeline:
         conversation: ConversationId,
         requests: PendingRequests,
         is_muted: Callable[[schema.Message], bool],
+        thread: str | None = None,
     ) -> None:
         self._conversation = conversation
+        self.thread = thread
         self._requests = requests
         self._is_muted = is_muted
         self._page_requests: list[PendingRequest] = []
@@ -146,6 +149,9 @@ class Timeline:
         if message.updated is not None:
             self._update(message.updated)
         self._update_quotes(message.updated or message)
+        self._update_replies(message)
+        if self.thread not in (message.thread, message.id):
+            return
         if message.target is not None or self._is_muted(message):
             return
         key = SortKey(message.sort_key)
@@ -188,6 +194,7 @@ class Timeline:
 
         request = schema.HistoryRequest(
             room=self._conversation,
+            thread=self.thread,
             limit=min(len(messages), MAX_TIMELINE_ITEMS),
             after=messages[0].sort_key if self.has_newer else None,
         )
@@ -248,6 +255,14 @@ class Timeline:
         for reply in self.messages:
             if reply.reply_to == parent.id:
                 self._replace(replace(reply, quote=parent.as_quote))
+
+    def _update_replies(self, reply: schema.Message) -> None:
+        if reply.thread_replies is None:
+            return
+        replies = reply.thread_replies if reply.thread_replies.count else None
+        for message in self.messages:
+            if message.id == reply.thread:
+                self._update(replace(message, replies=replies))
 
     def _with_latest_quote(self, message: schema.Message) -> schema.Message:
         if message.reply_to not in self._quotes:
@@ -330,7 +345,9 @@ class Timeline:
                 self.opening_at = self._move_to(found[0])
             self.is_seeking = False
 
-        request = schema.UnreadRequest(room=self._conversation, limit=1)
+        request = schema.UnreadRequest(
+            room=self._conversation, thread=self.thread, limit=1
+        )
         self._requests.call(
             request, "Could not load the messages", found.append, on_end
         )
@@ -396,7 +413,11 @@ class Timeline:
                 self._fetch(on_loaded, before=page[0].sort_key)
 
         request = schema.HistoryRequest(
-            room=self._conversation, limit=PAGE_SIZE, before=before, after=after
+            room=self._conversation,
+            thread=self.thread,
+            limit=PAGE_SIZE,
+            before=before,
+            after=after,
         )
         pending = self._requests.call(
             request, "Could not load the messages", page.append, on_end

@@ -69,7 +69,12 @@ class BackgroundTransfers:
         more = f" +{len(others)}" if others else ""
         return f"{oldest.stage} [{bar:-<{BAR_WIDTH}}] {oldest.fraction:.0%}{more}"
 
-    def upload(self, conversation: schema.ConversationInfo, arguments: str) -> None:
+    def upload(
+        self,
+        conversation: schema.ConversationInfo,
+        arguments: str,
+        thread: str | None = None,
+    ) -> None:
         """Start ``/upload FILE [CAPTION]``, or raise ``UsageError``."""
         if not arguments:
             raise UsageError("usage: /upload FILE [CAPTION]")
@@ -77,7 +82,12 @@ class BackgroundTransfers:
 
         def job(client: Client, report: ReportProgress) -> str:
             sent = upload_file(
-                client, conversation.id, path, caption=caption, report=report
+                client,
+                conversation.id,
+                path,
+                caption=caption,
+                thread=thread,
+                report=report,
             )
             done = f"Uploaded {path.name} to {conversation.name}."
             return f"{done} Note: {sent.warning}" if sent.warning else done

@@ -62,12 +62,17 @@ def _upload_data(caller: Caller, request: schema.UploadDataRequest) -> IncomingF
 async def _send_file(
     caller: Caller, request: schema.SendFileRequest
 ) -> schema.FileSent:
-    reply_to = None if request.reply_to is None else EntryId.parse(request.reply_to)
+    target = request.reply_to or request.thread
+    reply_to = None if target is None else EntryId.parse(target)
     incoming = _find_upload(caller, request.upload)
     incoming.require_complete()
     view = caller.node.view(incoming.person)
     message_id = await view.files.send(
-        incoming.upload, caption=request.text, reply_to=reply_to, token=request.token
+        incoming.upload,
+        caption=request.text,
+        reply_to=reply_to,
+        token=request.token,
+        in_thread=request.thread is not None,
     )
     caller.discard_upload(incoming.id)
     upload = incoming.upload

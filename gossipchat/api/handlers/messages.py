@@ -3,8 +3,6 @@
 from collections import deque
 from collections.abc import Callable
 
-from twisted.internet.defer import Deferred
-
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_conversation
 from gossipchat.api.dispatch import Handlers
@@ -25,8 +23,10 @@ from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import mark_matches, parse_query
 from gossipchat.errors import UsageError
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.store.reader import Thread
+from gossipchat.store.rows import Level
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, PageBound, SortPosition
 
 HANDLERS = Handlers()
@@ -77,7 +77,9 @@ async def _send(
 async def _reply(caller: Caller, request: schema.ReplyRequest) -> schema.Sent:
     target = EntryId.parse(request.target)
     view = caller.view_as(request.nick)
-    entry_id = await view.reply(target, Say(text=request.text), request.token)
+    entry_id = await view.reply(
+        target, Say(text=request.text), request.token, in_thread=request.thread
+    )
     return await sent_text(view, entry_id, request.text, conversation=None)
 
 
@@ -88,6 +90,7 @@ async def send_typed(
     room: str,
     token: str | None,
     reply_to: schema.MessageId | None,
+    thread: schema.MessageId | None,
 ) -> schema.Sent:
     """
     Send typed text to the conversation that it was typed in.
@@ -96,11 +99,17 @@ async def send_typed(
     """
     view = caller.view
     conversation = caller.conversation(room)
-    if reply_to is None:
+    target = reply_to or thread
+    if target is None:
         entry_id = await view.send(conversation, body, token)
     else:
-        target = EntryId.parse(reply_to)
-        entry_id = await view.reply(target, body, token, conversation=conversation)
+        entry_id = await view.reply(
+            EntryId.parse(target),
+            body,
+            token,
+            conversation=conversation,
+            in_thread=thread is not None,
+        )
     return await sent_text(view, entry_id, body.text, conversation)
 
 
@@ -174,18 +183,31 @@ def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
     if (before is not None) + (after is not None) + request.oldest > 1:
         raise UsageError("specify only one of before, after and oldest")
     view = caller.view
-    conversation = caller.conversation(request.room)
+    room = _optional_conversation(caller, request.room)
 
-    def fetch() -> Deferred[list[ChatMessage]]:
+    async def find_place() -> tuple[Conversation, Level | Thread | None]:
+        if request.thread is not None:
+            thread = await view.threads.find(EntryId.parse(request.thread), room)
+            return room or thread.conversation, thread
+        if room is None:
+            raise UsageError("specify a room or a thread")
+        return room, None if request.all else Level.TOP
+
+    @deferred
+    async def fetch() -> list[ChatMessage]:
+        conversation, within = await find_place()
         if not request.oldest:
-            return view.history(conversation, before, request.limit, request.all, after)
-        return view.span(
+            return await view.history(
+                conversation, before, request.limit, request.all, after, within
+            )
+        return await view.span(
             conversation,
             after=None,
             before=None,
             limit=request.limit,
             oldest=True,
             kinds=None if request.all else HISTORY_KINDS,
+            within=within,
         )
 
     renderer = renderer_for(caller)
@@ -215,6 +237,14 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
 @HANDLERS.register
 def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
     return page_with_unread(caller, lambda: caller.view.mentions(request.limit))
+
+
+@HANDLERS.register
+def _threads(caller: Caller, request: schema.ThreadsRequest) -> ItemStream:
+    return Listing(
+        lambda: caller.view.threads.recent(request.limit),
+        renderer_for(caller).render_thread,
+    )
 
 
 @HANDLERS.register

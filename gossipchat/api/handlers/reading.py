@@ -18,6 +18,7 @@ from gossipchat.node.async_utils import deferred
 from gossipchat.node.messaging.partition_notices import PartitionNotice
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.times import iso_time
+from gossipchat.store.reader import Thread
 from gossipchat.store.unread import MAX_COUNT
 from gossipchat.types import EntryId, SortPosition
 
@@ -29,7 +30,12 @@ async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
     conversation = caller.conversation(request.room)
     if request.seen:
         await caller.view.reading.mark_seen(conversation, request.seen)
-    if request.n is not None:
+    if request.n is None:
+        return schema.Done()
+    within = await caller.timeline_or_thread(conversation, request.thread)
+    if isinstance(within, Thread):
+        await caller.view.reading.mark_thread_read(within, request.n)
+    else:
         await caller.view.reading.mark_read(conversation, request.n)
     return schema.Done()
 
@@ -54,10 +60,18 @@ def _unread(caller: Caller, request: schema.UnreadRequest) -> ItemStream:
     view = caller.view
     conversation = caller.conversation(request.room)
     renderer = renderer_for(caller)
+
+    @deferred
+    async def fetch() -> list[ChatMessage]:
+        within = await caller.timeline_or_thread(conversation, request.thread)
+        return await view.reading.first_unread(
+            conversation, None, request.limit, within
+        )
+
     return MessagePage(
         view,
         caller.totals,
-        lambda: view.reading.first_unread(conversation, None, request.limit),
+        fetch,
         lambda message: replace(renderer.render(message), is_unread=True),
     )
 
@@ -68,7 +82,10 @@ async def _count_unread(
 ) -> schema.UnreadCount:
     conversation = caller.conversation(request.room)
     before = _parse_position(request.before)
-    unread = await caller.view.reading.first_unread(conversation, before, MAX_COUNT)
+    within = await caller.timeline_or_thread(conversation, request.thread)
+    unread = await caller.view.reading.first_unread(
+        conversation, before, MAX_COUNT, within
+    )
     return schema.UnreadCount(count=len(unread), late=sum(each.late for each in unread))
 
 

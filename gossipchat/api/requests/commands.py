@@ -32,6 +32,8 @@ class ClientAction(StrEnum):
     """Show everyone, with their roles and devices."""
     MENTIONS = "mentions"
     """Show the recent messages that mention or answer the user."""
+    THREADS = "threads"
+    """Show the user's threads."""
     BARE = "bare"
     """Show recent messages without decoration, for copying."""
     NOTIFY = "notify"
@@ -103,6 +105,8 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
 
     room: ConversationRef
     """The conversation that was on the screen."""
+    thread: MessageId | None = None
+    """The thread that was on the screen, if any. Messages are then sent there."""
     text: str
     token: str | None = None
     editing: MessageId | None = None

@@ -116,6 +116,8 @@ class SendFileRequest(
     text: str = ""
     """The caption."""
     reply_to: MessageId | None = None
+    thread: MessageId | None = None
+    """The thread to send the file to."""
     token: str | None = None
     """An idempotency token. A retry with the same token returns the first message."""
 

@@ -66,6 +66,18 @@ class QuoteInfo(Result, frozen=True, kw_only=True):
     """The start of the message without its sender, or empty if it cannot be shown."""
 
 
+class RepliesInfo(Result, frozen=True, kw_only=True):
+    """The replies in a thread, as they are shown below its first message."""
+
+    count: int
+    """The number of replies that have not been deleted. Counting stops at 1,000."""
+    people: tuple[PersonId, ...] = ()
+    """Up to 20 of the people who have replied, starting with the most recent."""
+    nicks: tuple[str, ...] = ()
+    last: IsoTime | None = None
+    """The time of the last reply."""
+
+
 class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """
     A chat message, as one person sees it. JSON omits fields that have their default.
@@ -75,6 +87,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     message with a ``target`` is not shown; its ``updated`` message replaces the one
     with the same ``id``, if the client has that one. If the inserted or updated message
     has an ``as_quote``, that value becomes the ``quote`` of all replies to the message.
+
+    A message with a ``thread`` is shown in that thread instead of the timeline. Its
+    ``thread_replies`` become the ``replies`` of the thread's first message.
     """
 
     id: MessageId
@@ -130,6 +145,13 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """In ``tail``, the value that replies to this message should now show as their
     ``quote``. It is set if the message has changed. With ``follow``, it is also set if
     a reply may have arrived before the message."""
+    thread: MessageId | None = None
+    """The first message of the thread that this one is in. That message itself has no
+    ``thread``."""
+    replies: RepliesInfo | None = None
+    """The thread that this message starts, if it has replies."""
+    thread_replies: RepliesInfo | None = None
+    """In ``tail`` with ``follow``, the current state of this message's thread."""
     target: MessageId | None = None
     """The message that an edit, a reaction or a deletion applies to."""
     updated: Message | None = None
@@ -144,6 +166,20 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Whether the message is a reply that was shown before its parent."""
     fork: bool = False
     """Whether the message is in a branch of a forked feed."""
+
+
+class ThreadInfo(Result, frozen=True, kw_only=True):
+    """An item in a person's list of threads."""
+
+    id: MessageId
+    """The ID of the first message."""
+    conversation: ConversationId
+    room: str
+    first: QuoteInfo
+    """The start of the first message, or why it cannot be shown."""
+    replies: RepliesInfo
+    unread: int
+    """The number of unread replies. Counting stops at 100."""
 
 
 class ReceiptInfo(Result, frozen=True, kw_only=True):
@@ -211,6 +247,9 @@ class ReplyRequest(WriteRequest, frozen=True, kw_only=True, tag="reply"):
 
     target: MessageId
     text: str
+    thread: bool = False
+    """Whether to reply in the message's thread instead of the timeline. A reply to a
+    message in a thread is always in that thread."""
 
 
 class EditRequest(WriteRequest, frozen=True, kw_only=True, tag="edit"):
@@ -282,13 +321,17 @@ class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="his
 
     access = Access.SIGNED_IN
 
-    room: ConversationRef
+    room: ConversationRef | None = None
+    """The conversation. It is required unless ``thread`` is set."""
+    thread: MessageId | None = None
+    """Read the thread that this message starts or is in, instead of the timeline. The
+    thread begins with its first message, if that is available."""
     before: str | None = None
     after: str | None = None
     oldest: bool = False
     limit: PageLimit = 50
     all: bool = False
-    """Whether to include rule changes, edits, reactions and deletions as well."""
+    """Whether to add thread replies, rule changes, edits, reactions and deletions."""
 
 
 class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="search"):
@@ -310,6 +353,21 @@ class MentionsRequest(
     StreamRequest[Message], frozen=True, kw_only=True, tag="mentions"
 ):
     """Stream recent room messages that mention you or reply to you, oldest first."""
+
+    access = Access.SIGNED_IN
+
+    limit: PageLimit = 50
+
+
+class ThreadsRequest(
+    StreamRequest[ThreadInfo], frozen=True, kw_only=True, tag="threads"
+):
+    """
+    List the threads that you wrote or were mentioned in, and those in direct messages.
+
+    Unread threads come first, then the most recently active. A recent thread whose
+    first message is not available is listed for everyone who can read it.
+    """
 
     access = Access.SIGNED_IN
 

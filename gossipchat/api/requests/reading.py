@@ -70,11 +70,13 @@ class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
     seen: Annotated[tuple[Number, ...], Meta(max_length=MAX_SEEN)] = ()
     """The arrival numbers of messages that were on the screen."""
     n: Number | None = None
-    """Dismiss all messages up to this arrival number."""
+    """Dismiss all messages in the timeline up to this arrival number."""
+    thread: MessageId | None = None
+    """Apply ``n`` to the replies in this thread instead."""
 
 
 class ReadAllRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read_all"):
-    """Dismiss the unread messages in all of your conversations."""
+    """Dismiss the unread messages in all of your conversations and threads."""
 
     access = Access.SIGNED_IN
 
@@ -95,6 +97,8 @@ class UnreadRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="unre
     access = Access.SIGNED_IN
 
     room: ConversationRef
+    thread: MessageId | None = None
+    """The thread to look at instead of the timeline."""
     limit: PageLimit = 50
 
 
@@ -106,6 +110,8 @@ class CountUnreadRequest(
     access = Access.SIGNED_IN
 
     room: ConversationRef
+    thread: MessageId | None = None
+    """The thread to look at instead of the timeline."""
     before: str | None = None
     """The ``sort_key`` of the first message on the screen. The default counts all."""
 

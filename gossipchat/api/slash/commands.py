@@ -6,6 +6,7 @@ its user could not request directly.
 """
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.api.caller import NAME_PREFIXES, Caller, refuse_ambiguous_room
@@ -23,6 +24,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.errors import RefusedError, UsageError, short_repr
 from gossipchat.identity.person import PersonId
+from gossipchat.types import EntryId
 
 EMPTY_ARGUMENT = '""'
 """What the user types to pass an empty string to a command, as in a shell."""
@@ -42,6 +44,8 @@ class CommandCall(Struct, frozen=True, kw_only=True):
     """The idempotency token for any message that the command sends."""
     reply_to: schema.MessageId | None = None
     """The message that the user was answering when they typed the command."""
+    thread: schema.MessageId | None = None
+    """The thread in which the command was typed."""
 
     @property
     def text(self) -> str:
@@ -242,6 +246,16 @@ async def reply(call: CommandCall) -> InputResult:
     return await _send_here(call, Say(text=text), target)
 
 
+async def thread(call: CommandCall) -> InputResult:
+    """Reply in the thread of the last message from a given person."""
+    nick, text = call.split()
+    if not text:
+        raise UsageError("usage: /thread NICK TEXT")
+    sender = call.caller.resolve_person(nick).id
+    target = await _last_message(call, sender, verb="reply to", with_threads=True)
+    return await _send_here(replace(call, thread=target), Say(text=text), target)
+
+
 async def edit(call: CommandCall) -> InputResult:
     """Replace the text of the user's last message."""
     target = await _last_message(call, call.caller.person.id, verb="edit")
@@ -287,7 +301,12 @@ async def _send_here(
     call: CommandCall, body: Written, reply_to: schema.MessageId | None
 ) -> InputResult:
     sent = await messages.send_typed(
-        call.caller, body, room=call.room, token=call.token, reply_to=reply_to
+        call.caller,
+        body,
+        room=call.room,
+        token=call.token,
+        reply_to=reply_to,
+        thread=call.thread,
     )
     return InputResult(sent=sent)
 
@@ -309,21 +328,33 @@ async def _send_direct_message(
 
 
 async def _last_message(
-    call: CommandCall, sender: PersonId | None, *, verb: str, is_hidden: bool = False
+    call: CommandCall,
+    sender: PersonId | None,
+    *,
+    verb: str,
+    is_hidden: bool = False,
+    with_threads: bool = False,
 ) -> schema.MessageId:
     """
-    Return the conversation's newest message, or the newest from ``sender`` if given.
+    Return the newest message in the timeline or thread, optionally from one sender.
 
     ``is_hidden`` selects among the hidden messages instead of the visible ones.
+    ``with_threads`` includes thread replies if the command was typed outside a thread.
+    The caller's own replies always count, so that ``/delete`` means their last message.
     """
     view = call.caller.view
+    conversation = call.caller.conversation(call.room)
+    within = None
+    if call.thread is not None or not (with_threads or sender == view.id):
+        within = await call.caller.timeline_or_thread(conversation, call.thread)
     recent = await view.span(
-        call.caller.conversation(call.room),
+        conversation,
         after=None,
         before=None,
         limit=RECENT_MESSAGE_COUNT,
         oldest=False,
         kinds=WRITTEN_KINDS,
+        within=within,
     )
     for message in reversed(recent):
         if sender is None:
@@ -423,6 +454,12 @@ async def read(call: CommandCall) -> InputResult:
         await reading.mark_all_read()
         return InputResult(lines=("Marked all conversations as read.",))
     conversation = call.caller.conversation(await _named_or_current(call))
+    if call.thread is not None and not call.arguments:
+        found = await call.caller.view.threads.find(
+            EntryId.parse(call.thread), conversation
+        )
+        await reading.mark_thread_read(found)
+        return InputResult(lines=("Marked this thread as read.",))
     await reading.mark_read(conversation)
     name = call.caller.view.name_of(conversation)
     return InputResult(lines=(f"Marked {name} as read.",))

@@ -165,6 +165,14 @@ COMMANDS = (
         publishes=True,
     ),
     SlashCommand(
+        name="/thread",
+        usage="NICK TEXT",
+        description="Reply in a thread to the last message from NICK",
+        run=commands.thread,
+        is_multiline=True,
+        publishes=True,
+    ),
+    SlashCommand(
         name="/edit",
         usage="TEXT",
         description="Edit your last message",
@@ -368,6 +376,7 @@ COMMANDS = (
         run=commands.read,
     ),
     _client_command("/mentions", ClientAction.MENTIONS, "Show mentions and replies"),
+    _client_command("/threads", ClientAction.THREADS, "Show your threads"),
     _client_command("/bare", ClientAction.BARE, "Show text for copying"),
     SlashCommand(
         name="/notify",

@@ -109,6 +109,7 @@ async def _send_text(
         room=request.room,
         token=request.token,
         reply_to=request.reply_to,
+        thread=request.thread,
     )
     return schema.InputResult(sent=sent)
 
@@ -140,6 +141,7 @@ async def _run_command(
         arguments=arguments,
         token=request.token,
         reply_to=request.reply_to,
+        thread=request.thread,
     )
     may_switch = bool(arguments) and command.may_switch(arguments)
     if may_switch:

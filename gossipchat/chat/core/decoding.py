@@ -16,6 +16,7 @@ from gossipchat.chat.model.bodies import (
     Edit,
     MarkedUp,
     Redaction,
+    Threaded,
     Trait,
     Void,
     Written,
@@ -85,6 +86,9 @@ def build_message(
     by the same device.
     """
     body: Body = clean_body(payload.body)
+    thread = body.thread if isinstance(body, Threaded) else None
+    if thread is not None and not _can_precede(thread, entry):
+        body = replace(body, thread=None)
     if isinstance(body, Written):
         if body.reply_to is not None and not _can_precede(body.reply_to, entry):
             # Show this as an ordinary message, because a reply cannot predate its

@@ -303,7 +303,7 @@ def blank_erased(
 def empty_body(body: Body) -> Body:
     """Return a message body with its text and other erasable content removed."""
     if isinstance(body, Say):
-        return Say(text="")
+        return Say(text="", thread=body.thread)
     if isinstance(body, Written):
         return replace(body, text="", mentions={}, reply_to=None)
     if isinstance(body, Edit):
@@ -315,4 +315,5 @@ def empty_body(body: Body) -> Body:
 
 def placeholder_for(redaction: Redaction) -> Written | None:
     """Return the body to show for a deleted message, or None if it leaves no trace."""
-    return _PLACEHOLDERS.get(redaction.target_kind)
+    body = _PLACEHOLDERS.get(redaction.target_kind)
+    return None if body is None else replace(body, thread=redaction.thread)

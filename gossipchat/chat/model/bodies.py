@@ -110,6 +110,9 @@ class _Written(_Body, frozen=True, kw_only=True):
     mentions: Mentions = field(default_factory=dict)
     reply_to: Reference | None = None
     """The message that this one answers. It counts only in the same conversation."""
+    thread: Reference | None = None
+    """The first message of the thread that this one is in. Every reply names it, so a
+    thread does not depend on any one of its messages."""
 
 
 class Say(_Written, frozen=True, kw_only=True, tag=MessageKind.SAY.value):
@@ -145,6 +148,8 @@ class Edit(_Body, frozen=True, kw_only=True, tag=MessageKind.EDIT.value):
     target: Reference
     text: str
     mentions: Mentions = field(default_factory=dict)
+    thread: Reference | None = None
+    """The thread of the edited message, which anyone whom this mentions follows."""
 
 
 class Reaction(_Body, frozen=True, kw_only=True, tag=MessageKind.REACT.value):
@@ -161,6 +166,8 @@ class Redaction(_Body, frozen=True, kw_only=True, tag=MessageKind.REDACT.value):
     target_kind: MessageKind = MessageKind.SAY
     """The kind of the deleted message. A node that never saw the message needs this to
     show a placeholder for it."""
+    thread: Reference | None = None
+    """The thread of the deleted message, which is where that placeholder belongs."""
 
 
 class _Action(_Body, frozen=True, kw_only=True):
@@ -244,6 +251,9 @@ MarkedUp = Written | Edit
 
 WithText = MarkedUp | Topic
 """The messages that have a ``text`` field, which is indexed for search."""
+
+Threaded = Written | Edit | Redaction
+"""The messages that can be in a thread."""
 
 Amendment = Edit | Reaction | Redaction | Hide | Unhide
 """The messages that change how another message is shown."""

@@ -2,6 +2,8 @@
 
 from enum import StrEnum
 
+from msgspec import field
+
 from gossipchat.chat.model.conversation import (
     Conversation,
     ConversationId,
@@ -62,6 +64,9 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     """Like ``mentions``, this is 0 in a conversation that is muted or archived."""
     mentions: int = 0
     """How many unread messages mention or answer the person, or are direct."""
+    unread_threads: dict[str, int] = field(default_factory=dict)
+    """The number of unread replies in each of the person's threads that has any, by the
+    ID of its first message. ``unread``, ``mentions`` and ``read`` ignore threads."""
     read: int = 0
     """The arrival number up to which every message has been read."""
     read_until_ms: int | None = None
@@ -75,6 +80,10 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     client then discards the conversation's messages and loads them again."""
     sort_key: str = ""
     """Comparing these strings gives the order of the list."""
+
+    def unread_in(self, thread: str | None) -> int:
+        """Return the number of unread messages in a thread, or else in the timeline."""
+        return self.unread if thread is None else self.unread_threads.get(thread, 0)
 
     @property
     def conversation(self) -> Conversation:

@@ -15,13 +15,19 @@ from gossipchat.chat.model.bodies import (
     MarkedUp,
     MessageKind,
     ModeChanges,
+    Threaded,
     Void,
     Written,
     attachment_of,
     text_of,
 )
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
-from gossipchat.chat.model.replies import ParentState, ReplyParent, excerpt_of
+from gossipchat.chat.model.replies import (
+    ParentState,
+    ReplyParent,
+    ThreadSummary,
+    excerpt_of,
+)
 from gossipchat.chat.model.spans import Spans, Text, mentioned_people
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import displayed_time
@@ -75,6 +81,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """Each emoji and the people who reacted with it, in message order."""
     parent: ReplyParent | None = None
     """The message that a reply answers. Set only if the reply was read from disk."""
+    replies: ThreadSummary | None = None
+    """The thread that this message starts. Set only if it was read from disk."""
     token: str | None = None
     """The sender's idempotency token. Set only until the message is persisted."""
     is_withheld: bool = False
@@ -117,6 +125,11 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return self.body.reply_to if isinstance(self.body, Written) else None
 
     @property
+    def thread(self) -> Reference | None:
+        """The first message of the thread that this one is in, unless it is that."""
+        return self.body.thread if isinstance(self.body, Threaded) else None
+
+    @property
     def sort_key(self) -> str:
         """A string that sorts messages into the order that all nodes share."""
         return str(self.position)
@@ -150,6 +163,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
         if self.parent is not None:
             size += _PARENT_BYTES
+        if self.replies is not None:
+            size += _ITEM_BYTES * len(self.replies.people)
         if self.attachment is not None:
             size += _ATTACHMENT_BYTES
         return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)

@@ -73,6 +73,16 @@ class ReplyParent(Struct, frozen=True, kw_only=True):
         return plain_text(with_current_nicks(self.excerpt, nick_of)).strip()
 
 
+class ThreadSummary(Struct, frozen=True, kw_only=True):
+    """The replies in a thread, as they are shown below its first message."""
+
+    count: int = 0
+    people: tuple[PersonId, ...] = ()
+    """The people who have replied, starting with the most recent."""
+    last_ms: int | None = None
+    """The displayed time of the last reply."""
+
+
 def excerpt_of(spans: Spans) -> Spans:
     """Return the start of a text on one line, with mentions but no formatting."""
     excerpt: list[Text | Mention] = []

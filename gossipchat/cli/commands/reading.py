@@ -9,12 +9,14 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.group import Section, command
-from gossipchat.cli.parameters import clean_text, follow_option, room_argument
+from gossipchat.cli.parameters import clean_text, follow_option
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
+    as_shown_in_thread,
     escape_controls,
     format_message,
     format_partition,
+    format_thread,
     format_unread_count,
 )
 
@@ -63,7 +65,15 @@ def tail(
 
 
 @command(Section.MESSAGES, example="gossipchat history lobby --limit 100")
-@room_argument
+@click.argument(
+    "room", required=False, callback=clean_text, shell_complete=complete_conversations
+)
+@click.option(
+    "--thread",
+    metavar="ID",
+    callback=clean_text,
+    help="Show the thread that this message starts or is in. ROOM is then optional.",
+)
 @click.option(
     "--before",
     metavar="ID",
@@ -75,11 +85,16 @@ def tail(
     "--all",
     "all_kinds",
     is_flag=True,
-    help="Include every kind of entry, such as reactions and edits.",
+    help="Include thread replies, and every kind of entry, such as reactions.",
 )
 @pass_session
 def history(
-    session: NodeSession, room: str, before: str | None, limit: int, all_kinds: bool
+    session: NodeSession,
+    room: str | None,
+    thread: str | None,
+    before: str | None,
+    limit: int,
+    all_kinds: bool,
 ) -> None:
     """
     Show a room's message history.
@@ -88,10 +103,26 @@ def history(
 
     If the node is still fetching history, the command waits up to two seconds for them.
     """
+    if room is None and thread is None:
+        raise click.UsageError("Missing argument 'ROOM'.")
     request = schema.HistoryRequest(
-        room=room, before=before, limit=limit, all=all_kinds
+        room=room, thread=thread, before=before, limit=limit, all=all_kinds
     )
-    session.print_stream(request, format_message)
+    session.print_stream(request, _format_in_thread if thread else format_message)
+
+
+@command(Section.MESSAGES, example="gossipchat threads")
+@pass_session
+def threads(session: NodeSession) -> None:
+    """
+    List your threads.
+
+    These are the threads that you wrote or were mentioned in, starting with those that
+    have unread replies. To read one, run `gossipchat history --thread ID`.
+    """
+    session.print_stream(
+        schema.ThreadsRequest(), lambda thread: f"{format_thread(thread)} {thread.id}"
+    )
 
 
 @command(Section.MESSAGES, example="gossipchat search disk full from:bert in:ops")
@@ -149,9 +180,12 @@ def unread(session: NodeSession, room: str | None, limit: int, dismiss: bool) ->
     else:
         session.print_stream(schema.PartitionsRequest(), format_partition)
         for each in client.stream(schema.ConversationsRequest()):
-            if each.is_joined and each.unread:
+            replies = sum(each.unread_threads.values())
+            if replies or (each.is_joined and each.unread):
                 count = format_unread_count(each.unread)
                 text = f"{escape_controls(each.name)}: {count} unread"
+                if replies:
+                    text += f", {format_unread_count(replies)} in threads"
                 session.print_result(each, text)
 
 
@@ -176,6 +210,10 @@ def mute(session: NodeSession, room: str) -> None:
 def unmute(session: NodeSession, room: str) -> None:
     """Unmute a room or a person."""
     _print_muted(session, session.client.request(schema.UnmuteRequest(room=room)))
+
+
+def _format_in_thread(message: schema.Message) -> str | None:
+    return format_message(as_shown_in_thread(message))
 
 
 def _print_muted(session: NodeSession, result: schema.MuteList) -> None:

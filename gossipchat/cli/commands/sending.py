@@ -91,6 +91,7 @@ def say(
 @command(Section.MESSAGES, example='gossipchat reply "$ID" "Yes, at noon"')
 @id_argument
 @text_argument
+@click.option("--thread", is_flag=True, help="Reply in the message's thread.")
 @nick_option
 @token_option
 @verbatim_option
@@ -99,6 +100,7 @@ def reply(
     session: NodeSession,
     target: str,
     text: str,
+    thread: bool,
     nick: str | None,
     token: str | None,
     verbatim: bool,
@@ -108,11 +110,16 @@ def reply(
 
     The reply goes to the message's conversation, and alerts the message's sender. To
     find a message's ID, run `gossipchat history ROOM --json`.
+
+    A thread keeps its replies out of the room's timeline. A reply to a message in a
+    thread is always in that thread.
     """
     problem = _check_text(text, verbatim=verbatim)
     if problem is not None:
         raise UsageError(f"not sent: {problem}")
-    request = schema.ReplyRequest(target=target, text=text, nick=nick, token=token)
+    request = schema.ReplyRequest(
+        target=target, text=text, thread=thread, nick=nick, token=token
+    )
     _report(session, session.client.request(request), "Reply sent.")
 
 

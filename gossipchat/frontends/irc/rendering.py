@@ -335,13 +335,16 @@ def _render_attachment(
 def _render_written(
     directory: UserDirectory, message: ChatMessage, text: str, envelope: _Envelope
 ) -> RenderedMessage | None:
-    if message.reply_to is None:
+    if message.reply_to is None and message.thread is None:
         return _render_text(message, text, envelope)
     rendered = _render_text(message, text, envelope.with_tags(_reply_tags(message)))
-    if rendered is None or message.parent is None:
+    notes = ["thread"] if message.thread else []
+    if message.parent is not None:
+        # The quote has the nick of the parent's sender, whose client highlights it.
+        notes.append(f"re {message.parent.describe(directory.nick_of)}")
+    if rendered is None or not notes:
         return rendered
-    # The quote contains the nick of the parent's sender, whose client highlights it.
-    quote = f"[re {message.parent.describe(directory.nick_of)}]"
+    quote = f"[{', '.join(notes)}]"
     quoted = f"{text} {quote}" if isinstance(message.body, Emote) else f"{quote} {text}"
     return rendered._replace(without_tags=_render_text(message, quoted, envelope))
 
@@ -402,7 +405,7 @@ def _target_id(message: ChatMessage) -> str:
 
 
 def _reply_tags(message: ChatMessage) -> dict[str, str]:
-    reference = message.reply_to or message.target
+    reference = message.reply_to or message.target or message.thread
     return dict.fromkeys(sorted(REPLY_TAGS), str(reference.id)) if reference else {}
 
 

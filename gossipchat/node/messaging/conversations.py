@@ -9,7 +9,7 @@ little later, and only for the people who have a client watching.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
 
@@ -45,19 +45,23 @@ from gossipchat.node.people.read_elsewhere import ReadElsewhere
 from gossipchat.node.times import iso_time
 from gossipchat.store.handovers import StoredPositions
 from gossipchat.store.read_positions import (
+    ReadPosition,
     arrival_of,
     first_arrival_after,
     positions_parameter,
 )
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
+from gossipchat.store.rows import Level
 from gossipchat.store.unread import (
     Unread,
     UnreadQuery,
     close_gaps,
     count_unread,
+    count_unread_replies,
     marked_references,
+    newest_followed_reply,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, EntryId
 
 log = Logger()
 
@@ -91,6 +95,8 @@ class _Counted(Struct, frozen=True, kw_only=True):
 
     summary: ConversationSummary
     unread: Unread
+    replies_query: UnreadQuery
+    unread_threads: dict[EntryId, int]
     until_ms: int | None
     """The time up to which the person has read it on their other devices."""
     closed_at: int | None
@@ -215,7 +221,8 @@ class ConversationList:
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
             self._counts[conversation] = counted.unread
-            self._remember_read(conversation, counted.unread.query)
+            self._remember_read(Level.TOP, counted.unread.query)
+            self._remember_read(Level.REPLIES, counted.replies_query)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
         return {
@@ -224,20 +231,23 @@ class ConversationList:
             if self._access.can_read(conversation)
         }
 
-    def _remember_read(self, conversation: Conversation, query: UnreadQuery) -> None:
+    def _remember_read(self, level: Level, query: UnreadQuery) -> None:
         """
         Add what was read on the person's other devices to this device's ranges.
 
         The next unread count then has less to examine.
         """
+        conversation = query.conversation
         bookmark = self._preferences.bookmark(conversation)
         # The number of bookmarks is limited, so a new one is worth having only for an
         # open conversation.
         is_open = self._preferences.choices.get(OPEN, conversation).is_open
         may_write = is_open or conversation in self._preferences.bookmarks
         if may_write and query.read_positions is not None:
-            read = tuple(bookmark.ranges.union(query.read))
-            self._preferences.set_bookmark(conversation, replace(bookmark, read=read))
+            read = bookmark.ranges(level).union(query.read)
+            self._preferences.set_bookmark(
+                conversation, bookmark.with_ranges(level, read)
+            )
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationInfo:
         conversation = counted.summary.conversation
@@ -250,7 +260,9 @@ class ConversationList:
             is_archived = self._rooms.rules(conversation).is_archived
             is_moderator = self._rooms.is_operator(self._access.person, conversation)
         unread = counted.unread
+        unread_threads = counted.unread_threads
         if is_muted or is_archived:
+            unread_threads = {}
             unread = replace(unread, messages=(), mentions=())
         name = self._access.name_of(conversation)
         other = None
@@ -272,6 +284,7 @@ class ConversationList:
             is_moderator=is_moderator,
             unread=len(unread.messages),
             mentions=len(unread.mentions),
+            unread_threads={str(id): count for id, count in unread_threads.items()},
             read=unread.read_marker,
             read_until_ms=self._preferences.read_until_ms(
                 conversation, counted.until_ms
@@ -431,19 +444,24 @@ def _count(
         query = UnreadQuery(
             person=person,
             conversation=conversation,
-            read=bookmark.ranges,
+            read=bookmark.ranges(Level.TOP),
             marked=marked_references(inputs.marked.get(conversation, ())),
             devices=inputs.devices,
             part=parts.get(conversation),
         )
         elsewhere = inputs.read_elsewhere.positions(stored_positions, conversation)
-        if elsewhere and summary.newest > query.read.prefix:
-            query = replace(
-                query, read_positions=positions_parameter(reader, elsewhere)
-            )
-            query = replace(query, read=close_gaps(reader, query, summary.newest))
+        replies = replace(
+            query, within=Level.REPLIES, read=bookmark.ranges(Level.REPLIES)
+        )
+        newest_reply = newest_followed_reply(reader, replies)
+        query = _with_read_elsewhere(reader, query, elsewhere, summary.newest)
+        replies = _with_read_elsewhere(reader, replies, elsewhere, newest_reply)
         # Mutes apply only now, so that unmuting someone brings back their messages.
         query = replace(query, muted_people=inputs.muted_people)
+        replies = replace(replies, muted_people=inputs.muted_people)
+        unread_threads = {}
+        if newest_reply > replies.read.prefix or replies.marked:
+            unread_threads = count_unread_replies(reader, replies)
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)
         open_state = inputs.open_states.get(conversation, OPEN.default)
@@ -452,11 +470,23 @@ def _count(
             _Counted(
                 summary=summary,
                 unread=unread,
+                replies_query=replies,
+                unread_threads=unread_threads,
                 until_ms=latest_time(elsewhere),
                 closed_at=closed_at,
             )
         )
     return counts
+
+
+def _with_read_elsewhere(
+    reader: Reader, query: UnreadQuery, elsewhere: Sequence[ReadPosition], newest: int
+) -> UnreadQuery:
+    """Add what other devices have read to a query, up to an arrival number."""
+    if not elsewhere or newest <= query.read.prefix:
+        return query
+    query = replace(query, read_positions=positions_parameter(reader, elsewhere))
+    return replace(query, read=close_gaps(reader, query, newest))
 
 
 def _closed_at(

@@ -29,7 +29,8 @@ from gossipchat.identity.person import PersonId
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.runtime.member import RunningMember
-from gossipchat.store.reader import ConversationScope, Reader
+from gossipchat.store.reader import ConversationScope, Reader, Thread
+from gossipchat.store.rows import Level
 from gossipchat.types import BoundedDict, EntryId, FeedId, PageBound
 
 BACKFILL_TIMEOUT = 2.0
@@ -135,6 +136,7 @@ class MessageService:
         before: PageBound | None,
         limit: int,
         kinds: Sequence[MessageKind] | None,
+        within: Level | Thread | None = None,
     ) -> list[ChatMessage]:
         """
         Return a page of history, waiting briefly for missing messages to be fetched.
@@ -144,7 +146,13 @@ class MessageService:
             known_gaps: Sequence[Gap], reader: Reader
         ) -> tuple[list[ChatMessage], list[Gap]]:
             page = reader.history(
-                conversation, after, before, limit, from_oldest=bool(after), kinds=kinds
+                conversation,
+                after,
+                before,
+                limit,
+                from_oldest=bool(after),
+                kinds=kinds,
+                within=within,
             )
             return page, reader.gaps_in(page, before, limit, known_gaps, after)
 

@@ -24,6 +24,7 @@ from gossipchat.node.messaging.reading import Reading
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.preferences import Preferences
 from gossipchat.store.partition_messages import count_by_sender, has_unread, read_page
+from gossipchat.store.rows import Level
 from gossipchat.types import AuthorKey, SortPosition
 
 log = Logger()
@@ -163,14 +164,16 @@ class PersonPartitions:
                 writers.append(sender)
 
         states = await self._conversations.refresh(list(counts))
-        joined = [state for state in states if state.is_joined]
+        joined = [state for state in states if state.is_joined or state.unread_threads]
         unread = [
             await self._reading.query(
                 state.conversation,
                 lambda reader, query: has_unread(reader, side, query),
+                level,
             )
             for state in joined
-            if state.unread
+            for level in Level
+            if state.unread or state.unread_threads
         ]
         if not joined or (age_ms > MIN_SHOWN_MS and not any(unread)):
             return None

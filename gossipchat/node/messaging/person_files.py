@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from typing import Protocol
 
 from gossipchat.chat.model.attachments import Attachment, Thumbnail, clean_file_name
 from gossipchat.chat.model.bodies import Say
@@ -21,9 +22,20 @@ from gossipchat.types import EntryId
 MAX_READ_BYTES = 1 << 20
 MAX_LISTED_FILES = 1000
 
-SendSay = Callable[[Conversation, Say, EntryId | None, str | None], Awaitable[EntryId]]
-"""A function that sends a message, given its conversation, its body, the message that
-it replies to and its idempotency token."""
+
+class SendSay(Protocol):
+    """A function that sends a message with an attachment."""
+
+    def __call__(
+        self,
+        conversation: Conversation,
+        body: Say,
+        reply_to: EntryId | None,
+        token: str | None,
+        *,
+        in_thread: bool,
+    ) -> Awaitable[EntryId]:
+        """Send the message. See ``PersonView.reply``."""
 
 
 class FileReader:
@@ -142,6 +154,8 @@ class PersonFiles:
         caption: str = "",
         reply_to: EntryId | None = None,
         token: str | None = None,
+        *,
+        in_thread: bool = False,
     ) -> EntryId:
         """
         Post a finished upload as a message with an attachment, and return its ID.
@@ -155,7 +169,9 @@ class PersonFiles:
 
         def send_message(attachment: Attachment) -> Awaitable[EntryId]:
             body = Say(text=caption, attachment=attachment)
-            return self._send_say(upload.conversation, body, reply_to, token)
+            return self._send_say(
+                upload.conversation, body, reply_to, token, in_thread=in_thread
+            )
 
         return await upload.finish(send_message)
 

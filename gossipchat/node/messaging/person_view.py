@@ -64,6 +64,7 @@ from gossipchat.node.messaging.partitions import PartitionLog
 from gossipchat.node.messaging.person_files import PersonFiles
 from gossipchat.node.messaging.reading import Reading
 from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.messaging.threads import PersonThreads
 from gossipchat.node.people.choices import NOTIFY, OPEN, Choice, OpenState
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.preferences import (
@@ -72,7 +73,8 @@ from gossipchat.node.people.preferences import (
     Preferences,
 )
 from gossipchat.store.read_positions import newest_order_key
-from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader
+from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader, Thread
+from gossipchat.store.rows import Level
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention, recent_mentions
 from gossipchat.types import EntryId, PageBound, Reference
@@ -120,6 +122,7 @@ class PersonView:
         id: The person's ID.
         conversation_list: The list that the node refreshes when messages arrive.
         reading: What the person has read.
+        threads: Looks up threads.
         partitions: What the other side of a partition wrote.
         files: Sends and reads attachments.
     """
@@ -143,6 +146,7 @@ class PersonView:
         self.reading = Reading(
             access, preferences, self._messages, self.conversation_list
         )
+        self.threads = PersonThreads(access, self._messages, self.conversation_list)
         self.partitions = PersonPartitions(
             node.partitions,
             reactor,
@@ -239,7 +243,7 @@ class PersonView:
                 f"a '{body.kind}' message cannot be sent directly;"
                 " use edit(), react(), delete() or hide()"
             )
-        if isinstance(body, Written) and body.reply_to is not None:
+        if isinstance(body, Written) and (body.reply_to or body.thread):
             raise UsageError("send() does not accept a reply; use reply() instead")
         _reject_attachment(body)
         return await self._send(conversation, body, token, tags)
@@ -253,9 +257,12 @@ class PersonView:
         tags: str = "",
         *,
         conversation: Conversation | None = None,
+        in_thread: bool = False,
     ) -> EntryId:
         """
         Reply to a message, even a deleted one, in that message's conversation.
+
+        A reply to a message in a thread is always in that thread.
 
         Args:
             target: The message to answer. If it is an edit, the reply answers the
@@ -265,9 +272,13 @@ class PersonView:
             tags: See ``send``.
             conversation: The conversation that the text was written for, if known. The
                 reply is refused if the target is in another one.
+            in_thread: Whether to start or continue the target's thread. The target can
+                then be the first message of a thread although it is not available.
         """
         _reject_attachment(body)
-        return await self._reply(target, body, token, tags, conversation)
+        return await self._reply(
+            target, body, token, tags, conversation, in_thread=in_thread
+        )
 
     async def _send_with_attachment(
         self,
@@ -275,10 +286,14 @@ class PersonView:
         body: Say,
         reply_to: EntryId | None,
         token: str | None,
+        *,
+        in_thread: bool,
     ) -> EntryId:
         if reply_to is None:
             return await self._send(conversation, body, token, tags="")
-        return await self._reply(reply_to, body, token, "", conversation)
+        return await self._reply(
+            reply_to, body, token, "", conversation, in_thread=in_thread
+        )
 
     async def _reply(
         self,
@@ -287,7 +302,16 @@ class PersonView:
         token: str | None,
         tags: str,
         conversation: Conversation | None,
+        *,
+        in_thread: bool,
     ) -> EntryId:
+        if in_thread and await self.message(target) is None:
+            thread = await self.threads.find(target, conversation)
+            # Without a parent, no node holds the reply back to wait for that message.
+            reply = replace(body, reply_to=None, thread=thread.first)
+            return await self._send(
+                conversation or thread.conversation, reply, token, tags
+            )
         parent = await self.require_message(target)
         if conversation not in (None, parent.conversation):
             raise RefusedError(f"message {target} is in another conversation")
@@ -298,7 +322,8 @@ class PersonView:
                 raise _wrong_kind("reply to", edit)
         if not isinstance(parent.body, Written):
             raise _wrong_kind("reply to", parent)
-        reply = replace(body, reply_to=_reference_to(parent))
+        first = parent.thread or (_reference_to(parent) if in_thread else None)
+        reply = replace(body, reply_to=_reference_to(parent), thread=first)
         return await self._send(parent.conversation, reply, token, tags)
 
     @deferred
@@ -312,7 +337,7 @@ class PersonView:
                 raise _wrong_kind("edit", message)
             if message.sender != self.id:
                 raise self._not_own("edit", message)
-            return Edit(target=_reference_to(message), text=text)
+            return Edit(target=_reference_to(message), text=text, thread=message.thread)
 
         return await self._amend(target, build, token, tags)
 
@@ -358,7 +383,9 @@ class PersonView:
                 raise _wrong_kind("delete", message)
             if message.sender == self.id:
                 return Redaction(
-                    target=_reference_to(message), target_kind=message.kind
+                    target=_reference_to(message),
+                    target_kind=message.kind,
+                    thread=message.thread,
                 )
             refusal = self._not_own("delete", message)
             if isinstance(message.conversation, Room):
@@ -504,6 +531,7 @@ class PersonView:
         limit: int = 50,
         all_kinds: bool = False,
         after: PageBound | None = None,
+        within: Level | Thread | None = None,
     ) -> list[ChatMessage]:
         """
         Return a page of history, waiting briefly for missing messages to be fetched.
@@ -517,12 +545,19 @@ class PersonView:
             limit: The maximum number of messages.
             all_kinds: Whether to include every kind, not just those with text.
             after: Return the messages just after this one. This overrides ``before``.
+            within: The timeline or thread to read. The default is everything.
         """
         if self._access.earlier_parts(conversation):
             kinds = None if all_kinds else HISTORY_KINDS
             before = None if after else before
             return await self.span(
-                conversation, after, before, limit, oldest=bool(after), kinds=kinds
+                conversation,
+                after,
+                before,
+                limit,
+                oldest=bool(after),
+                kinds=kinds,
+                within=within,
             )
         page = await self._messages.history(
             self._access.part_of(conversation),
@@ -530,6 +565,7 @@ class PersonView:
             before=None if after else before,
             limit=min(limit, MAX_PAGE_SIZE),
             kinds=None if all_kinds else HISTORY_KINDS,
+            within=within,
         )
         self._access.require(conversation)
         return self._still_readable(page)
@@ -543,6 +579,7 @@ class PersonView:
         limit: int,
         oldest: bool,
         kinds: Sequence[MessageKind] | None,
+        within: Level | Thread | None = None,
     ) -> list[ChatMessage]:
         """
         Return the stored messages between two exclusive bounds, oldest first.
@@ -558,6 +595,7 @@ class PersonView:
             limit: The maximum number of messages.
             oldest: Whether to return the oldest messages in the range or the newest.
             kinds: The kinds of message to include, or None for all.
+            within: See ``history``.
         """
         earlier = self._access.earlier_parts(conversation)
         scopes = [self._access.part_of(conversation), *earlier]
@@ -570,7 +608,13 @@ class PersonView:
             page = []
             for scope in scopes:
                 page += reader.history(
-                    scope, after, before, limit, from_oldest=oldest, kinds=kinds
+                    scope,
+                    after,
+                    before,
+                    limit,
+                    from_oldest=oldest,
+                    kinds=kinds,
+                    within=within,
                 )
             page.sort(key=lambda message: message.position)
             return page[:limit] if oldest else page[-limit:]

@@ -30,13 +30,16 @@ from gossipchat.node.people.preferences import (
 )
 from gossipchat.store.handovers import StoredPositions
 from gossipchat.store.read_positions import positions_parameter
-from gossipchat.store.reader import PartialRoom, Reader
+from gossipchat.store.reader import PartialRoom, Reader, Thread
+from gossipchat.store.rows import Level
 from gossipchat.store.unread import (
     UnreadQuery,
+    all_marked_messages,
     close_gaps,
     first_unread,
     marked_messages,
     marked_references,
+    stretches_of,
     unread_among,
 )
 from gossipchat.types import SortPosition
@@ -80,32 +83,55 @@ class Reading:
         self, conversation: Conversation, numbers: Collection[int]
     ) -> None:
         """Mark the messages with the given arrival numbers as read."""
-        await self._mark(conversation, Ranges().union(Ranges((n, n) for n in numbers)))
+        self._access.require(conversation)
+        by_level = await self._messages.read(lambda reader: reader.by_level(numbers))
+        for level, seen in by_level.items():
+            await self._mark(
+                conversation, level, Ranges().union(Ranges((n, n) for n in seen))
+            )
 
     @deferred
     async def mark_read(self, conversation: Conversation, n: int | None = None) -> None:
-        """Dismiss the messages up to an arrival number, or all of a conversation."""
-        await self._mark(conversation, span(1, MAX_SEQ if n is None else n))
+        """Dismiss a timeline's messages up to an arrival number, or all of them."""
+        await self._mark(conversation, Level.TOP, span(1, MAX_SEQ if n is None else n))
+
+    @deferred
+    async def mark_thread_read(self, thread: Thread, n: int | None = None) -> None:
+        """Dismiss a thread's replies up to an arrival number, or all of them."""
+
+        def find(reader: Reader, query: UnreadQuery) -> Ranges:
+            return stretches_of(reader, query, thread).within(
+                1, MAX_SEQ if n is None else n
+            )
+
+        numbers = await self.query(thread.conversation, find, Level.REPLIES)
+        await self._mark(thread.conversation, Level.REPLIES, numbers)
 
     @deferred
     async def mark_read_until(self, conversation: Conversation, wall_ms: int) -> None:
         """
         Dismiss the messages up to a time, as an IRC client's read marker does.
 
-        Such a marker says nothing about a late message that arrived after that time.
+        Such a marker says nothing about a late message that arrived after that time. It
+        does cover thread replies, because IRC shows them among the other messages.
         """
         self._access.require(conversation)
         n, _ = await self._messages.read(
             lambda reader: reader.last_arrival(conversation, None, wall_ms)
         )
-        await self._mark(conversation, span(1, n), until_ms=wall_ms)
+        await self._mark(conversation, Level.TOP, span(1, n), until_ms=wall_ms)
+        await self._mark(conversation, Level.REPLIES, span(1, n))
 
     @deferred
     async def mark_all_read(self) -> None:
-        """Dismiss the unread messages in all the conversations of the person's list."""
+        """Dismiss the unread messages in all the person's conversations and threads."""
         for state in await self._conversations.refresh():
             if state.is_joined and state.unread:
                 await self.mark_read(state.conversation, state.newest)
+            if state.unread_threads:
+                await self._mark(
+                    state.conversation, Level.REPLIES, span(1, state.newest)
+                )
 
     @deferred
     async def mark_unread(self, message: ChatMessage) -> None:
@@ -113,7 +139,7 @@ class Reading:
         conversation = message.conversation
         if not isinstance(message.body, Written) or message.redacted:
             raise RefusedError(f"message {message.id} has no text to read")
-        marked = await self.query(conversation, marked_messages)
+        marked = await self.query(conversation, all_marked_messages)
         keys = {each.sort_key for each in [*marked, message]}
         if len(keys) > MAX_MARKED_UNREAD:
             raise RefusedError(
@@ -125,12 +151,17 @@ class Reading:
 
     @deferred
     async def first_unread(
-        self, conversation: Conversation, before: SortPosition | None, limit: int
+        self,
+        conversation: Conversation,
+        before: SortPosition | None,
+        limit: int,
+        within: Level | Thread = Level.TOP,
     ) -> list[ChatMessage]:
         """Return the first unread messages, optionally those before a position."""
         page = await self.query(
             conversation,
             lambda reader, query: first_unread(reader, query, before, limit),
+            within,
         )
         return list(map(self._access.limit_quote, page))
 
@@ -139,9 +170,12 @@ class Reading:
         """Return the arrival numbers of those of some messages that are unread."""
         numbers = [message.n for message in messages]
         unread: set[int] = set()
-        for conversation in {message.conversation for message in messages}:
+        places = {(message.conversation, Level.of(message)) for message in messages}
+        for conversation, level in places:
             unread |= await self.query(
-                conversation, lambda reader, query: unread_among(reader, query, numbers)
+                conversation,
+                lambda reader, query: unread_among(reader, query, numbers),
+                level,
             )
         return unread
 
@@ -153,7 +187,10 @@ class Reading:
         return self._preferences.read_until_ms(conversation, latest_time(elsewhere))
 
     async def query(
-        self, conversation: Conversation, run: Callable[[Reader, UnreadQuery], T]
+        self,
+        conversation: Conversation,
+        run: Callable[[Reader, UnreadQuery], T],
+        within: Level | Thread = Level.TOP,
     ) -> T:
         """Run a query about the unread messages on the store's reader thread."""
         part = self._access.part_of(conversation)
@@ -162,7 +199,10 @@ class Reading:
         query = UnreadQuery(
             person=self._access.person,
             conversation=conversation,
-            read=bookmark.ranges,
+            within=within,
+            read=bookmark.ranges(
+                within if isinstance(within, Level) else Level.REPLIES
+            ),
             marked=marked_references(self._marked(conversation)),
             muted_people=self._preferences.muted_people,
             part=part if isinstance(part, PartialRoom) else None,
@@ -179,25 +219,34 @@ class Reading:
         return result
 
     async def _mark(
-        self, conversation: Conversation, numbers: Ranges, until_ms: int | None = None
+        self,
+        conversation: Conversation,
+        level: Level,
+        numbers: Ranges,
+        until_ms: int | None = None,
     ) -> None:
         def extend(
             reader: Reader, query: UnreadQuery
         ) -> tuple[Ranges, int | None, set[str]]:
             newest, _ = reader.last_arrival(conversation, None, None)
             read = query.read.union(numbers.within(1, newest))
-            read = close_gaps(reader, replace(query, read=read), newest)
-            _, prefix_ms = reader.last_arrival(conversation, read.prefix, None)
+            prefix_ms = None
+            if level is Level.TOP:
+                read = close_gaps(reader, replace(query, read=read), newest)
+                _, prefix_ms = reader.last_arrival(conversation, read.prefix, None)
+            else:
+                # The person may yet come to follow the threads of later replies.
+                read = close_gaps(reader, replace(query, read=read), read.highest)
             marked = marked_messages(reader, query)
             return read, prefix_ms, {m.sort_key for m in marked if numbers.covers(m.n)}
 
-        read, prefix_ms, unmarked = await self.query(conversation, extend)
+        read, prefix_ms, unmarked = await self.query(conversation, extend, level)
         # Another request may have changed the preferences during the query.
         bookmark = self._preferences.bookmark(conversation)
-        read = _limit_ranges(read.union(bookmark.ranges), keep=numbers)
+        read = _limit_ranges(read.union(bookmark.ranges(level)), keep=numbers)
         times = (prefix_ms if until_ms is None else until_ms, bookmark.read_until_ms)
         latest_ms = max(filter(is_usable_time, times), default=None)
-        updated = replace(bookmark, read=tuple(read), read_until_ms=latest_ms)
+        updated = replace(bookmark.with_ranges(level, read), read_until_ms=latest_ms)
         if updated != bookmark:
             updated = replace(updated, revision=bookmark.revision + 1)
             self._preferences.set_bookmark(conversation, updated)

@@ -36,6 +36,7 @@ from gossipchat.node.people.choices import (
 )
 from gossipchat.node.people.read_elsewhere import ReadElsewhere
 from gossipchat.store.read_positions import ReadPosition
+from gossipchat.store.rows import Level
 
 MAX_MUTED = 1000
 
@@ -61,15 +62,22 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The ``OpenState.closed_order_key`` that ``closed_at`` belongs to."""
     read: tuple[tuple[int, int], ...] = ()
     """The ranges of arrival numbers that the person has read, on any device."""
+    read_replies: tuple[tuple[int, int], ...] = ()
+    """The same for the replies in threads, to which ``read`` does not apply."""
     revision: int = 0
     """Increases when the person reads on this device, which then tells the others."""
     read_until_ms: int | None = None
     """The time up to which everything is read, which is what IRC clients use."""
 
-    @property
-    def ranges(self) -> Ranges:
-        """The arrival numbers of the messages that have been read."""
-        return Ranges(self.read)
+    def ranges(self, level: Level) -> Ranges:
+        """Return the arrival numbers of the messages on a level that have been read."""
+        return Ranges(self.read if level is Level.TOP else self.read_replies)
+
+    def with_ranges(self, level: Level, ranges: Ranges) -> Bookmark:
+        """Return a copy in which other messages on a level have been read."""
+        if level is Level.TOP:
+            return replace(self, read=tuple(ranges))
+        return replace(self, read_replies=tuple(ranges))
 
 
 def is_usable_time(until_ms: int | None) -> TypeGuard[int]:
@@ -302,8 +310,8 @@ class PreferenceFiles:
 
 
 def _limited_to(bookmark: Bookmark, last_n: int) -> Bookmark:
-    if bookmark.ranges.highest > last_n:
-        bookmark = replace(bookmark, read=())
+    if any(bookmark.ranges(level).highest > last_n for level in Level):
+        bookmark = replace(bookmark, read=(), read_replies=())
     if bookmark.closed_at is not None and bookmark.closed_at > last_n:
         bookmark = replace(bookmark, closed_at=0)
     return bookmark

@@ -29,7 +29,7 @@ from gossipchat.chat.model.conversation import (
     Conversation,
 )
 from gossipchat.errors import GossipChatError
-from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.log.ranges import Ranges
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.people.preferences import Preferences
 from gossipchat.node.people.read_elsewhere import (
@@ -40,6 +40,7 @@ from gossipchat.node.people.read_elsewhere import (
 )
 from gossipchat.store.read_positions import advance_position
 from gossipchat.store.reader import Reader
+from gossipchat.store.rows import Level
 from gossipchat.types import BoundedDict
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ class SharedPreferences:
         """The subjects of the conversations whose read positions may have changed."""
         self._outgoing: dict[bytes, bytes] = {}
         self._outgoing_choices: dict[bytes, SharedItem] = {}
-        self._covered = BoundedDict[tuple[Conversation, int], Ranges]()
+        self._covered = BoundedDict[tuple[Conversation, int], dict[Level, Ranges]]()
         """A cache of what had been read at each conversation's published revision."""
         self._is_comparing = False
         self._is_stopped = False
@@ -196,17 +197,15 @@ class SharedPreferences:
         header = previous.header
         if bookmark.revision in (0, header.revision):
             return
-        read = bookmark.ranges
-        # The numbers start over if the database has been replaced.
-        marker = header.marker if header.marker <= read.prefix else 0
-        covered = self._covered.pop((conversation, header.revision), NO_RANGES)
+        read = {level: bookmark.ranges(level) for level in Level}
+        covered = self._covered.pop((conversation, header.revision), {})
         pages = await self._read(
             lambda reader: advance_position(
                 reader,
                 conversation,
                 previous,
                 read,
-                covered=span(1, marker).union(covered),
+                covered=covered,
                 until_ms=bookmark.read_until_ms,
                 revision=bookmark.revision,
             )

@@ -64,8 +64,11 @@ def nodes(wired: NamespaceLab) -> list[NodeProcess]:
     return started
 
 
-def unread(node: NodeProcess, room: str = "lobby") -> list[str]:
-    return [each["text"] for each in node.stream("unread", room=room, limit=1000)]
+def unread(
+    node: NodeProcess, room: str = "lobby", thread: str | None = None
+) -> list[str]:
+    messages = node.stream("unread", room=room, thread=thread, limit=1000)
+    return [each["text"] for each in messages]
 
 
 class Run:
@@ -82,6 +85,16 @@ class Run:
         self.hidden: dict[Browser, str] = {}
         self.numbers = count()
         self.rooms = dict.fromkeys(browsers, "lobby")
+        # Anna follows a thread in each room, because she has started it.
+        anna = browsers[0].node
+        self.threads = {
+            room: anna.request("say", room=room, text="hi")["id"] for room in ROOMS
+        }
+        lab.wait_for_each(
+            [bert, browsers[1].node],
+            lambda node: all(node.history(room) for room in ROOMS),
+            "the first messages",
+        )
         for ui in browsers:
             ui.resize(900, 500)
             ui.driver.execute_script(RECORD_SHOWN)
@@ -94,6 +107,7 @@ class Run:
             self.scroll: 4,
             self.press: 3,
             self.switch_room: 2,
+            self.open_thread: 2,
             self.hide: 1,
             self.skip: 1,
             self.dismiss: 0.4,
@@ -108,9 +122,14 @@ class Run:
         texts = [f"m{next(self.numbers)}x" for _ in range(self.rng.choice([1, 4, 25]))]
         room = self.rng.choice([*ROOMS, self.rooms[ui]])
         node, nick = self.rng.choice([(self.bert, "bert"), (ui.node, "bot")])
+        share_of_replies = self.rng.choice([0, 0.5, 1])
+        in_thread = {"target": self.threads[room], "thread": True}
         with node.connect() as client:
             for text in texts:
-                client.request("say", room=room, text=text, nick=nick)
+                if self.rng.random() < share_of_replies:
+                    client.request("reply", text=text, nick=nick, **in_thread)
+                else:
+                    client.request("say", room=room, text=text, nick=nick)
 
     def skip(self, ui: Browser) -> None:
         """Open a room with a backlog, and stay at its end until that has been read."""
@@ -150,11 +169,28 @@ class Run:
     def switch_room(self, ui: Browser) -> None:
         self.rooms[ui] = self.rng.choice(ROOMS)
         open_conversation(ui, self.rooms[ui])
+        ui.wait_for(lambda: not ui.texts(".thread-place"), "the timeline")
+
+    def open_thread(self, ui: Browser) -> None:
+        """Open a thread from its first message, which may be far above the screen."""
+        self.switch_room(ui)
+        script = """
+            document.querySelector(".message-list").scrollTop = 0;
+            const selector = `.message[data-id="${arguments[0]}"]`;
+            document.querySelector(selector)?.focus();
+            const button = document.querySelector(`${selector} [aria-label$=thread]`);
+            button?.click();
+            return Boolean(button);
+        """
+        thread = self.threads[self.rooms[ui]]
+        ui.wait_for(lambda: ui.driver.execute_script(script, thread), "its button")
 
     def dismiss(self, ui: Browser) -> None:
+        self.switch_room(ui)
         ui.say("/read")
         ui.wait_for_text(f"Marked #{self.rooms[ui]} as read")
-        self.accounted_for.update(self.stored(ui.node, self.rooms[ui]))
+        timeline = ui.node.history(self.rooms[ui])
+        self.accounted_for.update(each["text"] for each in timeline)
         keys(ui, Keys.ESCAPE)
 
     def hide(self, ui: Browser) -> None:
@@ -192,7 +228,7 @@ class Run:
         self.accounted_for.update(ui.driver.execute_async_script(script))
 
     def stored(self, node: NodeProcess, room: str) -> set[str]:
-        history = node.stream("history", room=room, limit=1000)
+        history = node.stream("history", room=room, limit=1000, all=True)
         return {each["text"] for each in history if not each.get("is_own")}
 
     def check(self) -> int:
@@ -203,6 +239,7 @@ class Run:
             for room in ROOMS:
                 stored = self.stored(ui.node, room)
                 remaining = unread(ui.node, room)
+                remaining += unread(ui.node, room, self.threads[room])
                 read |= stored.difference(remaining)
                 total += len(remaining)
         # This comes second, so that it covers everything that the nodes were told.
@@ -245,16 +282,20 @@ def test_every_message_was_shown_or_dismissed_or_is_still_unread(
         for room in ROOMS:
             open_conversation(ui, room)
             while remaining := unread(anna, room):
-                step_to_next_unread(ui, room, remaining[0])
+                step_to_next_unread(ui, room, None, remaining[0])
+        # Alt-A must lead to the threads.
+        for room, thread in run.threads.items():
+            while remaining := unread(anna, room, thread):
+                step_to_next_unread(ui, room, thread, remaining[0])
         wired.wait_for(lambda: run.check() == 0, "both devices have read everything")
         # The tab that hides the web UI has no icon.
         assert not [each for each in ui.console_errors() if "favicon.ico" not in each]
 
 
-def step_to_next_unread(ui: Browser, room: str, text: str) -> None:
+def step_to_next_unread(ui: Browser, room: str, thread: str | None, text: str) -> None:
     def is_read() -> bool:
-        keys(ui, "u", holding=Keys.ALT)
-        return text not in unread(ui.node, room)
+        keys(ui, "a" if thread else "u", holding=Keys.ALT)
+        return text not in unread(ui.node, room, thread)
 
     ui.wait_for(is_read, f"{text} is read")
 

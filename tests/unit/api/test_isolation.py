@@ -74,7 +74,8 @@ PROBES: dict[str, list[JsonObject]] = {
     "notice": [IN_ROOM],
     "topic": [IN_ROOM],
     "edit": [AT_MESSAGE, AT_MESSAGE | {"nick": "vera"}],
-    "reply": [AT_MESSAGE, AT_MESSAGE | {"nick": "vera"}],
+    "threads": [{}],
+    "reply": [AT_MESSAGE, AT_MESSAGE | {"thread": True}, AT_MESSAGE | {"nick": "vera"}],
     "react": [AT_MESSAGE],
     "unreact": [AT_MESSAGE],
     "redact": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
@@ -89,6 +90,8 @@ PROBES: dict[str, list[JsonObject]] = {
         {"room": "@vera", "since": 0, "follow": True},
     ],
     "history": [
+        {"thread": MESSAGE},
+        {"room": "#lobby", "thread": MESSAGE},
         {"room": ROOM, "all": True},
         {"room": ROOM, "oldest": True},
         {"room": "@bob", "all": True},
@@ -129,7 +132,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "read": [{"room": ROOM, "n": 1000}, {"room": ROOM, "seen": [1]}],
     "read_all": NO_FIELDS,
     "mark_unread": [{"target": MESSAGE}],
-    "unread": [{"room": ROOM}],
+    "unread": [{"room": ROOM}, {"room": "#lobby", "thread": MESSAGE}],
     "count_unread": [{"room": ROOM}, {"room": "#lobby", "before": MESSAGE}],
     "partitions": FOLLOW,
     "partition_messages": [

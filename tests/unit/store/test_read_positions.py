@@ -25,6 +25,7 @@ from gossipchat.store.read_positions import (
     advance_position,
     positions_parameter,
 )
+from gossipchat.store.rows import Level
 from gossipchat.store.unread import UnreadQuery, count_unread
 from tests.unit.store.builders import (
     BOB_ID,
@@ -56,8 +57,8 @@ class Devices:
             self.laptop.reader,
             LOBBY,
             previous,
-            read,
-            covered=span(1, previous.header.marker),
+            {Level.TOP: read},
+            covered={},
             until_ms=0,
             revision=1,
         )
@@ -188,6 +189,6 @@ def test_largest_page_fits_into_a_shared_item(last: int) -> None:
     unread = Ranges((seq, seq) for seq in range(last - 4 * MAX_GAPS, last, 2))
     largest = FeedPosition.of(last, MAX_ORDER_KEY, unread)
     feeds = {number.to_bytes(10): largest for number in range(FEEDS_PER_PAGE)}
-    page = Page(2**53, MAX_SEQ, MAX_WALL_MS, MAX_ORDER_KEY, MAX_SEQ, feeds)
+    page = Page(2**53, MAX_SEQ, MAX_WALL_MS, MAX_ORDER_KEY, MAX_SEQ, MAX_SEQ, feeds)
 
     assert len(msgpack.encode(page)) <= MAX_VALUE_BYTES

@@ -1,13 +1,16 @@
 """Tests that the full-screen mode marks as read only what it has shown."""
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from itertools import count
 from random import Random
 
 import pytest
 
+from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.store.rows import Level
 from gossipchat.store.unread import MAX_COUNT
 from gossipchat.types import RoomName
 from tests.unit.node.devices import Device, Devices, result_of
@@ -18,7 +21,16 @@ ROOMS = (LOBBY, PublicRoom(RoomName("#ops")))
 
 KEYS = (
     *("page up", "page down", "wheel up", "wheel down", "end"),
-    *("meta 1", "meta 2", "meta a", "meta u", "focus out", "focus in", "focus in"),
+    *(
+        "meta 1",
+        "meta 2",
+        "meta a",
+        "meta u",
+        "esc",
+        "focus out",
+        "focus in",
+        "focus in",
+    ),
 )
 
 
@@ -93,6 +105,36 @@ def test_message_that_is_marked_as_unread_stays_so_until_the_next_visit(
     assert team.laptop.state(LOBBY).unread == 0
 
 
+def test_thread_is_started_counted_and_opened_from_the_list_and_from_search(
+    team: Devices,
+) -> None:
+    laptop, bert, _ = team.all
+    first = bert.say(LOBBY, "lunch?")
+    laptop.pull(bert)
+    ui = ScreenDriver(laptop)
+
+    ui.press(*"draft", "meta s", "enter")
+    ui.type("yes")
+    settle(ui)
+    assert "Thread in #lobby" in ui.rows[0]
+    ui.press("esc")
+    bert.pull(laptop)
+    result_of(bert.owner.reply(first, Say(text="at noon"), in_thread=True))
+    laptop.pull(bert)
+    settle(ui)
+    assert ui.session.draft.text == "draft"
+    assert ui.body[-1].endswith("└ 2 replies from bert, anna")
+    assert any("1 new reply in threads" in row for row in ui.body)
+
+    for keys in (["meta t"], ["ctrl r", *"noon"]):
+        ui.press(*keys)
+        ui.press("enter")
+        settle(ui)
+        assert ui.body[-1] == "<bert> at noon"
+        assert laptop.state(LOBBY).unread_threads == {}
+        ui.press("esc")
+
+
 class Run:
     """Anna's two terminals, and a record of every message that either has shown."""
 
@@ -102,6 +144,10 @@ class Run:
         self.devices = [team.laptop, team.link("desk")]
         self.accounted_for: set[str] = set()
         self.numbers = count()
+        # Anna follows the threads, because she has started them.
+        self.threads = [team.laptop.say(room, "hi") for room in (*ROOMS, LOBBY)]
+        for device in team.all[1:]:
+            device.pull(team.laptop)
         self.terminals = []
         for device in self.devices:
             for room in ROOMS:
@@ -120,14 +166,20 @@ class Run:
         rng = self.rng
         ui = rng.choice(self.terminals)
         action = rng.choices(
-            ["write", "connect", "key", "send", "search", "dismiss"],
-            weights=[4, 5, 10, 1, 1, 0.3],
+            ["write", "connect", "key", "send", "search", "thread", "dismiss"],
+            weights=[4, 5, 10, 1, 1, 2, 0.3],
         )[0]
         if action == "write":
             writer, room = rng.choice(self.writers), rng.choice(ROOMS)
+            thread = rng.choice(self.threads)
+            share_of_replies = rng.choice([0, 0.5, 1])
             for _ in range(rng.choice([1, 3, 20])):
                 lines = "\nmore" * rng.choice([0, 0, 0, 0, 2, 15])
-                writer.say(room, f"m{next(self.numbers)}x{lines}")
+                body = Say(text=f"m{next(self.numbers)}x{lines}")
+                if rng.random() < share_of_replies:
+                    result_of(writer.owner.reply(thread, body, in_thread=True))
+                else:
+                    result_of(writer.owner.send(room, body))
             writer.settle(rng.choice([5, 20]))
         elif action == "connect":
             # Nodes that do not pull from each other are partitioned.
@@ -142,9 +194,17 @@ class Run:
         elif action == "search":
             self.press(ui, "ctrl r", *f"m{rng.randrange(10)}")
             self.press(ui, "enter")
+        elif action == "thread":
+            self.press(ui, "meta t")
+            self.press(ui, "enter")
         else:
             room = PublicRoom(RoomName(ui.session.current.name))
-            self.accounted_for.update(self.stored(self.device_of(ui), room))
+            history = result_of(self.device_of(ui).owner.history(room, limit=10_000))
+            self.accounted_for.update(
+                message.text.split()[0]
+                for message in history
+                if (message.thread and str(message.thread.id)) == ui.session.thread
+            )
             self.press(ui, *"/read", "enter")
 
     def device_of(self, ui: ScreenDriver) -> Device:
@@ -158,11 +218,18 @@ class Run:
         total = 0
         for device in self.devices:
             for room in ROOMS:
-                first = result_of(device.owner.reading.first_unread(room, None, 1000))
-                unread = {message.text.split()[0] for message in first}
+                find = device.owner.reading.first_unread
+                top = result_of(find(room, None, 1000))
+                replies = result_of(find(room, None, 1000, Level.REPLIES))
+                unread = {message.text.split()[0] for message in [*top, *replies]}
                 missed = self.stored(device, room) - self.accounted_for - unread
                 assert not missed, f"{device.name} has lost track of {missed}"
-                assert device.state(room).unread == min(len(unread), MAX_COUNT)
+                state = device.state(room)
+                assert state.unread == min(len(top), MAX_COUNT)
+                counts = Counter(str(each.thread.id) for each in replies if each.thread)
+                assert state.unread_threads == {
+                    id: min(count, MAX_COUNT) for id, count in counts.items()
+                }
                 total += len(unread)
         return total
 
@@ -188,7 +255,9 @@ def test_every_message_was_shown_or_dismissed_or_is_still_unread(
     ui = run.terminals[0]
     run.press(ui, "focus in")
     for _ in range(4 * steps):
-        if not any(laptop.state(room).unread for room in ROOMS):
+        if not any(
+            each.unread or each.unread_threads for each in map(laptop.state, ROOMS)
+        ):
             break
         run.press(ui, "meta a")
         run.press(ui, "page down")

@@ -30,6 +30,26 @@ def parents(line: str) -> list[str | None]:
     return [tags.get(name) for name in REPLY_TAGS]
 
 
+def test_thread_reply_is_shown_as_a_reply_and_an_answer_stays_in_the_thread(
+    server: Server,
+) -> None:
+    anna = join(server, "anna", "message-tags")
+    basic = join(server, "dora")
+    server.receive_remote("clara", "lunch?")
+    first = server.node.stored_messages[-1].id
+    bert = server.account("bert")
+    answer = result_of(bert.reply(first, Say(text="yes"), in_thread=True))
+    server.advance()
+
+    assert parents(anna.receive()[-1]) == [str(first)] * 2
+    assert texts(basic.receive())[-1] == "[thread, re clara: lunch?] yes"
+
+    anna.send(f"@+reply={answer} PRIVMSG #lobby :me too")
+    thread = server.node.stored_messages[-1].thread
+    assert thread is not None
+    assert thread.id == first
+
+
 @pytest.mark.parametrize("tag", REPLY_TAGS)
 def test_reply_is_relayed_with_tags_or_as_a_quote_depending_on_the_client(
     server: Server, tag: str

@@ -3,7 +3,12 @@
 import { list } from "../api/client.js";
 import { openHelp, openPeople } from "../lazy.js";
 import { rememberConversation } from "../state/conversations.js";
-import { openNetworkPanel, showConversation, showMentions } from "../state/navigation.js";
+import {
+  openNetworkPanel,
+  showConversation,
+  showMentions,
+  showThreads,
+} from "../state/navigation.js";
 import { signal } from "../vendor/preact.js";
 import { draftOf } from "./draft.js";
 import { openSearch } from "./search.js";
@@ -22,6 +27,7 @@ const CLIENT_ACTIONS = {
   cluster: () => openNetworkPanel(),
   people: () => openPeople(),
   mentions: () => showMentions(),
+  threads: () => showThreads(),
   upload: chooseFiles,
 };
 

@@ -36,13 +36,13 @@ export const canEdit = (message) =>
   Boolean(message.is_own && !message.redacted && !message.summary);
 
 /**
- * The composer must be keyed by its conversation, so that not even the browser's undo
- * history carries text from one conversation to another.
+ * The composer must be keyed by its conversation and thread, so that not even the browser's undo
+ * history carries text from one to another.
  *
- * @param {{conversation: ConversationInfo}} props
+ * @param {{conversation: ConversationInfo, thread: string | null}} props
  */
-export function Composer({ conversation }) {
-  const draft = draftOf(conversation.id);
+export function Composer({ conversation, thread }) {
+  const draft = draftOf(conversation.id, thread);
   const boxRef = useRef(/** @type {HTMLTextAreaElement | null} */ (null));
   const box = () => /** @type {HTMLTextAreaElement} */ (boxRef.current);
   const [completion, setCompletion] = useState(/** @type {Completion | null} */ (null));
@@ -67,7 +67,7 @@ export function Composer({ conversation }) {
     if (draft.notice.value?.isError) draft.notice.value = null;
     setCompletion(complete(value.slice(0, selectionStart), conversation.id));
     // A command may be addressed to someone else, which is nobody's business here.
-    if (value.trim() && !value.trimStart().startsWith("/") && !isEditing)
+    if (value.trim() && !value.trimStart().startsWith("/") && !isEditing && !thread)
       reportTyping(conversation.id);
   }
 
@@ -112,7 +112,7 @@ export function Composer({ conversation }) {
     if (hasFiles && !COMMAND.test(draft.text.value)) sendFiles(draft);
     else if (draft.text.value.trim()) sendDraft(draft);
     else return;
-    if (!isEditing) jumpToLatest(conversation.id);
+    if (!isEditing) jumpToLatest(conversation.id, thread);
   }
 
   /** @param {KeyboardEvent} event */
@@ -144,7 +144,7 @@ export function Composer({ conversation }) {
       send();
     } else if (event.key === "ArrowUp" && draft.isEmpty) {
       event.preventDefault();
-      draft.setEditing(timelineOf(conversation.id).messages.findLast(canEdit) ?? null);
+      draft.setEditing(timelineOf(conversation.id, thread).messages.findLast(canEdit) ?? null);
     } else if (event.key === "PageUp" || event.key === "PageDown") {
       event.preventDefault();
       const list = document.querySelector(".message-list");
@@ -152,7 +152,8 @@ export function Composer({ conversation }) {
     }
   }
 
-  const label = isEditing ? "Edit message" : `Message ${safeName(conversation.name)}`;
+  const purpose = thread ? "Reply in thread" : `Message ${safeName(conversation.name)}`;
+  const label = isEditing ? "Edit message" : purpose;
   return html`<div class="composer">
     <${Notice} draft=${draft} />
     <${DraftMode} draft=${draft} />

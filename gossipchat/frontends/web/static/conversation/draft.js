@@ -1,10 +1,11 @@
 /**
- * The unsent text of each conversation, which is stored in the browser on every change.
+ * The unsent text of each conversation and thread, which is stored in the browser on every change.
  *
  * A draft belongs to one conversation for its whole life, so its text cannot be sent to
  * another. An edit has separate text, so editing never overwrites a new message.
  */
 
+import { placeKey } from "../state/navigation.js";
 import { load, onStoredByOtherTab, store } from "../state/storage.js";
 import { batch, signal } from "../vendor/preact.js";
 import { onMessage } from "./messages.js";
@@ -23,10 +24,14 @@ const MAX_FILES = 20;
 /** @type {Map<string, Draft>} */
 const drafts = new Map();
 
-/** @param {string} conversationId */
-export function draftOf(conversationId) {
-  const draft = drafts.get(conversationId) ?? new Draft(conversationId);
-  drafts.set(conversationId, draft);
+/**
+ * @param {string} conversationId
+ * @param {string | null} [thread]
+ */
+export function draftOf(conversationId, thread = null) {
+  const key = placeKey(conversationId, thread);
+  const draft = drafts.get(key) ?? new Draft(conversationId, thread);
+  drafts.set(key, draft);
   return draft;
 }
 
@@ -42,9 +47,16 @@ export class Draft {
   /** Why the text was not sent, or what the last slash command printed. */
   notice = signal(/** @type {{text: string, isError: boolean} | null} */ (null));
 
-  /** @param {string} conversationId */
-  constructor(conversationId) {
+  #place;
+
+  /**
+   * @param {string} conversationId
+   * @param {string | null} thread
+   */
+  constructor(conversationId, thread) {
     this.conversationId = conversationId;
+    this.thread = thread;
+    this.#place = placeKey(conversationId, thread);
     this.restore();
   }
 
@@ -84,8 +96,8 @@ export class Draft {
   /** Read the draft from the browser's storage. */
   restore() {
     batch(() => {
-      this.editing.value = load(`editing ${this.conversationId}`);
-      this.replyingTo.value = load(`replying ${this.conversationId}`);
+      this.editing.value = load(`editing ${this.#place}`);
+      this.replyingTo.value = load(`replying ${this.#place}`);
       this.text.value = load(this.#textKey) ?? this.editing.peek()?.text ?? "";
     });
   }
@@ -110,7 +122,7 @@ export class Draft {
         isError: false,
       };
     }
-    store(`editing ${this.conversationId}`, message && { id: message.id, text: message.text });
+    store(`editing ${this.#place}`, message && { id: message.id, text: message.text });
     this.restore();
   }
 
@@ -121,7 +133,7 @@ export class Draft {
 
   /** @param {ReplyTarget | null} message */
   setReplyingTo(message) {
-    store(`replying ${this.conversationId}`, message && { id: message.id, sender: message.sender });
+    store(`replying ${this.#place}`, message && { id: message.id, sender: message.sender });
     this.setEditing(null);
   }
 
@@ -161,7 +173,7 @@ export class Draft {
 
   get #textKey() {
     const editing = this.editing.peek();
-    return editing ? `edit ${editing.id}` : `draft ${this.conversationId}`;
+    return editing ? `edit ${editing.id}` : `draft ${this.#place}`;
   }
 }
 
@@ -174,6 +186,9 @@ onStoredByOtherTab(() => {
 onMessage(({ updated }) => {
   if (!updated?.redacted || !updated.is_own) return;
   store(`edit ${updated.id}`, null);
-  const draft = draftOf(updated.conversation);
-  if (draft.editing.peek()?.id === updated.id) draft.discardEdit();
+  // The first message of a thread can be edited in the timeline or in the thread.
+  for (const thread of [null, updated.thread ?? updated.id]) {
+    const draft = draftOf(updated.conversation, thread);
+    if (draft.editing.peek()?.id === updated.id) draft.discardEdit();
+  }
 });

@@ -2,10 +2,12 @@
 
 import { connectionState, greeting } from "../api/client.js";
 import { feedOf } from "../network/receipts.js";
+import { unreadIn } from "../state/conversations.js";
 import {
   currentScreen,
   isConversationVisible,
-  readingConversationId,
+  placeKey,
+  readingPlace,
 } from "../state/navigation.js";
 import { Button } from "../ui/button.js";
 import { formatCount, formatDay, safeName } from "../ui/format.js";
@@ -28,19 +30,19 @@ import { firstKeyInView, skipped } from "./unread-bar.js";
 const HIGHLIGHT_MS = 2500;
 
 /**
- * This component must be keyed by its conversation.
+ * This component must be keyed by its conversation and thread.
  *
- * @param {{conversation: ConversationInfo}} props
+ * @param {{conversation: ConversationInfo, thread: string | null}} props
  */
-export function MessageList({ conversation }) {
-  const timeline = useMemo(() => timelineOf(conversation.id), [conversation.id]);
+export function MessageList({ conversation, thread }) {
+  const timeline = useMemo(() => timelineOf(conversation.id, thread), [conversation.id]);
   timeline.revision.track();
   // On a phone, the list of messages stays mounted behind the list of conversations.
   useLayoutEffect(() => {
     if (isConversationVisible.value && connectionState.peek() === "open")
-      openTimeline(conversation.id).catch(showBackgroundError);
+      openTimeline(conversation.id, thread).catch(showBackgroundError);
   }, [conversation.id, currentScreen.value === "list"]);
-  const { listRef, isAtEnd, handleScroll } = useScrolling(conversation.id, timeline);
+  const { listRef, isAtEnd, handleScroll } = useScrolling(conversation.id, thread, timeline);
   const seen = useSeenMessages(listRef, {
     isVisible: isConversationVisible.value,
     find: (id) => timeline.find(id),
@@ -49,8 +51,11 @@ export function MessageList({ conversation }) {
       firstKeyInView.value = timeline.messages.length > 0 ? key : "";
     },
   });
-  const firstNewId = useFirstNewId(conversation, seen.isLooking);
-  useReadingStatus(conversation.id, seen.isLooking && timeline.hasNewest && isAtEnd);
+  const firstNewId = useFirstNewId(conversation, thread, seen.isLooking);
+  useReadingStatus(
+    placeKey(conversation.id, thread),
+    seen.isLooking && timeline.hasNewest && isAtEnd,
+  );
 
   const lastId = timeline.messages.at(-1)?.id;
   const latestOwnId = timeline.hasNewest ? timeline.messages.findLast(canEdit)?.id : null;
@@ -62,6 +67,7 @@ export function MessageList({ conversation }) {
     return html`<${MessageItem}
       key=${row.key}
       message=${row.message}
+      thread=${thread}
       isGrouped=${row.isGrouped}
       isDirect=${conversation.kind === "direct"}
       isTabStop=${row.key === lastId}
@@ -70,8 +76,10 @@ export function MessageList({ conversation }) {
     />`;
   });
 
+  const isFirstMissing = thread && timeline.hasOldest && timeline.messages[0]?.thread;
+
   function showLatest() {
-    jumpToLatest(conversation.id);
+    jumpToLatest(conversation.id, thread);
     focusComposer();
   }
 
@@ -81,7 +89,7 @@ export function MessageList({ conversation }) {
       ref=${listRef}
       class="message-list"
       role="log"
-      aria-label="Messages in ${safeName(conversation.name)}"
+      aria-label="${thread ? "Thread" : "Messages"} in ${safeName(conversation.name)}"
       aria-live=${isAtEnd && rows.length > 0 ? "polite" : "off"}
       aria-relevant="additions"
       onScroll=${() => {
@@ -91,15 +99,16 @@ export function MessageList({ conversation }) {
       onKeyDown=${moveFocus}
     >
       <div class="message-rows">
-        ${timeline.hasOldest && rows.length === 0 && html`<${EmptyConversation} conversation=${conversation} />`}
+        ${isFirstMissing && html`<p class="divider">The first message isn’t available</p>`}
+        ${!thread && timeline.hasOldest && rows.length === 0 && html`<${EmptyConversation} conversation=${conversation} />`}
         ${rows}
-        <${PendingMessages} conversationId=${conversation.id} timeline=${timeline} />
+        <${PendingMessages} conversationId=${conversation.id} thread=${thread} timeline=${timeline} />
       </div>
     </div>
     ${
       !isAtEnd &&
       html`<${Button} icon="arrowDown" class="jump-to-latest" onClick=${showLatest}>
-      ${describeBelow(conversation.unread - skipped.value.count)}
+      ${describeBelow(unreadIn(conversation, thread) - skipped.value.count)}
     <//>`
     }
   </div>`;
@@ -109,9 +118,10 @@ export function MessageList({ conversation }) {
  * Preserve the scroll position across renders, and load history as the user scrolls.
  *
  * @param {string} conversationId
+ * @param {string | null} thread
  * @param {Timeline} timeline
  */
-function useScrolling(conversationId, timeline) {
+function useScrolling(conversationId, thread, timeline) {
   const scroller = useMemo(() => new Scroller(timeline), [timeline]);
   const listRef = useRef(/** @type {HTMLElement | null} */ (null));
   const [isAtEnd, setAtEnd] = useState(timeline.anchor === null);
@@ -123,7 +133,7 @@ function useScrolling(conversationId, timeline) {
   function loadWhatIsMissing() {
     setAtEnd(timeline.anchor === null);
     if (timeline.isLoading || connectionState.peek() !== "open") return;
-    if (!timeline.isLoaded) openTimeline(conversationId).catch(showBackgroundError);
+    if (!timeline.isLoaded) openTimeline(conversationId, thread).catch(showBackgroundError);
     else if (scroller.isNearTop && !timeline.hasOldest)
       timeline.loadOlder().catch(showBackgroundError);
     else if (scroller.isNearBottom) timeline.loadNewer().catch(showBackgroundError);
@@ -164,14 +174,17 @@ function useScrolling(conversationId, timeline) {
  * Return the message that the "New" divider precedes. It stays put while the user is reading.
  *
  * @param {ConversationInfo} conversation
+ * @param {string | null} thread
  * @param {boolean} isLooking
  */
-function useFirstNewId({ id, unread }, isLooking) {
+function useFirstNewId(conversation, thread, isLooking) {
+  const { id } = conversation;
+  const unread = unreadIn(conversation, thread);
   const [firstNewId, setFirstNewId] = useState(/** @type {string | null} */ (null));
 
   function update() {
     whenReported()
-      .then(() => firstUnread(id))
+      .then(() => firstUnread(id, thread))
       .then((first) => first && setFirstNewId(first.id), showBackgroundError);
   }
 
@@ -189,15 +202,15 @@ function useFirstNewId({ id, unread }, isLooking) {
 /**
  * Hold back the badge and the notifications of a conversation whose messages are being seen.
  *
- * @param {string} id
+ * @param {string} id The `placeKey` of the list.
  * @param {boolean} isLookingAtEnd
  */
 function useReadingStatus(id, isLookingAtEnd) {
   const isReading = isLookingAtEnd && skipped.value.count === 0 && markedIds.value.length === 0;
   useLayoutEffect(() => {
-    readingConversationId.value = isReading ? id : null;
+    readingPlace.value = isReading ? id : null;
     return () => {
-      readingConversationId.value = null;
+      readingPlace.value = null;
     };
   }, [id, isReading]);
 }
@@ -208,12 +221,16 @@ function describeBelow(unread) {
   return unread > 99 ? "99+ new messages" : formatCount(unread, "new message");
 }
 
-/** @param {{conversationId: string, timeline: Timeline}} props */
-function PendingMessages({ conversationId, timeline }) {
+/** @param {{conversationId: string, thread: string | null, timeline: Timeline}} props */
+function PendingMessages({ conversationId, thread, timeline }) {
   timeline.revision.track();
+  // A reply that was not sent also shows in the timeline, where the sidebar's warning leads.
+  /** @type {(place: {conversation: string, thread: string | null}, hasFailed: boolean) => boolean} */
+  const isShown = (place, hasFailed) =>
+    place.conversation === conversationId && (place.thread === thread || (hasFailed && !thread));
   const entries = outbox.value.filter(
     (entry) =>
-      entry.conversation === conversationId && !entry.hasArrived && (entry.error || !entry.editing),
+      isShown(entry, Boolean(entry.error)) && !entry.hasArrived && (entry.error || !entry.editing),
   );
   if (timeline.isLoaded && !timeline.hasNewest) return null;
 
@@ -221,11 +238,13 @@ function PendingMessages({ conversationId, timeline }) {
   const sender = greeting.value?.person ?? "";
   const texts = entries.map((entry, index) => {
     const time = new Date(entry.time).toISOString();
-    const isGrouped = index > 0 || (last !== undefined && continuesGroup(last, { sender, time }));
+    const isGrouped =
+      index > 0 ||
+      (last !== undefined && continuesGroup(last, { sender, time, thread: thread ?? undefined }));
     return html`<${PendingMessage} key=${entry.token} entry=${entry} isGrouped=${isGrouped} />`;
   });
   const files = uploads.value
-    .filter(({ record }) => record.conversation === conversationId)
+    .filter(({ record, stage }) => isShown(record, stage.value === "failed"))
     .map((upload) => html`<${PendingFileMessage} key=${upload.record.token} upload=${upload} />`);
   return [...texts, ...files];
 }

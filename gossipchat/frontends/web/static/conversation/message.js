@@ -3,7 +3,7 @@
 import { request } from "../api/client.js";
 import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
-import { conversations } from "../state/conversations.js";
+import { conversations, unreadIn } from "../state/conversations.js";
 import { openConversation, openNetworkPanel, showConversation } from "../state/navigation.js";
 import { isNewHolder, people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
@@ -20,10 +20,11 @@ import { EmojiButton } from "./emoji-picker.js";
 import { Attachment } from "./files/attachment.js";
 import { PendingUpload } from "./files/sending.js";
 import { focusComposer } from "./focus.js";
-import { jumpToMessage } from "./messages.js";
+import { jumpToMessage, showMessage } from "./messages.js";
 import { discard, newToken, retry, revise } from "./outbox.js";
 import { markUnread } from "./reading.js";
 import { renderSpans, truncateSpans } from "./spans.js";
+import { ThreadSummary } from "./thread-summary.js";
 
 /** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
 /** @import { Upload } from "./files/uploads.js" */
@@ -42,6 +43,7 @@ const SENDER_TAGS = { bot: "Bot", guest: "Guest" };
 /**
  * @param {object} props
  * @param {Message} props.message
+ * @param {string | null} [props.thread] The thread that the list shows, if it is one.
  * @param {boolean} props.isGrouped Whether the message continues the one above it.
  * @param {boolean} props.isDirect Whether it is a direct message.
  * @param {boolean} props.isTabStop Whether Tab reaches it. The arrow keys reach the rest.
@@ -50,6 +52,7 @@ const SENDER_TAGS = { bot: "Bot", guest: "Guest" };
  */
 export function MessageItem({
   message,
+  thread = null,
   isGrouped,
   isDirect,
   isTabStop,
@@ -79,9 +82,12 @@ export function MessageItem({
   const file =
     message.attachment &&
     html`<${Attachment} message=${message} attachment=${message.attachment} />`;
-  const isHighlighted = message.is_mention && !isDirect;
+  // In a thread, it goes without saying that a message answers the first one.
+  const quote = thread && message.reply_to === thread ? null : message.quote;
+  const isMerelyAnswer = !quote && message.quote?.sender === self.value?.id;
+  const isHighlighted = message.is_mention && !isDirect && !isMerelyAnswer;
   return html`<article
-    class="message ${isGrouped ? "grouped" : ""} ${isHighlighted ? "mentions-you" : ""}"
+    class="message ${isGrouped ? "grouped" : ""} ${message.id === thread ? "starts-thread" : ""} ${isHighlighted ? "mentions-you" : ""}"
     data-id=${message.id}
     tabindex=${isTabStop ? 0 : -1}
     onMouseEnter=${() => setHovered(true)}
@@ -92,15 +98,17 @@ export function MessageItem({
   >
     <${Header} sender=${sender} time=${message.time} isGrouped=${isGrouped} />
     <div class="message-body">
-      ${message.quote && html`<${Quote} message=${message} quote=${message.quote} />`}
+      ${quote && html`<${Quote} message=${message} quote=${quote} />`}
       ${file && !message.text ? file : html`<${Text} message=${message} />`}
       <${Notes} message=${message} />
+      ${message.thread && !thread && html`<button type="button" class="link message-note" onClick=${() => showMessage(message)}>In a thread</button>`}
       ${known && isNewHolder(known) && !isGrouped && html`<span class="message-note">This nick used to be someone else’s</span>`}
       ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} isLastOfFeed=${isLastOfFeed} />`}
       ${message.text && file}
       ${message.reactions && html`<${Reactions} message=${message} />`}
+      ${!thread && Boolean(message.replies?.count) && html`<${ThreadButton} message=${message} />`}
     </div>
-    ${(isHovered || isFocused) && !message.redacted && html`<${Toolbar} message=${message} sender=${known} />`}
+    ${(isHovered || isFocused) && !message.redacted && html`<${Toolbar} message=${message} thread=${thread ?? message.thread ?? null} sender=${known} />`}
   </article>`;
 }
 
@@ -218,8 +226,16 @@ function Quote({ message, quote }) {
   if (!parentId || quote.state === "unavailable" || quote.state === "muted") {
     return html`<div class="quote">${content}</div>`;
   }
-  return html`<button type="button" class="quote" onClick=${() => jumpToMessage(conversation, parentId)}>
+  return html`<button type="button" class="quote" onClick=${() => jumpToMessage(conversation, parentId, message.thread)}>
     <span class="visually-hidden">In reply to</span>${content}
+  </button>`;
+}
+
+/** @param {{message: Message}} props */
+function ThreadButton({ message: { conversation, id, replies } }) {
+  const unread = useComputed(() => unreadIn(conversations.get(conversation), id)).value;
+  return html`<button type="button" class="thread-summary" onClick=${() => showConversation(conversation, id)}>
+    <span class="visually-hidden">Open thread: </span><${ThreadSummary} replies=${replies} unread=${unread} />
   </button>`;
 }
 
@@ -237,19 +253,19 @@ function Reactions({ message }) {
   </div>`;
 }
 
-/** @param {{message: Message, sender: PersonInfo | undefined}} props */
-function Toolbar({ message, sender }) {
+/** @param {{message: Message, thread: string | null, sender: PersonInfo | undefined}} props */
+function Toolbar({ message, thread, sender }) {
   /** @param {string} emoji */
   const react = (emoji) => toggleReaction(message, emoji);
 
   function reply() {
-    draftOf(message.conversation).setReplyingTo(message);
-    showConversation(message.conversation);
+    draftOf(message.conversation, thread).setReplyingTo(message);
+    showConversation(message.conversation, thread);
     focusComposer();
   }
 
   function edit() {
-    draftOf(message.conversation).setEditing(message);
+    draftOf(message.conversation, thread).setEditing(message);
     focusComposer();
   }
 
@@ -268,6 +284,7 @@ function Toolbar({ message, sender }) {
     <span class="separator" />
     <${EmojiButton} label="Add reaction" onPick=${react} />
     <${IconButton} icon="reply" label="Reply" onClick=${reply} />
+    ${!thread && html`<${IconButton} icon="thread" label="Reply in thread" onClick=${() => showConversation(message.conversation, message.id)} />`}
     <${IconButton} icon="info" label="Message info" onClick=${() => openNetworkPanel(message)} />
     <${Menu} label="More actions">
       ${message.text && html`<${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>`}

@@ -1,8 +1,13 @@
 /** The stream of new messages, and the timelines that it keeps current. */
 
 import { follow, list } from "../api/client.js";
-import { conversations } from "../state/conversations.js";
-import { currentConversation, showConversation } from "../state/navigation.js";
+import { conversations, unreadIn } from "../state/conversations.js";
+import {
+  currentConversation,
+  currentThread,
+  placeKey,
+  showConversation,
+} from "../state/navigation.js";
 import { onPersonChanged, people } from "../state/people.js";
 import { showBackgroundError } from "../ui/toast.js";
 import { effect, signal, untracked } from "../vendor/preact.js";
@@ -10,16 +15,16 @@ import { Timeline } from "./timeline.js";
 
 /** @import { Message } from "../api/schema.js" */
 
-/** Number of recently opened conversations whose messages stay loaded. */
+/** Number of recently opened conversations and threads whose messages stay loaded. */
 const MAX_TIMELINES = 12;
 
 /** Renames are collected for this long, because each one makes the timeline reload. */
 const RELOAD_DELAY_MS = 300;
 
 /**
- * The timelines by conversation ID, starting with the least recently used.
+ * The timelines by `placeKey`, starting with the least recently used.
  *
- * @type {Map<string, Timeline>}
+ * @type {Map<string, {conversationId: string, timeline: Timeline}>}
  */
 const timelines = new Map();
 
@@ -59,7 +64,8 @@ export async function followMessages() {
   lastArrival = Math.min(lastArrival, newest?.n ?? 0);
   follow("tail", { follow: true, since: lastArrival }, (message) => {
     lastArrival = message.n;
-    timelines.get(message.conversation)?.receive(message);
+    for (const { conversationId, timeline } of timelines.values())
+      if (conversationId === message.conversation) timeline.receive(message);
     for (const listener of listeners) listener(message);
   });
   // People may have been renamed or muted while the connection was down.
@@ -77,50 +83,61 @@ export function onMessage(listener) {
   return () => listeners.delete(listener);
 }
 
-/** @param {string} conversationId */
-export function timelineOf(conversationId) {
+/**
+ * @param {string} conversationId
+ * @param {string | null} [thread]
+ */
+export function timelineOf(conversationId, thread = null) {
+  const key = placeKey(conversationId, thread);
   const timeline =
-    timelines.get(conversationId) ??
-    new Timeline((query) => list("history", { ...query, room: conversationId }), isVisible);
-  timelines.delete(conversationId);
-  timelines.set(conversationId, timeline);
+    timelines.get(key)?.timeline ??
+    new Timeline(
+      (query) => list("history", { ...query, room: conversationId, thread }),
+      isVisible,
+      thread,
+    );
+  timelines.delete(key);
+  timelines.set(key, { conversationId, timeline });
   const [leastRecent] = timelines.keys();
   if (timelines.size > MAX_TIMELINES) timelines.delete(leastRecent);
   return timeline;
 }
 
 /**
- * Load a conversation that is being opened, at its first unread message if it has one.
+ * Load a timeline or thread that is being opened, at its first unread message if it has one.
  *
  * @param {string} conversationId
+ * @param {string | null} [thread]
  */
-export async function openTimeline(conversationId) {
-  const timeline = timelineOf(conversationId);
+export async function openTimeline(conversationId, thread = null) {
+  const timeline = timelineOf(conversationId, thread);
   if (jumping.has(timeline) || scrollRequest.peek()?.timeline === timeline) return;
   if (timeline.isLoading && !timeline.isLoaded) return;
-  if (conversations.get(conversationId)?.unread)
-    await timeline.loadUnread(() => firstUnread(conversationId));
+  if (unreadIn(conversations.get(conversationId), thread))
+    await timeline.loadUnread(() => firstUnread(conversationId, thread));
   else if (!timeline.isLoaded) await timeline.loadLatest();
 }
 
 /**
  * @param {string} room
+ * @param {string | null} thread
  * @returns {Promise<Message | undefined>}
  */
-export async function firstUnread(room) {
-  const [first] = await list("unread", { room, limit: 1 });
+export async function firstUnread(room, thread) {
+  const [first] = await list("unread", { room, thread, limit: 1 });
   return first;
 }
 
 /**
- * Show and select a conversation's first unread message, if it has one.
+ * Show and select the first unread message of a timeline or thread, if it has one.
  *
  * @param {string} conversationId
+ * @param {string | null} thread
  */
-export async function jumpToUnread(conversationId) {
-  const first = await firstUnread(conversationId).catch(showBackgroundError);
-  if (first && currentConversation.peek()?.id === conversationId)
-    await jumpToMessage(conversationId, first.id);
+export async function jumpToUnread(conversationId, thread) {
+  const first = await firstUnread(conversationId, thread).catch(showBackgroundError);
+  if (first && currentPlace() === placeKey(conversationId, thread))
+    await jumpToMessage(conversationId, first.id, thread);
 }
 
 /**
@@ -128,25 +145,39 @@ export async function jumpToUnread(conversationId) {
  *
  * @param {string} conversationId
  * @param {string} id
+ * @param {string | null} [thread] The thread to show it in. A reply must be shown in its own.
  */
-export async function jumpToMessage(conversationId, id) {
-  const timeline = timelineOf(conversationId);
+export async function jumpToMessage(conversationId, id, thread = null) {
+  const timeline = timelineOf(conversationId, thread);
   timeline.cancelLoad();
   jumping.add(timeline);
   const loading = timeline.find(id) ? null : timeline.loadAround(id);
-  showConversation(conversationId);
+  showConversation(conversationId, thread);
   await loading?.catch(showBackgroundError);
   scrollRequest.value = { timeline, id };
   jumping.delete(timeline);
 }
 
-/** @param {string} conversationId */
-export async function jumpToLatest(conversationId) {
-  const timeline = timelineOf(conversationId);
+/**
+ * Show a message in its timeline or thread.
+ *
+ * @param {Message} message
+ */
+export const showMessage = ({ conversation, id, thread }) =>
+  jumpToMessage(conversation, id, thread);
+
+/**
+ * @param {string} conversationId
+ * @param {string | null} thread
+ */
+export async function jumpToLatest(conversationId, thread) {
+  const timeline = timelineOf(conversationId, thread);
   timeline.cancelLoad();
   if (!timeline.hasNewest) await timeline.loadLatest().catch(showBackgroundError);
   scrollRequest.value = { timeline, id: null };
 }
+
+const currentPlace = () => placeKey(currentConversation.peek()?.id ?? "", currentThread.peek());
 
 /**
  * Leave out the messages of muted people, except in the direct conversation with them.
@@ -166,17 +197,18 @@ function isVisible(message) {
 
 /** Reload the open conversation, and forget the others. */
 function reloadTimelines() {
-  for (const [id, timeline] of timelines) {
-    if (id === currentConversation.peek()?.id) timeline.reload().catch(showBackgroundError);
-    else timelines.delete(id);
+  for (const [key, { timeline }] of timelines) {
+    if (key === currentPlace()) timeline.reload().catch(showBackgroundError);
+    else timelines.delete(key);
   }
 }
 
 // Removing a device can discard messages, which changes their conversation's revision.
 effect(() => {
+  const loaded = new Set([...timelines.values()].map(({ conversationId }) => conversationId));
   let isStale = false;
   for (const { id, revision } of conversations.values()) {
-    isStale ||= timelines.has(id) && revision !== (revisions.get(id) ?? revision);
+    isStale ||= loaded.has(id) && revision !== (revisions.get(id) ?? revision);
     revisions.set(id, revision);
   }
   if (isStale) untracked(reloadTimelines);

@@ -7,7 +7,7 @@
 
 import { request } from "../api/client.js";
 import { conversations } from "../state/conversations.js";
-import { readingConversationId } from "../state/navigation.js";
+import { placeKey, readingPlace } from "../state/navigation.js";
 import { preference } from "../state/preferences.js";
 import { Button } from "../ui/button.js";
 import { safeName, safeText } from "../ui/format.js";
@@ -15,7 +15,7 @@ import { Icon, LOGO_URL } from "../ui/icons.js";
 import { MenuItem } from "../ui/menu.js";
 import { showError, showToast } from "../ui/toast.js";
 import { html, signal } from "../vendor/preact.js";
-import { jumpToMessage, onMessage } from "./messages.js";
+import { onMessage, showMessage } from "./messages.js";
 import { plainText } from "./spans.js";
 
 /** @import { ConversationInfo, Message } from "../api/schema.js" */
@@ -125,7 +125,7 @@ function showNotification(message) {
     const notification = new Notification(title, { body, tag: message.id, icon: LOGO_URL });
     notification.onclick = () => {
       window.focus();
-      jumpToMessage(message.conversation, message.id);
+      showMessage(message);
     };
     shown.set(message.conversation, notification);
   } catch {
@@ -140,7 +140,7 @@ onMessage((message) => {
 
   if (!deservesNotification(message)) return;
   hasReasonToOffer.value = true;
-  if (readingConversationId.value === message.conversation) return;
+  if (readingPlace.value === placeKey(message.conversation, message.thread)) return;
   if (isSoundOn.value) playSound();
   if (desktopNotifications.value === "on") showNotification(message);
 });

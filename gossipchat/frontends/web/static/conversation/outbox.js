@@ -8,7 +8,7 @@
 
 import { request } from "../api/client.js";
 import { RequestError } from "../api/connection.js";
-import { currentConversation } from "../state/navigation.js";
+import { currentConversation, currentThread, showConversation } from "../state/navigation.js";
 import { loadAll, store } from "../state/storage.js";
 import { errorText, showBackgroundError, showToast } from "../ui/toast.js";
 import { signal } from "../vendor/preact.js";
@@ -23,6 +23,7 @@ import { onMessage } from "./messages.js";
  * @typedef {object} OutboxFields
  * @property {string} token
  * @property {string} conversation
+ * @property {string | null} thread
  * @property {number} time
  * @property {string | null} error Why the entry was not sent. It then waits for the user.
  * @property {string} [messageId] Set once the node has sent the message.
@@ -60,6 +61,7 @@ export function sendDraft(draft) {
     ...draft.take(),
     token: newToken(),
     conversation: draft.conversationId,
+    thread: draft.thread,
     time: Date.now(),
     error: null,
   };
@@ -92,7 +94,8 @@ export function retry(entry) {
  * @param {OutboxEntry} entry
  */
 export function revise(entry) {
-  const draft = draftOf(entry.conversation);
+  const draft = draftOf(entry.conversation, entry.thread);
+  if (!isOpen(entry)) showConversation(entry.conversation, entry.thread);
   if (!draft.requireNoText()) return;
   draft.putBack(entry);
   discard(entry);
@@ -113,9 +116,10 @@ async function send(entry) {
   const arrivedIds = new Set();
   inFlight = { entry, arrivedIds };
   try {
-    const { conversation, text, token, editing, replyingTo } = entry;
+    const { conversation, thread, text, token, editing, replyingTo } = entry;
     const result = await request("input", {
       room: conversation,
+      thread,
       text,
       token,
       editing: editing?.id,
@@ -155,7 +159,7 @@ function handleAccepted(entry, result, arrivedIds) {
   if (result.sent && !result.switch_to && !isJoined) {
     request("join", { room: entry.conversation, accept: false }).catch(showBackgroundError);
   }
-  applyInputResult(result, draftOf(entry.conversation));
+  applyInputResult(result, draftOf(entry.conversation, entry.thread));
 }
 
 /**
@@ -165,9 +169,9 @@ function handleAccepted(entry, result, arrivedIds) {
 function handleRefused(entry, reason) {
   setError(entry, reason);
   holdBack(entry.conversation, "The previous message or command failed.");
-  const draft = draftOf(entry.conversation);
+  const draft = draftOf(entry.conversation, entry.thread);
   if (!isOpen(entry)) {
-    showToast("A message in another conversation wasn’t sent.");
+    showToast(`A message in ${entry.thread ? "a thread" : "another conversation"} wasn’t sent.`);
   } else if (draft.isEmpty && Date.now() - entry.time < PROMPT_REFUSAL_MS) {
     revise(entry);
     draft.notice.value = { text: reason, isError: true };
@@ -210,7 +214,8 @@ function update({ token }, changes) {
 const isWaiting = (entry) => !entry.messageId && !entry.error;
 
 /** @param {OutboxEntry} entry */
-const isOpen = (entry) => entry.conversation === currentConversation.value?.id;
+const isOpen = (entry) =>
+  entry.conversation === currentConversation.value?.id && entry.thread === currentThread.value;
 
 /** @param {number} milliseconds */
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));

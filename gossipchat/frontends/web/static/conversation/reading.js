@@ -85,10 +85,13 @@ export function markUnread({ id }) {
   change(() => request("mark_unread", { target: id }), showError);
 }
 
-/** @param {ConversationInfo} conversation */
-export function markRead({ id, newest }) {
+/**
+ * @param {ConversationInfo} conversation
+ * @param {string | null} [thread] The thread to dismiss instead of the timeline.
+ */
+export function markRead({ id, newest }, thread = null) {
   markedIds.value = [];
-  change(() => request("read", { room: id, n: newest }), showError);
+  change(() => request("read", { room: id, thread, n: newest }), showError);
 }
 
 export function markAllRead() {
@@ -101,8 +104,8 @@ export function markAllRead() {
 function reportSeen(messages) {
   /** @type {Map<string, number[]>} */
   const byRoom = new Map();
-  for (const { id, n, conversation } of messages) {
-    const isKnownRead = n <= (conversations.get(conversation)?.read ?? 0);
+  for (const { id, n, conversation, thread } of messages) {
+    const isKnownRead = !thread && n <= (conversations.get(conversation)?.read ?? 0);
     if (!isKnownRead && !markedIds.peek().includes(id))
       byRoom.set(conversation, [...(byRoom.get(conversation) ?? []), n]);
   }

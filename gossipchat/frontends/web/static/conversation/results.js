@@ -80,7 +80,7 @@ export function MessageSummary({ message }) {
     <span class="message-summary grow">
       <span class="message-header">
         <${PersonName} person=${sender} />
-        <bdi class="small dim truncate">${place}</bdi>
+        <bdi class="small dim truncate">${message.thread ? `in a thread ${place}` : place}</bdi>
         <time>${formatTime(message.time)}</time>
       </span>
       <span class="excerpt" dir="auto">${fileName}${fileName && text && " · "}${text}</span>

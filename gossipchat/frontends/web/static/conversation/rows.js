@@ -40,10 +40,11 @@ export function buildRows(messages, firstNewId) {
  * Return whether a message can be shown without a header of its own.
  *
  * @param {Message} previous
- * @param {Pick<Message, "sender" | "time" | "summary" | "reply_to">} message
+ * @param {Pick<Message, "sender" | "time" | "summary" | "reply_to" | "thread">} message
  */
 export function continuesGroup(previous, message) {
-  if (previous.sender !== message.sender || previous.summary || message.summary || message.reply_to)
-    return false;
+  const hasQuote = message.reply_to && message.reply_to !== message.thread;
+  if (previous.sender !== message.sender || previous.summary || message.summary) return false;
+  if (hasQuote || previous.thread !== message.thread) return false;
   return Math.abs(Date.parse(message.time) - Date.parse(previous.time)) < GROUP_INTERVAL_MS;
 }

@@ -10,7 +10,7 @@ import { useListbox } from "../ui/listbox.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 import { ConversationIcon, ConversationName } from "./label.js";
-import { jumpToMessage } from "./messages.js";
+import { showMessage } from "./messages.js";
 import { MessageSummary, useMessageQuery } from "./results.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */
@@ -43,7 +43,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
     onClose();
     const place = places[index];
     const message = messages[index - places.length];
-    if (!place) jumpToMessage(message.conversation, message.id);
+    if (!place) showMessage(message);
     else if (place.kind === "public") showConversation(place.id);
     else openConversation(place.id);
   }

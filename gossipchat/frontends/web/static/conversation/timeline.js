@@ -1,5 +1,5 @@
 /**
- * A window onto one conversation's history, which is paged in as the user scrolls.
+ * A window onto a conversation's timeline or a thread, which is paged in as the user scrolls.
  *
  * Only a few hundred messages are loaded at a time, however long the history is. Messages
  * are replaced rather than mutated, so components can detect a change by identity. There
@@ -11,7 +11,7 @@ import { Revision } from "../state/live-map.js";
 /** @import { HistoryRequest, Message } from "../api/schema.js" */
 
 /**
- * @typedef {Omit<HistoryRequest, "room">} PageQuery
+ * @typedef {Omit<HistoryRequest, "room" | "thread">} PageQuery
  *
  * @typedef {object} Page
  * @property {Message[]} messages The visible messages, oldest first.
@@ -65,12 +65,15 @@ export class Timeline {
   #eventsDuringLoad = null;
   #fetchPage;
   #isVisible;
+  #thread;
 
   /**
    * @param {(query: PageQuery) => Promise<Message[]>} fetchPage
    * @param {(message: Message) => boolean} isVisible
+   * @param {string | null} [thread] The thread, unless this is the conversation's timeline.
    */
-  constructor(fetchPage, isVisible) {
+  constructor(fetchPage, isVisible, thread = null) {
+    this.#thread = thread;
     this.#fetchPage = fetchPage;
     this.#isVisible = isVisible;
   }
@@ -162,7 +165,7 @@ export class Timeline {
   }
 
   /**
-   * Apply an item of the `tail` stream, by the three rules in docs/reference/requests.md.
+   * Apply an item of the `tail` stream, by the rules in docs/reference/requests.md.
    *
    * @param {Message} event
    */
@@ -255,6 +258,10 @@ export class Timeline {
 
   /** @param {Message} event */
   #apply(event) {
+    const replies = event.thread_replies;
+    const first = replies ? this.messages.findIndex(({ id }) => id === event.thread) : -1;
+    if (first >= 0) this.messages[first] = { ...this.messages[first], replies };
+
     const message = event.target ? event.updated : event;
     if (!message || message.kind === "tagmsg") return;
 
@@ -271,6 +278,7 @@ export class Timeline {
 
   /** @param {Message} message */
   #insert(message) {
+    if ((message.thread ?? null) !== this.#thread && message.id !== this.#thread) return;
     const key = message.sort_key;
     const isBeforeWindow = this.#firstKey !== null && key < this.#firstKey;
     const isAfterWindow = this.#lastKey !== null && key > this.#lastKey;

@@ -1,6 +1,7 @@
 /** The bar that counts the unread messages above the window, and steps through them. */
 
 import { connectionState, request } from "../api/client.js";
+import { unreadIn } from "../state/conversations.js";
 import { IconButton } from "../ui/button.js";
 import { formatCount } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
@@ -29,18 +30,21 @@ export const skipped = signal(NONE);
  */
 const steppingFrom = signal("");
 
-/** @param {string} conversationId */
-export async function showNextUnreadMessage(conversationId) {
+/**
+ * @param {string} conversationId
+ * @param {string | null} thread
+ */
+export async function showNextUnreadMessage(conversationId, thread) {
   const { count, late } = skipped.value;
   if (count > 0 && late === count) steppingFrom.value ||= firstKeyInView.value ?? "";
   await flushSeen();
   markedIds.value = [];
-  await jumpToUnread(conversationId);
+  await jumpToUnread(conversationId, thread);
 }
 
-/** @param {{conversation: ConversationInfo}} props */
-export function UnreadBar({ conversation }) {
-  useSkippedCount(conversation);
+/** @param {{conversation: ConversationInfo, thread: string | null}} props */
+export function UnreadBar({ conversation, thread }) {
+  useSkippedCount(conversation, thread);
   const { count, late } = skipped.value;
   if (count === 0) return null;
 
@@ -50,7 +54,7 @@ export function UnreadBar({ conversation }) {
   const isStepping = steppingFrom.value !== "";
 
   function dismiss() {
-    markRead(conversation);
+    markRead(conversation, thread);
     focusComposer();
   }
 
@@ -62,14 +66,19 @@ export function UnreadBar({ conversation }) {
       class="button"
       aria-label="Show next ${kind} message"
       aria-keyshortcuts="Alt+U"
-      onClick=${() => showNextUnreadMessage(conversation.id)}
+      onClick=${() => showNextUnreadMessage(conversation.id, thread)}
     >${isStepping ? "Next" : "Show"}</button>
     <${IconButton} icon="check" label="Mark as read" onClick=${dismiss} />
   </div>`;
 }
 
-/** @param {ConversationInfo} conversation */
-function useSkippedCount({ id, unread, newest, read }) {
+/**
+ * @param {ConversationInfo} conversation
+ * @param {string | null} thread
+ */
+function useSkippedCount(conversation, thread) {
+  const { id, newest, read } = conversation;
+  const unread = unreadIn(conversation, thread);
   const first = firstKeyInView.value;
   const before = first !== null && first < steppingFrom.value ? steppingFrom.value : first;
   const isConnected = connectionState.value === "open";
@@ -87,7 +96,7 @@ function useSkippedCount({ id, unread, newest, read }) {
     if (unread === 0 || before === "" || !isConnected) return undefined;
     let isCurrent = true;
     whenReported()
-      .then(() => (isCurrent ? request("count_unread", { room: id, before }) : NONE))
+      .then(() => (isCurrent ? request("count_unread", { room: id, thread, before }) : NONE))
       .then((counted) => isCurrent && show(counted), showBackgroundError);
     return () => {
       isCurrent = false;

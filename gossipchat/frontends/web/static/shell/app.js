@@ -7,9 +7,11 @@ import { NetworkPanel, openPeople } from "../lazy.js";
 import {
   currentConversation,
   currentScreen,
+  currentThread,
   isConversationSelected,
   isNetworkPanelOpen,
   openNetworkPanel,
+  placeKey,
   showConversationList,
   showMentions,
 } from "../state/navigation.js";
@@ -22,9 +24,10 @@ import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
 import { ConversationView } from "./conversation-view.js";
 import { MentionsView } from "./mentions.js";
 import { PartitionView } from "./partition.js";
-import { unreadConversations } from "./sections.js";
+import { unreadConversations, unreadReplyCount } from "./sections.js";
 import { handleShortcut } from "./shortcuts.js";
 import { MentionBadge, Sidebar } from "./sidebar.js";
+import { ThreadsView } from "./threads.js";
 
 /** @import { IconName } from "../ui/icons.js" */
 
@@ -45,6 +48,7 @@ function CannotConnect() {
 
 function Chat() {
   const conversation = currentConversation.value;
+  const thread = currentThread.value;
   const screen = isNetworkPanelOpen.value ? "network" : currentScreen.value;
 
   useSignalEffect(updateTitle);
@@ -61,8 +65,9 @@ function Chat() {
     <${Sidebar} />
     <main class="sheet grow">
       ${currentScreen.value === "mentions" && html`<${MentionsView} />`}
+      ${currentScreen.value === "threads" && html`<${ThreadsView} />`}
       ${currentScreen.value === "partition" && html`<${PartitionView} />`}
-      ${isConversationSelected.value && html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`}
+      ${isConversationSelected.value && html`<${ConversationView} key=${placeKey(conversation?.id ?? "", thread)} conversation=${conversation} thread=${thread} />`}
     </main>
     ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
     <${TabBar} screen=${screen} />
@@ -90,7 +95,7 @@ function TabBar({ screen }) {
 function updateTitle() {
   const mentions = unreadConversations.value.reduce(
     (sum, conversation) => sum + conversation.mentions,
-    0,
+    unreadReplyCount.value,
   );
   const name = safeName(currentConversation.value?.name ?? "");
   document.title = `${mentions > 0 ? `(${mentions}) ` : ""}${name} · gossipchat`;

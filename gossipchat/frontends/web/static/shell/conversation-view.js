@@ -24,20 +24,21 @@ import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
+import { ThreadHeader } from "./threads.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */
 
-/** @param {{conversation: ConversationInfo}} props */
-export function ConversationView({ conversation }) {
+/** @param {{conversation: ConversationInfo, thread: string | null}} props */
+export function ConversationView({ conversation, thread }) {
   return html`
-    <${Header} conversation=${conversation} />
+    <${thread ? ThreadHeader : Header} conversation=${conversation} />
     <${Banners} />
     <${ConversationBanners} conversation=${conversation} />
     <${PreviewBanner} conversation=${conversation} />
-    <${UnreadBar} conversation=${conversation} />
-    <${MessageList} conversation=${conversation} />
+    <${UnreadBar} conversation=${conversation} thread=${thread} />
+    <${MessageList} conversation=${conversation} thread=${thread} />
     <div class="conversation-footer">
-      <${Composer} conversation=${conversation} />
+      <${Composer} conversation=${conversation} thread=${thread} />
       <${TypingIndicator} conversationId=${conversation.id} />
     </div>
   `;

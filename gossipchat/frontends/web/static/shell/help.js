@@ -7,15 +7,16 @@ import { html } from "../vendor/preact.js";
 
 const SHORTCUTS = [
   ["Ctrl K", "Search, or go to a room or person"],
-  ["Alt A, Alt Shift ↓", "Go to the next unread conversation"],
+  ["Alt A, Alt Shift ↓", "Go to the next unread conversation or thread"],
   ["Alt U", "Go to the next unread message here"],
+  ["Alt T", "Show your threads"],
   ["Shift Esc", "Mark all conversations as read"],
   ["Alt ↑, Alt ↓", "Go to the previous or next conversation"],
   ["Shift Enter", "Start a new line"],
   ["↑", "Edit your last message"],
   ["Shift Tab, then ↑ ↓", "Select a message. Tab then reaches its actions."],
   ["Page Up, Page Down", "Scroll through messages"],
-  ["Esc", "Cancel, or jump to the latest message"],
+  ["Esc", "Cancel, close the thread, or jump to the latest message"],
 ];
 
 const FORMATTING = [

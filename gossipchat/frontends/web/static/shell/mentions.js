@@ -1,7 +1,7 @@
 /** The list of recent messages that mention or answer the user. */
 
 import { list } from "../api/client.js";
-import { jumpToMessage } from "../conversation/messages.js";
+import { showMessage } from "../conversation/messages.js";
 import { MessageSummary, useMessageQuery } from "../conversation/results.js";
 import { StatusPill } from "../network/indicators.js";
 import { html } from "../vendor/preact.js";
@@ -11,7 +11,7 @@ export function MentionsView() {
   const { messages, error, isLoading } = useMessageQuery("mentions", () => list("mentions"));
   const items = messages.map((message) => {
     return html`<li key=${message.id}>
-      <button type="button" class="option result" onClick=${() => jumpToMessage(message.conversation, message.id)}>
+      <button type="button" class="option result" onClick=${() => showMessage(message)}>
         <${MessageSummary} message=${message} />
         ${message.is_unread && html`<span class="badge for-you">New</span>`}
       </button>

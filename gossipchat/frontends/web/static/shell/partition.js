@@ -4,7 +4,7 @@ import { follow, list, onConnect, request } from "../api/client.js";
 import { offerComposer } from "../conversation/focus.js";
 import { MessageItem } from "../conversation/message.js";
 import { moveFocus } from "../conversation/message-list.js";
-import { jumpToMessage, onMessage } from "../conversation/messages.js";
+import { onMessage, showMessage } from "../conversation/messages.js";
 import { useSeenMessages } from "../conversation/reading.js";
 import { continuesGroup } from "../conversation/rows.js";
 import { StatusPill } from "../network/indicators.js";
@@ -73,7 +73,7 @@ export function PartitionView() {
       <div class="partition-room">
         <h2><bdi>${safeName(name)}</bdi></h2>
         <span class="small dim grow">${formatCount(total, "message")}</span>
-        <button type="button" class="link small" onClick=${() => jumpToMessage(id, messages[0].id)}>Show in conversation</button>
+        <button type="button" class="link small" onClick=${() => showMessage(messages[0])}>Show in conversation</button>
       </div>
       ${messages.map(
         (message, index) => html`<${MessageItem}

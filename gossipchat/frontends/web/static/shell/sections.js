@@ -2,7 +2,7 @@
 
 import { outbox } from "../conversation/outbox.js";
 import { conversations, conversationWith, unlisted } from "../state/conversations.js";
-import { currentConversation, readingConversationId } from "../state/navigation.js";
+import { currentConversation, placeKey, readingPlace } from "../state/navigation.js";
 import { people } from "../state/people.js";
 import { computed } from "../vendor/preact.js";
 
@@ -48,9 +48,22 @@ export const unreadConversations = computed(() =>
     .values()
     .filter(
       ({ id, is_listed, is_joined, unread }) =>
-        is_listed && is_joined && unread > 0 && id !== readingConversationId.value,
+        is_listed && is_joined && unread > 0 && id !== readingPlace.value,
     )
     .sort(
       (a, b) => Math.sign(b.mentions) - Math.sign(a.mentions) || (a.sort_key < b.sort_key ? -1 : 1),
     ),
+);
+
+/** The user's threads that have unread replies, except one that they are reading. */
+export const unreadThreads = computed(() =>
+  conversations.values().flatMap(({ id, unread_threads: counts = {} }) =>
+    Object.entries(counts)
+      .filter(([thread]) => placeKey(id, thread) !== readingPlace.value)
+      .map(([thread, unread]) => ({ conversationId: id, thread, unread })),
+  ),
+);
+
+export const unreadReplyCount = computed(() =>
+  unreadThreads.value.reduce((sum, { unread }) => sum + unread, 0),
 );

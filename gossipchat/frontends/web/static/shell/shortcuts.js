@@ -8,20 +8,30 @@ import { markAllRead } from "../conversation/reading.js";
 import { openSearch } from "../conversation/search.js";
 import { showNextUnreadMessage } from "../conversation/unread-bar.js";
 import { openHelp } from "../lazy.js";
+import { unreadIn } from "../state/conversations.js";
 import {
   currentConversation,
   currentScreen,
+  currentThread,
   isConversationVisible,
   showConversation,
+  showThreads,
 } from "../state/navigation.js";
 import { openDialogs } from "../ui/dialog.js";
 import { isComposing } from "../ui/text-field.js";
 import { leavePartitionView } from "./partition.js";
-import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
+import {
+  listedDirectConversations,
+  listedRooms,
+  unreadConversations,
+  unreadThreads,
+} from "./sections.js";
+import { leaveThread } from "./threads.js";
 
 /** @type {Record<string, () => void>} */
 const ALT_ACTIONS = {
   a: showNextUnread,
+  t: showThreads,
   u: showUnreadHere,
   ArrowUp: () => step(-1),
   ArrowDown: () => step(1),
@@ -59,17 +69,22 @@ function isPrintable({ key, ctrlKey, metaKey }) {
   return key.length === 1 && key !== " " && !ctrlKey && !metaKey;
 }
 
+/** Go to the next unread conversation, and once all of them are read, to the next thread. */
 function showNextUnread() {
-  const next = unreadConversations.value.find(
-    ({ id }) => id !== currentConversation.value?.id || !isConversationVisible.value,
-  );
+  const shown = isConversationVisible.value ? currentConversation.value : undefined;
+  const thread = currentThread.value;
+  const next = unreadConversations.value.find(({ id }) => id !== shown?.id || thread);
+  const nextThread = unreadThreads.value[0];
   if (next) showConversation(next.id);
-  else showUnreadHere();
+  else if (unreadIn(shown, thread) || !nextThread) showUnreadHere();
+  else showConversation(nextThread.conversationId, nextThread.thread);
 }
 
 function showUnreadHere() {
   const conversation = currentConversation.value;
-  if (conversation?.unread && isConversationVisible.value) showNextUnreadMessage(conversation.id);
+  const thread = currentThread.value;
+  if (conversation && unreadIn(conversation, thread) && isConversationVisible.value)
+    showNextUnreadMessage(conversation.id, thread);
 }
 
 /** @param {number} offset */
@@ -84,11 +99,13 @@ function step(offset) {
 function cancel() {
   const id = currentConversation.value?.id;
   if (!id) return;
-  const draft = draftOf(id);
+  const thread = currentThread.value;
+  const draft = draftOf(id, thread);
   if (currentScreen.value === "partition") leavePartitionView();
   else if (draft.editing.value) draft.setEditing(null);
   else if (draft.replyingTo.value) draft.setReplyingTo(null);
   else if (draft.notice.value) draft.notice.value = null;
-  else jumpToLatest(id);
+  else if (thread && isConversationVisible.value) leaveThread(id);
+  else jumpToLatest(id, thread);
   focusComposer();
 }

@@ -15,8 +15,9 @@ import {
   isConversationSelected,
   isPhone,
   openConversation,
-  readingConversationId,
+  readingPlace,
   showMentions,
+  showThreads,
 } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
 import { ProfileMenuItems, TeamMenu } from "../team/menus.js";
@@ -26,7 +27,12 @@ import { Icon, Logo } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
-import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
+import {
+  listedDirectConversations,
+  listedRooms,
+  unreadConversations,
+  unreadReplyCount,
+} from "./sections.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */
 
@@ -50,6 +56,7 @@ export function Sidebar() {
       <kbd class="desktop-only">${SEARCH_SHORTCUT}</kbd>
     </button>
     <div class="sidebar-lists">
+      <${ThreadsItem} />
       <div class="desktop-only">
         <button type="button" class="nav-item" aria-current=${currentScreen.value === "mentions"} onClick=${showMentions}>
           <${Icon} name="at" /><span class="grow">Mentions</span>
@@ -64,10 +71,21 @@ export function Sidebar() {
   </section>`;
 }
 
-/** The number of unread mentions and direct messages, for the phone's tab bar. */
+/** The number of unread mentions, direct messages and thread replies, for the phone's tab bar. */
 export function MentionBadge() {
-  const count = unreadConversations.value.reduce((sum, { mentions }) => sum + mentions, 0);
+  const count = unreadConversations.value.reduce(
+    (sum, { mentions }) => sum + mentions,
+    unreadReplyCount.value,
+  );
   return count > 0 && html`<${Badge} count=${count} isForYou meaning="unread for you" />`;
+}
+
+function ThreadsItem() {
+  const count = unreadReplyCount.value;
+  return html`<button type="button" class="nav-item ${count > 0 ? "unread" : ""}" aria-current=${currentScreen.value === "threads"} onClick=${showThreads}>
+    <${Icon} name="thread" /><bdi class="grow">Threads</bdi>
+    ${count > 0 && html`<${Badge} count=${count} isForYou meaning="unread replies" />`}
+  </button>`;
 }
 
 /** @param {{title: string, action: string, onAction: () => void, items: ConversationInfo[]}} props */
@@ -85,7 +103,7 @@ function Section({ title, action, onAction, items }) {
 function ConversationItem({ conversation }) {
   const { id, unread, is_muted: isMuted } = conversation;
   const isCurrent = currentConversation.value?.id === id && isConversationSelected.value;
-  const isUnread = unread > 0 && readingConversationId.value !== id;
+  const isUnread = unread > 0 && readingPlace.value !== id;
 
   function open() {
     openConversation(id);

@@ -40,6 +40,16 @@ export function rememberConversation(conversation) {
 }
 
 /**
+ * Return the number of unread messages in a conversation's timeline, or in one of its threads.
+ *
+ * @param {ConversationInfo | undefined} conversation
+ * @param {string | null} thread
+ */
+export function unreadIn(conversation, thread) {
+  return (thread ? conversation?.unread_threads?.[thread] : conversation?.unread) ?? 0;
+}
+
+/**
  * Return the direct conversation with a person, even if it has never been opened.
  *
  * @param {PersonInfo} person
@@ -78,6 +88,7 @@ export function unlisted(id, name, person = null) {
     notify: "mentions",
     unread: 0,
     mentions: 0,
+    unread_threads: {},
     read: 0,
     read_until_ms: null,
     newest: 0,

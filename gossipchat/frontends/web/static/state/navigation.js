@@ -14,7 +14,7 @@ import { store } from "./storage.js";
 
 /** @import { Message } from "../api/schema.js" */
 
-/** @typedef {"list" | "conversation" | "mentions" | "partition"} Screen */
+/** @typedef {"list" | "conversation" | "mentions" | "threads" | "partition"} Screen */
 
 const phoneQuery = matchMedia("(width <= 720px)");
 export const isPhone = signal(phoneQuery.matches);
@@ -33,6 +33,18 @@ for (const type of ["focus", "blur", "visibilitychange"]) {
 export const currentScreen = signal(/** @type {Screen} */ ("conversation"));
 
 const currentId = signal("");
+
+/** The ID of the first message of the thread that replaces the conversation's timeline, if any. */
+export const currentThread = signal(/** @type {string | null} */ (null));
+
+/**
+ * Identify a conversation's timeline, or one of its threads.
+ *
+ * @param {string} conversationId
+ * @param {string | null} [thread]
+ */
+export const placeKey = (conversationId, thread) =>
+  thread ? `${conversationId} ${thread}` : conversationId;
 
 export const currentConversation = computed(() => {
   const id = currentId.value;
@@ -58,8 +70,8 @@ export const isConversationVisible = computed(() => {
   return currentScreen.value === "conversation" && !isNetworkPanelOpen.value;
 });
 
-/** The conversation whose end the user is looking at, unless they have skipped something. */
-export const readingConversationId = signal(/** @type {string | null} */ (null));
+/** The `placeKey` of the list whose end the user is looking at, unless they skipped something. */
+export const readingPlace = signal(/** @type {string | null} */ (null));
 
 /** @param {Message | null} [message] The message whose delivery to show. */
 export function openNetworkPanel(message = null) {
@@ -77,12 +89,14 @@ export function closeNetworkPanel() {
  * keystroke cannot go to the previous conversation.
  *
  * @param {string} id
+ * @param {string | null} [thread] The thread to show instead of the timeline.
  */
-export function showConversation(id) {
+export function showConversation(id, thread = null) {
   // This makes a phone's back gesture return to the list.
   if (isPhone.value && currentScreen.value !== "conversation") history.pushState(null, "");
   batch(() => {
     currentId.value = id;
+    currentThread.value = thread;
     showScreen("conversation");
   });
   store("conversation", id);
@@ -104,6 +118,7 @@ export async function openConversation(id) {
 
 export const showConversationList = () => showScreen("list");
 export const showMentions = () => showScreen("mentions");
+export const showThreads = () => showScreen("threads");
 export const showPartition = () => showScreen("partition");
 
 /** @param {Screen} screen */

@@ -2,6 +2,7 @@
 
 import { connectionState } from "../../api/client.js";
 import { connectedCount } from "../../network/state.js";
+import { currentThread } from "../../state/navigation.js";
 import { IconButton } from "../../ui/button.js";
 import { Dialog, openDialog } from "../../ui/dialog.js";
 import { formatTime, safeName } from "../../ui/format.js";
@@ -73,7 +74,7 @@ function CheckedImage({ src, alt, maxPixels, onLoad, onError }) {
 /** @param {{conversationId: string, id: string, onClose: () => void}} props */
 function Viewer({ conversationId, id, onClose }) {
   const [shownId, setShownId] = useState(id);
-  const timeline = timelineOf(conversationId);
+  const timeline = timelineOf(conversationId, currentThread.peek());
   timeline.revision.track();
   const images = timeline.messages.filter(({ attachment }) => attachment?.thumbnail_url);
   const index = images.findIndex((image) => image.id === shownId);

@@ -1,6 +1,10 @@
 /** Choosing, pasting and dropping files, and showing them until they are sent. */
 
-import { currentConversation, isConversationVisible } from "../../state/navigation.js";
+import {
+  currentConversation,
+  currentThread,
+  isConversationVisible,
+} from "../../state/navigation.js";
 import { IconButton } from "../../ui/button.js";
 import { openDialogs } from "../../ui/dialog.js";
 import { safeName, safeText } from "../../ui/format.js";
@@ -91,7 +95,7 @@ function attachToOpenConversation(files) {
     showToast("To send a file, go to a conversation first.");
     return;
   }
-  draftOf(conversation.id).attach([...files]);
+  draftOf(conversation.id, currentThread.value).attach([...files]);
   focusComposer();
 }
 

@@ -7,7 +7,7 @@
 
 import { onConnect, request } from "../../api/client.js";
 import { RequestError } from "../../api/connection.js";
-import { currentConversation } from "../../state/navigation.js";
+import { currentConversation, showConversation } from "../../state/navigation.js";
 import { load, loadAll, store } from "../../state/storage.js";
 import { safeName } from "../../ui/format.js";
 import { errorText, showToast } from "../../ui/toast.js";
@@ -24,6 +24,7 @@ import { newToken, sleep } from "../outbox.js";
  * @typedef {object} UploadRecord The part of an upload that is stored in the browser.
  * @property {string} token
  * @property {string} conversation
+ * @property {string | null} thread
  * @property {number} time
  * @property {string} name
  * @property {number} size
@@ -93,8 +94,9 @@ export class Upload {
 
   /** Move the file and its caption back to the composer, unless that has other text. */
   revise() {
-    const draft = draftOf(this.record.conversation);
-    const { text, replyingTo } = this.record;
+    const { conversation, thread, text, replyingTo } = this.record;
+    const draft = draftOf(conversation, thread);
+    if (thread) showConversation(conversation, thread);
     if (text || replyingTo) {
       if (!draft.requireNoText()) return;
       draft.putBack({ text, replyingTo, editing: null });
@@ -114,7 +116,7 @@ export class Upload {
    * @param {AbortSignal} canceled
    */
   async #transfer(file, canceled) {
-    const { conversation: room, name, size, text, replyingTo, token } = this.record;
+    const { conversation: room, thread, name, size, text, replyingTo, token } = this.record;
     await requireReadable(file);
     const { upload } = await request("upload", { room, name, size, original: this.isOriginal });
     try {
@@ -122,7 +124,7 @@ export class Upload {
       await put(`uploads/${upload}`, file, canceled, (bytes) => (this.sentBytes.value = bytes));
       canceled.throwIfAborted();
       this.stage.value = "finishing";
-      return await sendFile({ upload, text, token, reply_to: replyingTo?.id });
+      return await sendFile({ upload, text, token, thread, reply_to: replyingTo?.id });
     } catch (error) {
       // If this fails, the connection has closed, which also discards the upload.
       request("cancel_upload", { upload }).catch(() => {});
@@ -142,6 +144,7 @@ export function sendFiles(draft) {
     const record = {
       token: newToken(),
       conversation: draft.conversationId,
+      thread: draft.thread,
       time: Date.now(),
       name: file.name,
       size: file.size,
@@ -224,7 +227,7 @@ function put(url, file, canceled, onProgress) {
   });
 }
 
-/** @param {{upload: string, text: string, token: string, reply_to?: string}} fields */
+/** @param {{upload: string, text: string, token: string, thread: string | null, reply_to?: string}} fields */
 async function sendFile(fields) {
   while (true) {
     try {

@@ -1,0 +1,116 @@
+/** The list of the user's threads, and the header of an open thread. */
+
+import { connectionState, list } from "../api/client.js";
+import { jumpToMessage, onMessage, timelineOf } from "../conversation/messages.js";
+import { ThreadSummary } from "../conversation/thread-summary.js";
+import { StatusPill } from "../network/indicators.js";
+import {
+  currentThread,
+  showConversation,
+  showConversationList,
+  showThreads,
+} from "../state/navigation.js";
+import { IconButton } from "../ui/button.js";
+import { safeName, safeText } from "../ui/format.js";
+import { showBackgroundError } from "../ui/toast.js";
+import { html, useEffect, useState } from "../vendor/preact.js";
+import { Banners } from "./banners.js";
+import { unreadReplyCount } from "./sections.js";
+
+/** @import { ConversationInfo, ThreadInfo } from "../api/schema.js" */
+
+/** Changes are collected for this long before the list is fetched again. */
+const REFRESH_DELAY_MS = 300;
+
+/**
+ * The thread that was opened from the list, to which leaving it returns.
+ *
+ * @type {string | null}
+ */
+let openedFromList = null;
+
+export function ThreadsView() {
+  const threads = useThreads();
+  const items = threads?.map(({ id, conversation, room, first, replies, unread }) => {
+    function open() {
+      openedFromList = id;
+      showConversation(conversation, id);
+    }
+    return html`<li key="${conversation} ${id}">
+      <button type="button" class="option result thread-item" onClick=${open}>
+        <bdi class="small dim truncate">${safeName(room)}</bdi>
+        <bdi class="truncate ${first.excerpt ? "" : "dim"}">${safeText(first.text)}</bdi>
+        <span class="thread-summary"><${ThreadSummary} replies=${replies} unread=${unread} /></span>
+      </button>
+    </li>`;
+  });
+  const emptyState = html`<div class="empty-state">
+    <h2>No threads yet</h2>
+    <p class="dim">When you write or are mentioned in a thread, you’ll find it here.</p>
+  </div>`;
+  return html`<header class="sheet-header conversation-header">
+      <${IconButton} icon="left" label="Back" class="back phone-only" onClick=${showConversationList} />
+      <h1 class="grow">Threads</h1>
+      <${StatusPill} />
+    </header>
+    <${Banners} />
+    ${items?.length ? html`<ul class="mention-list plain-list">${items}</ul>` : items && emptyState}`;
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+export function ThreadHeader({ conversation }) {
+  return html`<header class="sheet-header conversation-header">
+    <${IconButton} icon="left" label="Close thread" class="back" aria-keyshortcuts="Escape" onClick=${() => leaveThread(conversation.id)} />
+    <h1 class="grow truncate">Thread <bdi class="thread-place">${conversation.kind === "direct" ? "with" : "in"} ${safeName(conversation.name)}</bdi></h1>
+    <${StatusPill} />
+  </header>`;
+}
+
+/**
+ * Return to the list of threads, or to the open thread's first message in the timeline.
+ *
+ * @param {string} conversationId
+ */
+export function leaveThread(conversationId) {
+  const thread = currentThread.value;
+  if (thread === openedFromList) showThreads();
+  else if (thread && timelineOf(conversationId).find(thread)) jumpToMessage(conversationId, thread);
+  else showConversation(conversationId);
+  openedFromList = null;
+}
+
+/** Return the user's threads, or null until they have been loaded. */
+function useThreads() {
+  const [threads, setThreads] = useState(/** @type {ThreadInfo[] | null} */ (null));
+  const isConnected = connectionState.value === "open";
+
+  useEffect(() => {
+    if (!isConnected) return undefined;
+    let isCurrent = true;
+    let isScheduled = false;
+
+    function load() {
+      isScheduled = false;
+      if (isCurrent)
+        list("threads").then((all) => isCurrent && setThreads(all), showBackgroundError);
+    }
+
+    function schedule() {
+      if (!isScheduled) setTimeout(load, REFRESH_DELAY_MS);
+      isScheduled = true;
+    }
+
+    load();
+    const unsubscribe = onMessage(({ thread, replies, updated }) => {
+      if (thread || replies || updated?.replies) schedule();
+    });
+    const stopWatching = unreadReplyCount.subscribe(schedule);
+    return () => {
+      isCurrent = false;
+      unsubscribe();
+      stopWatching();
+    };
+  }, [isConnected]);
+
+  return threads;
+}

@@ -1,0 +1,151 @@
+"""
+Find threads, and the ones that a person follows.
+
+A thread is identified by the reference to its first message that every reply carries.
+Nothing here needs that message, which may be late, expired or unreadable. Triggers keep
+the ``followers`` table current, in whichever order the messages arrive.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+
+from gossipchat.chat.model.bodies import Written
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.store.database import EVERYONE, fetch_value, to_signed, to_unsigned
+from gossipchat.store.reader import (
+    ConversationScope,
+    Readable,
+    Reader,
+    Thread,
+    conversations_in,
+)
+from gossipchat.store.rows import conversation_from_id
+from gossipchat.types import EntryId, Reference
+
+MAX_EXAMINED_THREADS = 1000
+"""Number of the most recently active threads that are checked for a first message."""
+
+IS_FOLLOWER = f"person IN (:person, '{EVERYONE}')"
+"""An SQL condition on ``followers`` for the rows that apply to ``:person``."""
+
+_SELECT_THREADS = """
+    SELECT threads.id, name, author, epoch, seq, order_key FROM threads
+    CROSS JOIN conversations ON conversations.id = conversation
+"""
+
+
+def register_thread(
+    database: sqlite3.Connection, message: ChatMessage, conversation_row: int, n: int
+) -> int | None:
+    """Find or create the row for the thread of a new entry, if it is in one."""
+    if message.thread is None:
+        return None
+    (author, epoch, seq), order_key = message.thread
+    row: int = fetch_value(
+        database,
+        "INSERT INTO threads (conversation, order_key, author, epoch, seq, newest)"
+        " VALUES (?, ?, ?, ?, ?, ?)"
+        " ON CONFLICT DO UPDATE SET newest = max(newest, excluded.newest) RETURNING id",
+        conversation_row,
+        to_signed(order_key or 0),
+        author,
+        to_signed(epoch),
+        seq,
+        n if isinstance(message.body, Written) else 0,
+    )
+    return row
+
+
+def find_thread(
+    reader: Reader, id: EntryId, scope: ConversationScope | Readable
+) -> Thread | None:
+    """
+    Return the thread that a message starts or is in, or None if there is none.
+
+    Raises:
+        UsageError: The ID refers to several messages because the feed has forked.
+    """
+    message = reader.message(id, scope)
+    if message is not None:
+        is_written = isinstance(message.body, Written)
+        return thread_of(reader, message, scope) if is_written else None
+    in_scope, parameters = conversations_in(scope)
+    where = f"author = :author AND seq = :seq AND epoch = :epoch AND {in_scope}"
+    parameters.update(author=id.author, epoch=to_signed(id.epoch), seq=id.seq)
+    for thread in select_threads(reader, scope, where, parameters):
+        if reader.summarize(thread.row, thread.scope).count:
+            return thread
+    return None
+
+
+def thread_of(
+    reader: Reader, message: ChatMessage, scope: ConversationScope | Readable
+) -> Thread:
+    """Return the thread that a stored message starts or is in."""
+    first = message.thread or Reference(message.id, message.order_key)
+    row = fetch_value(
+        reader.database,
+        f"{_SELECT_THREADS} WHERE (order_key, author, seq, name) = (?, ?, ?, ?)",
+        to_signed(first.order_key or 0),
+        first.id.author,
+        first.id.seq,
+        message.conversation.id,
+    )
+    return _build(reader, row, first, _part_of(message.conversation, scope))
+
+
+def recent_threads(reader: Reader, readable: Readable, limit: int) -> list[Thread]:
+    """
+    Return the threads that a person follows, starting with the most recently active.
+
+    Threads without a first message are listed for everyone, because no timeline leads
+    to them.
+    """
+    is_readable, parameters = conversations_in(readable)
+    where = f"""
+        threads.id IN (
+            SELECT thread FROM followers WHERE {IS_FOLLOWER}
+            UNION ALL SELECT id FROM (
+                SELECT id FROM threads ORDER BY newest DESC LIMIT {MAX_EXAMINED_THREADS}
+            ) WHERE NOT EXISTS (SELECT 1 FROM first_messages WHERE thread = id)
+        ) AND {is_readable} ORDER BY newest DESC LIMIT :limit
+    """
+    parameters.update(person=readable.person, limit=limit)
+    return list(select_threads(reader, readable, where, parameters))
+
+
+def select_threads(
+    reader: Reader,
+    scope: ConversationScope | Readable,
+    where: str,
+    parameters: dict[str, object],
+) -> Iterator[Thread]:
+    """Yield the threads that match an SQL condition, which must apply the scope."""
+    rows = reader.database.execute(f"{_SELECT_THREADS} WHERE {where}", parameters)
+    for row, name, author, epoch, seq, order_key in rows:
+        id = EntryId(author=author, epoch=to_unsigned(epoch), seq=seq)
+        part = _part_of(conversation_from_id(name), scope)
+        yield _build(reader, row, Reference(id, to_unsigned(order_key)), part)
+
+
+def _build(
+    reader: Reader, row: int | None, first: Reference, scope: ConversationScope
+) -> Thread:
+    matches = reader.resolve(first, scope)
+    if len(matches) != 1 or not isinstance(matches[0].body, Written):
+        return Thread(scope=scope, first=first, first_n=None, row=row)
+    (message,) = matches
+    current = Reference(message.id, message.order_key)
+    return Thread(scope=scope, first=current, first_n=message.n, row=row)
+
+
+def _part_of(
+    conversation: Conversation, scope: ConversationScope | Readable
+) -> ConversationScope:
+    if not isinstance(scope, Readable):
+        return scope
+    parts = (part for part in scope.partial_rooms if part.room == conversation)
+    return next(parts, conversation)
