@@ -31,6 +31,10 @@ _IGNORED = re.compile(
 """Matches the characters that people leave out when they type a search. The vowel marks
 of Indic scripts and Thai are not among them, because they distinguish words."""
 
+_POSSIBLE_MARKS = re.compile(r"(?:[^\x00-\x7f\w]|[\uff9e\uff9f]){30}")
+"""Matches a run that may consist of combining marks, and is longer than any in real
+text. The two half-width kana marks count as letters, but normalize to such marks."""
+
 _MODIFIED_LETTER = re.compile(r"LATIN SMALL LETTER (?:DOTLESS )?([A-Z])(?: WITH .*)?")
 """Matches the names of letters such as ł, ø and ı, which Unicode does not decompose."""
 
@@ -90,6 +94,15 @@ def is_unspaced(character: str) -> bool:
     return any(first <= character <= last for first, last in _UNSPACED_RANGES)
 
 
+def stream_safe(text: str) -> str:
+    """
+    Interrupt long runs of combining marks, as in the Stream-Safe Format of UAX #15.
+
+    Normalization takes quadratic time to sort a run, and blocks all other threads.
+    """
+    return _POSSIBLE_MARKS.sub("\\g<0>\N{COMBINING GRAPHEME JOINER}", text)
+
+
 def search_form(text: str) -> str:
     """
     Normalize a text or a search term, so that its words can be compared exactly.
@@ -101,7 +114,8 @@ def search_form(text: str) -> str:
     if text.isascii():
         return text.lower()
     # This also composes the kana and Korean syllables in file names from macOS.
-    return "".join(map(search_character, unicodedata.normalize("NFKC", text)))
+    composed = unicodedata.normalize("NFKC", stream_safe(text))
+    return "".join(map(search_character, composed))
 
 
 @lru_cache(maxsize=4096)

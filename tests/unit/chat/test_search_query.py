@@ -13,6 +13,7 @@ from gossipchat.chat.model.search_query import (
     parse_query,
 )
 from gossipchat.chat.model.spans import Match, Spans, plain_text, walk
+from gossipchat.chat.model.words import search_form, stream_safe
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.types import AuthorKey, EntryId
@@ -82,3 +83,14 @@ def test_search_result_shows_only_the_matching_lines_of_a_code_block() -> None:
     spans = result_for("keyerror", "see\n```\nfile a.py\nKeyError: 1\ndone\n```")
 
     assert plain_text(spans) == "see\nKeyError: 1"
+
+
+@pytest.mark.parametrize("marks", ["\u0301\u0316", "\u0f73", "\uff9e\u0301"])
+def test_long_run_of_combining_marks_is_normalized_in_short_pieces(marks: str) -> None:
+    text = f"a{marks * 1000} café"
+
+    pieces = stream_safe(text).split("\N{COMBINING GRAPHEME JOINER}")
+
+    assert "".join(pieces) == text
+    assert max(map(len, pieces)) < 40
+    assert search_form(text).endswith(" cafe")

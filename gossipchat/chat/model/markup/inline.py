@@ -50,7 +50,10 @@ _LINK_LABEL = re.compile(r"\[[^\[\]]+\]\(")
 # Only ASCII can continue a word here, because Chinese and Japanese have no spaces. The
 # parser's own rules exclude underscores inside the words of other scripts.
 _WORD_START = re.compile(r"(?<![!-~])[(\[*_~]*\Z")
-_WORD_END = re.compile(r"""[*_~]*+(?:\]\(|(?:'s)?[.,:;!?)\]"'*_~]*+(?![!-~]))""")
+# The runs are limited because this is matched again at each marker in them.
+_WORD_END = re.compile(
+    r"""[*_~]{0,8}+(?:\]\(|(?:'s)?[.,:;!?)\]"'*_~]{0,30}+(?![!-~]))"""
+)
 _MAX_WORD_PREFIX = 8
 _URL_CHARACTERS_PER_STEP = 20
 

@@ -24,7 +24,7 @@ from gossipchat.chat.model.spans import (
     Text,
     replace_text,
 )
-from gossipchat.chat.model.words import FoldedText, is_unspaced
+from gossipchat.chat.model.words import FoldedText, is_unspaced, stream_safe
 from gossipchat.identity.person import PersonId
 
 HERE = "here"
@@ -47,7 +47,7 @@ _AT_WORD = re.compile(r"(?<![a-zA-Z0-9@\\])[@＠][^\W\d_][^\s!-,/:-@\[-^`{-}]*+(
 
 def nicks_in(text: str, people: Mapping[str, PersonId]) -> dict[str, PersonId]:
     """Select the casefolded nicks that occur in a text, even as part of a word."""
-    folded = unicodedata.normalize("NFC", text.casefold())
+    folded = unicodedata.normalize("NFC", stream_safe(text.casefold()))
     return {nick: people[nick] for nick in filter(folded.__contains__, people)}
 
 
