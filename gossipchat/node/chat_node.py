@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Executor
 from functools import cached_property
+from pathlib import Path
 from typing import Any, TypeVar, get_args
 
 from twisted.internet.defer import Deferred
@@ -121,6 +122,10 @@ class ChatNode:
             preferences = self._preferences.of(person, is_guest=is_guest)
             self._views[person] = PersonView(self, access, preferences, self._reactor)
         return self._views[person]
+
+    def prepare_newcomer(self, data_dir: Path, person: PersonId, now_ms: int) -> None:
+        """Record in a new data directory that the team's history is not unread."""
+        self._preferences.write_newcomer(data_dir, person, now_ms)
 
     @cached_property
     def file_links(self) -> FileLinks:

@@ -77,7 +77,7 @@ IS_UNREAD_ELSEWHERE = f"""(
     :read_positions IS NULL OR NOT coalesce(
         seq <= {_field(0)} AND order_key <= {_field(1)} AND {_IS_OUTSIDE_GAPS},
         order_key <= json_extract(:read_positions, '$.floor')
-    )
+    ) AND order_key >= json_extract(:read_positions, '$.from')
 )"""
 """An SQL condition on ``entries`` and ``feeds`` that matches the messages which the
 person has not read on another device. See ``positions_parameter``."""
@@ -158,6 +158,8 @@ class ReadPosition(Struct, frozen=True, kw_only=True):
     """The header of the newest page."""
     max_order_key: int = MAX_ORDER_KEY
     """The order key beyond which the position does not apply."""
+    unread_from: int = 0
+    """The order key before which nothing is unread, not even in the gap of a feed."""
 
     @classmethod
     def of(cls, pages: Iterable[bytes]) -> ReadPosition:
@@ -272,6 +274,7 @@ def positions_parameter(
     _follow_forks(reader, feeds)
     floor = max(each.header.floor for each in positions)
     combined: dict[str, object] = {"floor": to_signed(floor)}
+    combined["from"] = to_signed(max(each.unread_from for each in positions))
     for tag, position in _above(floor, feeds).items():
         padding = [(0, 0)] * (MAX_GAPS - len(position.gaps))
         bounds = chain(*position.gaps, *padding)

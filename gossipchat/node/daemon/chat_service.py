@@ -30,6 +30,7 @@ class ChatService(MemberService):
             accounts=node.accounts,
             revocations=node.revocations,
             team_admin=node.team_admin,
+            prepare_newcomer=node.prepare_newcomer,
         )
         team = TeamServices(self.member, owner, self._configured, self._restart)
         node.invites = team.invites

@@ -239,10 +239,13 @@ class ConversationList:
         """
         conversation = query.conversation
         bookmark = self._preferences.bookmark(conversation)
-        # The number of bookmarks is limited, so a new one is worth having only for an
-        # open conversation.
+        # The number of bookmarks is limited, so once there are many, a new one is worth
+        # having only for an open conversation.
+        bookmarks = self._preferences.bookmarks
         is_open = self._preferences.choices.get(OPEN, conversation).is_open
-        may_write = is_open or conversation in self._preferences.bookmarks
+        may_write = (
+            is_open or conversation in bookmarks or len(bookmarks) < MAX_UNOPENED
+        )
         if may_write and query.read_positions is not None:
             read = bookmark.ranges(level).union(query.read)
             self._preferences.set_bookmark(

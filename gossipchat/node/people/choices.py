@@ -82,6 +82,9 @@ OPEN = Choice("open", OpenState, default=OpenState())
 NOTIFY = Choice("notify", NotifyLevel, default=NotifyLevel.MENTIONS)
 MARKED_UNREAD = Choice[tuple[str, ...]]("unread", tuple[str, ...], default=())
 """The sort keys of a conversation's messages that the person has marked as unread."""
+UNREAD_FROM = Choice("from", int, default=0)
+"""The order key from which messages in public rooms can be unread for a person who has
+joined a team. Its target is that person."""
 
 
 class Choices:

@@ -20,7 +20,8 @@ from gossipchat.chat.model.conversation import Conversation
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.handles import ID_PATTERN
 from gossipchat.identity.person import PersonId
-from gossipchat.log.clock import MAX_TIME_ERROR_MS
+from gossipchat.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS, clamp_to_plausible
+from gossipchat.log.entry import MAX_ORDER_KEY
 from gossipchat.log.ranges import Ranges
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Watchers
@@ -29,6 +30,7 @@ from gossipchat.node.people.choices import (
     MUTED,
     OPEN,
     SAVE_DELAY,
+    UNREAD_FROM,
     Choices,
     ReadableRooms,
     Subjects,
@@ -47,6 +49,10 @@ two new conversations a day for ten years."""
 MAX_GUEST_BOOKMARKS = 128
 """Maximum number of bookmarks for a guest. It is lower than ``MAX_BOOKMARKS``, because
 one person can connect as many different guests."""
+
+NEWCOMER_BACKLOG_MS = 86_400_000
+"""How much of a team's history is unread for a newcomer. This is also the error that a
+clock can have before a later message could be taken for history."""
 
 MuteTarget = Target
 """Something that can be muted."""
@@ -116,7 +122,7 @@ class Preferences:
 
     Attributes:
         bookmarks: The bookmarks, starting with the one that changed longest ago.
-        read_elsewhere: Looks up what linked devices have read.
+        other_devices: Looks up what linked devices have read.
         watchers: Notified of each conversation whose bookmark changes.
     """
 
@@ -127,7 +133,7 @@ class Preferences:
         self._file = path and DelayedFile(reactor, path, self._snapshot)
         self._max_bookmarks = MAX_BOOKMARKS if path else MAX_GUEST_BOOKMARKS
         self.choices = choices
-        self.read_elsewhere = ReadElsewhere(subject_of=choices.subjects.subject_of)
+        self.other_devices = ReadElsewhere(subject_of=choices.subjects.subject_of)
         self.watchers: Watchers[Conversation] = Watchers()
         self._removal_keys = saved.removal_keys
         self.bookmarks = {
@@ -136,6 +142,12 @@ class Preferences:
         }
         if self._file and self.bookmarks != dict(saved.bookmarks):
             self._file.schedule(0)
+
+    @property
+    def read_elsewhere(self) -> ReadElsewhere:
+        """What counts as read although it was never shown on this device."""
+        order_key = max([0, *self.choices.all(UNREAD_FROM).values()])
+        return replace(self.other_devices, unread_from=min(order_key, MAX_ORDER_KEY))
 
     def bookmark(self, conversation: Conversation) -> Bookmark:
         """Return the bookmark for a conversation, or a blank one if there is none."""
@@ -282,6 +294,20 @@ class PreferenceFiles:
             preferences = Preferences(self._reactor, path, self._last_n, choices)
             self._loaded[person] = preferences
         return self._loaded[person]
+
+    def write_newcomer(self, data_dir: Path, person: PersonId, joined_ms: int) -> None:
+        """
+        Write the preferences of someone who has joined a team to a new data directory.
+
+        Raises:
+            StoreError: They cannot be written.
+        """
+        files = PreferenceFiles(
+            self._reactor, data_dir, 0, rooms=self._rooms, order_key=self._order_key
+        )
+        order_key = clamp_to_plausible(joined_ms - NEWCOMER_BACKLOG_MS) << COUNTER_BITS
+        choices = files.of(person, is_guest=False).choices
+        choices.set(UNREAD_FROM, person, order_key, must_save=True)
 
     def handle_rooms_changed(self) -> None:
         """Take into account that a private room has become readable or unreadable."""

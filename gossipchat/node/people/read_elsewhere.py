@@ -13,7 +13,7 @@ from itertools import takewhile
 from msgspec import Struct
 
 from gossipchat.chat.core.events import PositionSource
-from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.store.read_positions import MAX_PAGES, ReadPosition
 from gossipchat.types import AuthorKey
 
@@ -29,11 +29,21 @@ class ReadElsewhere(Struct, frozen=True, kw_only=True):
     """The order key at which this node noticed the removal of each former device.
     Someone who stole the device could have marked all future messages as read, so its
     positions end there."""
+    unread_from: int = 0
+    """The value of ``UNREAD_FROM``, which is treated as one more position."""
 
     def positions(
         self, source: PositionSource, conversation: Conversation
     ) -> list[ReadPosition]:
-        """Return the position of each device that has read in a conversation."""
+        """Return the positions that count in a conversation."""
+        positions = self._of_devices(source, conversation)
+        if self.unread_from and isinstance(conversation, PublicRoom):
+            positions.append(ReadPosition(unread_from=self.unread_from))
+        return positions
+
+    def _of_devices(
+        self, source: PositionSource, conversation: Conversation
+    ) -> list[ReadPosition]:
         subject = self.subject_of(conversation)
         if subject is None or not (self.current or self.former):
             return []

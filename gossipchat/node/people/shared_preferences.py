@@ -133,7 +133,7 @@ class SharedPreferences:
         """Use the owner's current devices, and send them what they lack."""
         people = self._chat.people
         preferences = self._preferences
-        preferences.read_elsewhere = ReadElsewhere(
+        preferences.other_devices = ReadElsewhere(
             subject_of=self._subjects.subject_of,
             current=tuple(sorted(self._handovers.other_devices)),
             former={

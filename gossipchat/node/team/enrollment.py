@@ -36,6 +36,7 @@ from gossipchat.identity.roster.statements import (
     public_key_of,
 )
 from gossipchat.net.addresses import canonical_ip
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.config.settings import (
     ALL_INTERFACES,
@@ -102,6 +103,7 @@ class OwnerServices(NamedTuple):
     accounts: Accounts
     revocations: Revocations
     team_admin: TeamAdmin | None
+    prepare_newcomer: Callable[[Path, PersonId, int], None]
 
 
 class InviteEffect(NamedTuple):
@@ -287,6 +289,8 @@ class Enrollment:
                 self._write_owner(staging, stored.person, name)
                 write_team(staging, stored)
                 write_first_contacts(staging, contacts)
+                if self._chat and not offer.person:
+                    self._chat.prepare_newcomer(staging, stored.person, wall_ms())
                 self._write_network_settings(
                     staging, needs_ipv6=":" in contacts[0].host
                 )

@@ -9,6 +9,7 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.errors import RefusedError
 from gossipchat.node.messaging.partition_notices import MIN_SHOWN_MS, PartitionNotice
 from gossipchat.node.messaging.reading import MAX_MARKED_UNREAD, MAX_READ_RANGES
+from gossipchat.node.people.preferences import NEWCOMER_BACKLOG_MS
 from gossipchat.types import RoomName
 from tests.unit.node.devices import Device, Devices, result_of
 
@@ -92,6 +93,36 @@ def test_message_that_is_marked_as_unread_is_so_on_both_devices_until_it_is_seen
     see(phone, "@anna for later")
     laptop.pull(phone)
     assert unread(laptop) == []
+
+
+def test_history_from_before_joining_is_not_unread_on_any_device_however_late_it_comes(
+    team: Devices,
+) -> None:
+    laptop, bert, cara, _ = team.all
+    bert.say(LOBBY, "@here is old")
+    bert.say(bert.direct(laptop), "direct")
+    cara.say(LOBBY, "old, and delayed")
+    old_batches = cara.batches()
+    bert.settle(60)
+    (last_old,) = result_of(cara.owner.history(LOBBY))
+    joined_ms = last_old.wall_ms + 30_000 + NEWCOMER_BACKLOG_MS
+    laptop.prepare_newcomer(laptop.member.settings.data, laptop.owner.id, joined_ms)
+    laptop.restart()
+    bert.say(LOBBY, "new")
+    cara.say(LOBBY, "seen")
+
+    laptop.pull(bert)
+    laptop.receive(each for each in cara.batches() if each not in old_batches)
+    see(laptop, "seen")
+    phone = team.link("phone")
+    laptop.pull(phone)
+    phone.pull(laptop, cara)
+    laptop.pull(cara)
+
+    assert "old, and delayed" in phone.texts(LOBBY)
+    assert unread(laptop) == unread(phone) == ["new"]
+    assert (laptop.state(LOBBY).unread, laptop.state(LOBBY).mentions) == (1, 0)
+    assert unread(laptop, laptop.direct(bert)) == ["direct"]
 
 
 def test_marking_too_many_messages_as_unread_is_refused(team: Devices) -> None:
