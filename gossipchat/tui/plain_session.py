@@ -12,6 +12,7 @@ from gossipchat.client.formatting import (
     format_partition,
     format_thread,
     format_time,
+    format_unread_count,
     members_table,
     people_table,
 )
@@ -126,6 +127,10 @@ class PlainSession(ChatSession):
         self._buffered = None
         for message in buffered:
             self._display_in_current(message)
+        if self.current.unread > BACKLOG_SIZE:
+            count = format_unread_count(self.current.unread)
+            text = f"{count} unread. `gossipchat unread` shows them, /read dismisses."
+            self.show(notice(text))
 
     def _print(self, message: schema.Message, *, show_room: bool = False) -> None:
         text = format_message(message, show_room=show_room)

@@ -6,6 +6,7 @@ from select import select
 from typing import Any, NamedTuple
 
 import pytest
+from selenium.webdriver import ActionChains
 from selenium.webdriver.common.keys import Keys
 
 from testbed.lab import Lab, NodeProcess
@@ -265,10 +266,23 @@ def test_badges_and_the_list_of_mentions_follow_edits_and_deletions(
     ui.click(".mention-list button")
     ui.wait_for_text("@anna three", ".message.mentions-you:focus")
     wait_for_badges(quiet="1", ben="1")
-    assert ui.texts(".divider.unread") == ["New"]
+    ui.wait_for_text("New", ".divider.unread")
     keys(ui, "a", holding=Keys.ALT)
     wait_for_badges(quiet="1")
-    keys(ui, "a", holding=Keys.ALT)
+    ActionChains(ui.driver).key_down(Keys.ALT).perform()
+    keys(ui, Keys.DOWN, holding=Keys.SHIFT)
+    ActionChains(ui.driver).key_up(Keys.ALT).perform()
+    wait_for_badges()
+    ui.wait_for_text("quiet", "main h1")
+
+    ben.say("again", "@anna")
+    wait_for_badges(ben="1")
+    keys(ui, Keys.ESCAPE, holding=Keys.SHIFT)
+    wait_for_badges()
+    ben.say("once more", "@anna")
+    wait_for_badges(ben="1")
+    activate(ui, "Profile menu")
+    activate(ui, "Mark all as read", "[role=menu]")
     wait_for_badges()
 
 

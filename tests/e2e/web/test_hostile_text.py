@@ -71,7 +71,9 @@ def test_hostile_text_cannot_run_scripts_or_impersonate_another_person(
         hostile_room = MARKUP.replace(" ", "_")
         client.request("create_room", room=hostile_room, topic=HOSTILE)
         client.request("edit", target=evil.say("psst", "@anna"), text=HOSTILE)
-        ui.wait_for(lambda: badges(ui), "the last message")
+        ui.wait_for(lambda: badges(ui).keys() - {"lobby"}, "the last message")
+        # Some of the burst may have scrolled past unseen, and Alt-A would lead there.
+        anna.request("read", room="lobby", n=anna.history()[-1]["n"])
         ui.wait_for_text(MARKUP, ".topic")
 
         assert ui.messages[0] == f"{MARKUP}\\u202egnp.exe"

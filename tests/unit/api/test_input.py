@@ -369,3 +369,16 @@ def test_sender_is_told_about_mentions_that_notify_nobody(typist: Typist) -> Non
     for request in ("reply", "edit"):
         warning = typist.call(request, target=sent["id"], text="@bob?")["warning"]
         assert warning == "@bob was not notified (they are not in this conversation)"
+
+
+def test_read_command_dismisses_one_conversation_or_all(typist: Typist) -> None:
+    typist.call("join", room="ops")
+    for room in ("lobby", "ops"):
+        typist.node.receive_message(room, "bob", "news")
+
+    assert typist.shown("/read") == "Marked #lobby as read."
+    assert not typist.items_of("unread", room="lobby")
+    assert typist.items_of("unread", room="ops")
+
+    typist.type("/read all")
+    assert not typist.items_of("unread", room="ops")

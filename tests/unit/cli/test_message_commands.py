@@ -279,6 +279,23 @@ async def test_messages_from_muted_rooms_and_people_are_flagged_but_printed(
     assert unmute.rows == [{"muted": ["#logs"]}]
 
 
+async def test_unread_command_reads_nothing_unless_it_is_told_to_dismiss(
+    served: ServedNode,
+) -> None:
+    served.node.receive_message("lobby", "bob", "@alice one")
+    served.node.receive_message("ops", "bob", "@alice two")
+
+    (line,) = (await run_on(served, "unread", "lobby")).lines
+    assert line.endswith("<bob> @alice one")
+    listed = await run_on(served, "unread")
+    assert listed.lines == ["#lobby: 1 unread", "#ops: 1 unread"]
+
+    await run_on(served, "unread", "lobby", "--dismiss")
+    assert (await run_on(served, "unread")).lines == ["#ops: 1 unread"]
+    await run_on(served, "unread", "--dismiss")
+    assert (await run_on(served, "unread", "ops")).lines == []
+
+
 # --- Rooms and users ------------------------------------------------------------------
 
 

@@ -32,7 +32,9 @@ def test_new_session_joins_the_lobby_and_shows_its_backlog() -> None:
 
     chat = SessionDriver(node_with_messages(*texts))
 
-    assert chat.first_output == [f"<bob> {text}" for text in texts[1:]]
+    *backlog, reminder = chat.first_output
+    assert backlog == [f"<bob> {text}" for text in texts[1:]]
+    assert reminder.startswith(f"-- {len(texts)} unread.")
     assert chat.type("/who") == ["-- Online in #lobby: alice", "-- Offline: bob"]
     assert chat.session.pending_count == 0
 
