@@ -310,19 +310,19 @@ class ChatStorage:
             feed_limit_used=replication.feed_limit_used,
             own_allowance_used=replication.own_allowance_used,
         )
-        if self.store.corruption and not self.store.failure:
-            warnings.append(self.store.corruption)
         return warnings + removed_author_warnings(
             self._refused_authors(is_admitted=False), self._name_author
         )
 
     def _refusals(self) -> Iterator[str]:
-        """Describe every reason for which the node is refusing messages."""
+        """Describe every reason why the node refuses to store or show messages."""
         if self.store.failure:
             yield (
                 f"{self.store.failure}; until this is fixed, the node cannot send or"
                 " store messages"
             )
+        elif self.store.corruption:
+            yield self.store.corruption
         if self.store.refusal:
             yield f"incoming messages are paused, because {self.store.refusal}"
         yield from refusal_warnings(

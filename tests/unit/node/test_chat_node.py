@@ -274,7 +274,7 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
     assert not after.refusals
 
 
-def test_status_warns_of_a_corrupt_database_that_can_still_be_written(
+def test_node_is_unhealthy_with_a_corrupt_database_that_can_still_be_written(
     node: MockedNode,
 ) -> None:
     node.store.corruption = "the database is corrupt; restart the node"
@@ -282,7 +282,8 @@ def test_status_warns_of_a_corrupt_database_that_can_still_be_written(
     (status,) = outcome(node.member.status())
 
     assert node.store.corruption in [warning.text for warning in status.warnings]
-    assert not status.refusals
+    assert status.refusals == (node.store.corruption,)
+    assert not status.healthy
 
 
 def test_status_warns_before_the_limit_on_feeds_or_the_own_allowance_is_reached(
