@@ -16,7 +16,7 @@ There is no forward secrecy. See docs/reference/wire-format.md for the encoding.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
@@ -36,7 +36,6 @@ from gossipchat.identity.encryption_keys import (
     Seal,
     unseal,
 )
-from gossipchat.identity.person import CheckedPersonId, PersonId
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.frames import FINGERPRINT_BYTES
 
@@ -52,8 +51,10 @@ NONCE_BYTES = 12
 TAG_BYTES = 8
 """Length of ``RoomKey.tag``."""
 
-MAX_SEEN_CHANGES = 16
-"""Maximum length of ``RoomKey.seen``. It must fit beside the largest room's readers."""
+MAX_SEEN_CHANGES = 240
+SEEN_TAG_BYTES = 4
+"""Maximum number of tags in ``RoomKey.seen``, and the length of each. The list must fit
+beside the largest room's readers."""
 
 PADDING = 32
 MAX_PADDING_STEP = 4096
@@ -126,11 +127,11 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
     copy_of: Bytes32 | None = None
     """If this is a copy of a key whose entry has expired, the device that created the
     key. Anyone can publish a copy, because its tag proves that it is genuine."""
-    seen: Annotated[
-        dict[CheckedPersonId, Unsigned], Meta(max_length=MAX_SEEN_CHANGES)
-    ] = {}
-    """The people whose membership had changed last, as far as a key's creator knew,
-    each with the order key of the latest statement about them."""
+    seen: Annotated[bytes, Meta(max_length=MAX_SEEN_CHANGES * SEEN_TAG_BYTES)] = b""
+    """The concatenated tags of the invitations that a key's creator knew of, starting
+    with the membership that changed last. See ``RoomStatement.invitation_tags``."""
+    unlisted: Unsigned = 0
+    """The highest order key of any statement whose tag did not fit in ``seen``."""
 
     @property
     def tag(self) -> bytes:
@@ -142,21 +143,21 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
         """Return the device that created the key, given the author of its entry."""
         return AuthorKey(self.copy_of or publisher)
 
-    def may_follow(self, person: PersonId, order_key: int) -> bool:
+    def may_follow(self, tags: Collection[bytes], order_key: int) -> bool:
         """
-        Return whether the key's creator may have known of a person's invitation.
+        Return whether the key's creator may have known of an invitation.
 
-        Knowing only of a later statement about the person, such as their removal,
-        counts too. Its signer had seen the invitation, so it has a higher order key
-        whatever the clocks say.
+        Knowing only of a later change to that membership, such as a removal, counts
+        too. Its signer had seen the invitation, so it has a higher order key whatever
+        the clocks say.
 
         Args:
-            person: The invitee.
+            tags: The tags of the invitation.
             order_key: The order key of the invitation.
         """
-        is_complete = len(self.seen) < MAX_SEEN_CHANGES
-        highest_unlisted = 0 if is_complete else min(self.seen.values())
-        return self.seen.get(person, highest_unlisted) >= order_key
+        starts = range(0, len(self.seen), SEEN_TAG_BYTES)
+        listed = (self.seen[start : start + SEEN_TAG_BYTES] for start in starts)
+        return self.unlisted >= order_key or any(tag in tags for tag in listed)
 
     def as_copy(self, publisher: AuthorKey) -> RoomKey:
         """Return what a node needs to use the key, apart from the key itself."""
@@ -167,6 +168,7 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
             order_key=self.order_key,
             copy_of=self.creator(publisher),
             seen=self.seen,
+            unlisted=self.unlisted,
         )
 
 

@@ -726,8 +726,8 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
     stores which devices have been sent each key."""
     since: int = 0
     """The order key of the earliest key that the person may have."""
-    invitation: tuple[PersonId, int] | None = None
-    """The invitee and the invitation's order key, or None for the owner's devices."""
+    invitation: tuple[tuple[bytes, ...], int] | None = None
+    """The invitation's tags and order key, or None for the owner's devices."""
     snapshots: frozenset[bytes] = frozenset()
     """The hashes of the snapshots' keys that the person may have."""
 

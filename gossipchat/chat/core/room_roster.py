@@ -30,7 +30,7 @@ from typing import Annotated, NamedTuple
 from msgspec import Meta, Struct, field, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.core.encryption import RoomId
+from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomId
 from gossipchat.chat.model.entries import Bytes32, Unsigned, try_decode
 from gossipchat.errors import DecodeError
 from gossipchat.identity.encryption_keys import Readers, SignedEncryptionKey
@@ -219,6 +219,18 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         A person who is removed and invited again has a different membership.
         """
         return self.person, self.invitation
+
+    @property
+    def invitation_tags(self) -> tuple[bytes, bytes]:
+        """
+        The two tags under which ``RoomKey.seen`` can list this invitation.
+
+        The first is the same for concurrent invitations of one person, because a
+        removal that follows either of them can end both. The second is for a node that
+        knows only the invitation's ID, from a later statement.
+        """
+        occasion = sha256(msgpack.encode([self.person, self.grant.replaces])).digest()
+        return occasion[:SEEN_TAG_BYTES], self.invitation[:SEEN_TAG_BYTES]
 
     def devices(self, people: People) -> tuple[AuthorKey, ...]:
         """Return the current devices of the person whom this statement is about."""

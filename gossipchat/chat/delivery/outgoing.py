@@ -50,7 +50,7 @@ from gossipchat.chat.model.bodies import (
     attachment_of,
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom
-from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.model.entries import EntryDraft, EntryKind, PermanentDraft
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.private_rooms.room_actions import RoomActions
@@ -434,14 +434,16 @@ def _must_last(pending: Pending) -> bool:
     Return whether a queued item belongs in the permanent feed.
 
     A restored node needs its old revocations, and a newcomer needs a public room's old
-    actions (see ``authority``). A private room's members hand over its state instead.
+    actions (see ``authority``). A private room's members hand over its state instead,
+    apart from the copies of its removals.
     """
     if not isinstance(pending, ReadyEntry):
         return False
     request = pending.content
     if isinstance(request, SendRequest) and isinstance(request.body, Action):
         return isinstance(request.conversation, PublicRoom)
-    return pending.draft.kind is EntryKind.REVOCATION
+    draft = pending.draft
+    return isinstance(draft, PermanentDraft) or draft.kind is EntryKind.REVOCATION
 
 
 def _key_to_exceed(item: ReadyEntry) -> int:

@@ -168,15 +168,20 @@ class KnownRoom:
 
     # --- Keys -------------------------------------------------------------------------
 
-    def latest_changes(self) -> dict[PersonId, int]:
-        """Return the value of ``RoomKey.seen`` for a new key."""
-        latest: dict[PersonId, int] = {}
-        changes = (
-            (item.terms.order_key, item.person) for item in self.statements.values()
-        )
-        for order_key, person in sorted(changes, reverse=True):
-            latest.setdefault(person, order_key)
-        return dict(islice(latest.items(), MAX_SEEN_CHANGES))
+    def latest_changes(self) -> tuple[bytes, int]:
+        """Return the values of ``RoomKey.seen`` and ``RoomKey.unlisted``."""
+        tags: dict[bytes, None] = {}
+        changes = [
+            item for item in self.statements.values() if not item.terms.is_continuation
+        ]
+        changes.sort(key=lambda item: (item.terms.order_key, item.id), reverse=True)
+        for item in changes:
+            of_occasion, of_id = self._invitation_of(item).invitation_tags
+            tag = of_occasion if item.invitation in self.statements else of_id
+            if tag not in tags and len(tags) == MAX_SEEN_CHANGES:
+                return b"".join(tags), item.terms.order_key
+            tags[tag] = None
+        return b"".join(tags), 0
 
     def add_key(self, record: RoomRecord, room_key: RoomKey) -> None:
         """Note a stored key's sender, if a membership statement authorizes the key."""

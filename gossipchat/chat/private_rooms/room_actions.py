@@ -41,7 +41,12 @@ from gossipchat.chat.core.room_roster import (
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.bodies import Invitation, Kick, ModeChange, ModeChanges
 from gossipchat.chat.model.conversation import PrivateRoom
-from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryDraft, EntryKind
+from gossipchat.chat.model.entries import (
+    MAX_TEXT_BYTES,
+    EntryDraft,
+    EntryKind,
+    PermanentDraft,
+)
 from gossipchat.chat.private_rooms.known_room import (
     MAX_SNAPSHOT_RULES,
     MAX_STATEMENT_BYTES,
@@ -64,6 +69,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
 )
 from gossipchat.log.chains import CutoffTip, TipsByDevice, cutoff_tips
+from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.memory import KIB, Key, MemoryCap
 from gossipchat.types import EntryId, FeedId, batched, new_private_room_name
 
@@ -146,13 +152,15 @@ class RoomActions:
             raise RefusedError(problem)
         readers = known.roster.encryption_keys()
         secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
+        seen, unlisted = known.latest_changes()
         room_key = RoomKey(
             room=known.id,
             by=grant.id,
             envelope=envelope,
             order_key=self._state.clock.tick(),
             audience=known.roster.audience,
-            seen=known.latest_changes(),
+            seen=seen,
+            unlisted=unlisted,
         )
         self._keys[known.id, sender] = MessageCipher(secret, id, room_key)
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
@@ -511,6 +519,7 @@ class RoomActions:
         if known.name is None or not known.is_joined or known.is_stale:
             return
         room = PrivateRoom(known.name)
+        yield from self._permanent_copies(known)
         for person, grant in known.roster.local_grants.items():
             if person not in known.roster.members:
                 continue
@@ -538,6 +547,26 @@ class RoomActions:
         if known.roster.role_of(sender) is TeamRank.MEMBER:
             return
         yield from self._copies(known, self._trimmed_statements(known))
+
+    def _permanent_copies(self, known: KnownRoom) -> Iterator[EntryDraft]:
+        """
+        Yield copies of this device's removals and demotions, for its permanent feed.
+
+        If the device is restored from a backup after retention has deleted the
+        original, it would otherwise encrypt for the person whom it had removed.
+        """
+        for decision in known.roster.decisions.values():
+            is_revocation = (
+                decision.terms.invitation and decision.grant.role is not TeamRank.ADMIN
+            )
+            if not is_revocation or decision.signed.signer != self._local_key:
+                continue
+            for part in decision.with_continuations(known.statements):
+                latest = known.local_copies.get(part.id)
+                is_copied = latest is not None and latest.epoch in PERMANENT_EPOCHS
+                if not is_copied and self._queue_once(("permanent", part.id)):
+                    copy = _change_entry(part.signed, is_copy=True)
+                    yield PermanentDraft(kind=copy.kind, body=copy.body)
 
     def _leave_of_removed_account(
         self, known: KnownRoom, grant: RoomStatement

@@ -63,7 +63,7 @@ class RoomKeys:
         key_id = KeyId(entry=id, tag=room_key.tag)
         if self._cipher.can_open(room_key.envelope) and key_id not in self.cache:
             # Decryption does not need ``seen``, which would double the key's size.
-            self.cache.put(key_id, replace(room_key, seen={}), CACHED_KEY_BYTES)
+            self.cache.put(key_id, replace(room_key, seen=b""), CACHED_KEY_BYTES)
 
     def decrypt(self, batch: Batch, seq: int) -> ChatMessage | None:
         """Decrypt entry ``seq`` of a batch, or return None to leave it to the store."""

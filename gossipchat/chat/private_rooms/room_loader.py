@@ -253,8 +253,9 @@ class RoomLoader:
         holder = room.statements.get(statement.grant.authority or b"", statement)
         is_authorized = self._is_authorized(statement, holder)
         is_valid = is_authorized and self._is_valid(statement, holder, record)
-        is_original = record.id.author == statement.signed.signer
         is_new = statement.id not in room.statements
+        is_known_copy = change is not None and change.is_copy and not is_new
+        is_original = record.id.author == statement.signed.signer and not is_known_copy
 
         # Anyone can publish a copy, so copies are charged only if they add a statement.
         # What a thief has signed must not use up the space of the device's owner.

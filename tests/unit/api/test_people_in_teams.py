@@ -119,6 +119,7 @@ def test_hidden_message_names_its_moderator_until_it_is_unhidden(
     line = format_message(convert(hidden, schema.Message))
     assert str(line).endswith("from carl was hidden by a moderator (anna)")
     assert "not an operator" in team["carl"].api.error("unhide", target=target)
+    assert not bert.items_of("search", words="insult")
 
     anna.call("input", room="#den", text="/unhide carl")
     team.run()

@@ -10,6 +10,7 @@ from gossipchat.store.accounting import read_usage
 from gossipchat.store.revocations import find_revoked
 from gossipchat.types import RoomName
 from tests.unit.store.room_nodes import Node, play, sync
+from tests.unit.store.test_private_rooms import family
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 
@@ -85,6 +86,21 @@ def test_restarts_continue_the_feed_and_a_restore_begins_one_more() -> None:
 
     assert permanent_feeds(ann) == 2
     assert revoked_on(ann) == set("abcd")
+
+
+def test_restored_founder_relearns_a_kick_and_a_demotion_after_retention() -> None:
+    ann, bob, cat, *_ = family("ann mode +o bob; sync")
+    restored = snapshot_of(ann)
+    play("ann kick cat; ann mode -o bob; sync", ann, bob, cat)
+    bob.trim()
+
+    sync(restored, bob)
+    play("ann say secret; sync", restored, bob, cat)
+
+    operators = [each.person for each in restored.view().members if each.is_operator]
+    assert operators == [ann.owner]
+    assert restored.members() == "ann bob"
+    assert cat.texts() == []
 
 
 def test_failed_write_leaves_no_gap_in_the_feed() -> None:

@@ -16,7 +16,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, RoomKey
+from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, SEEN_TAG_BYTES, RoomKey
 from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
@@ -222,7 +222,8 @@ def test_every_missing_key_is_requested_while_a_feed_is_fetched_backward() -> No
         bob.receive(ann.batches())
         bob.perform("say", "with a new key")
         bob.perform("say", "with a new key")
-    batches = {batch.first: batch for batch in bob.batches()[before:]}
+    written = [each for each in bob.batches()[before:] if each.feed.author == bob.key]
+    batches = {batch.first: batch for batch in written}
 
     for batch in reversed(batches.values()):
         if batch.entries()[0].kind == EntryKind.ROOM_MESSAGE:
@@ -594,8 +595,9 @@ def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> Non
     _, envelope = cipher_of(ann.signing_key).make_envelope(room_key.room, devices, b"")
 
     assert len(envelope.sealed) == MAX_READERS
-    seen = {f"{number:032x}": MAX_ORDER_KEY for number in range(MAX_SEEN_CHANGES)}
-    body = msgpack.encode(replace(room_key, envelope=envelope, seen=seen))
+    seen = bytes(MAX_SEEN_CHANGES * SEEN_TAG_BYTES)
+    largest = replace(room_key, envelope=envelope, seen=seen, unlisted=MAX_ORDER_KEY)
+    body = msgpack.encode(largest)
     assert verify_batch(ann.forge(draft._replace(body=body)))
 
 

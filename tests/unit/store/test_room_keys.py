@@ -19,12 +19,14 @@ from gossipchat.chat.private_rooms.known_room import MAX_SENDERS
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.statements import MAX_DEVICES, TeamRank
 from gossipchat.log.batch import Batch
+from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
 from gossipchat.store.room_records import RoomRecords
 from gossipchat.store.tables import LogTables
-from gossipchat.types import EntryId, batched
+from gossipchat.types import AuthorKey, EntryId, batched
 from testbed.team_builder import TeamBuilder
+from tests.room_statements import entry_of, sign_under
 from tests.unit.store.builders import expire_at
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.unit.store.test_private_rooms import family
@@ -238,6 +240,54 @@ def test_invitee_gets_what_a_member_wrote_before_hearing_of_the_invitation(
     assert dan.texts() == ["before", "after"]
 
 
+def invite_strangers(operator: Node, count: int) -> None:
+    """Write invitations that sort after all others, of people without a node."""
+    holder = operator.access.known(ROOM).roster.local_grants[operator.owner]
+    drafts = [
+        entry_of(
+            sign_under(
+                operator.signing_key,
+                holder,
+                AuthorKey(number.to_bytes(32)),
+                TeamRank.MEMBER,
+                order_key=(WALL + 2 * YEAR_MS) << COUNTER_BITS,
+            )
+        )
+        for number in range(count)
+    ]
+    for part in batched(drafts, 100):
+        operator.receive(
+            [
+                Author(operator.signing_key, next(TICKS)).compose(
+                    list(map(backdated, part))
+                )
+            ]
+        )
+
+
+def test_invitee_gets_history_from_a_partition_with_many_membership_changes() -> None:
+    ann, bob, _, dan, _ = family("ann mode +o bob; sync")
+    play("ann invite dan history; sync", ann, dan)
+    invite_strangers(bob, 200)
+    bob.perform("say", "elsewhere")
+
+    sync(ann, bob, dan)
+
+    assert dan.texts() == ["elsewhere"]
+
+
+def test_inviter_withholds_the_keys_after_a_concurrent_invitation_and_kick() -> None:
+    ann, bob, cat, dan, _ = family("ann mode +o cat; sync")
+    play("ann invite dan history; sync", ann, dan)
+    play("cat invite dan; cat kick dan; sync; bob say secret", bob, cat)
+
+    ann.receive(batch for batch in bob.batches() if batch.feed.author == bob.key)
+
+    dan.receive(ann.batches())
+    assert ann.texts() == ["secret"]
+    assert dan.texts() == []
+
+
 def test_invitee_who_returns_gets_late_messages_from_the_time_of_their_absence() -> (
     None
 ):
@@ -269,9 +319,7 @@ def test_inviter_who_has_not_heard_of_a_kick_does_not_send_the_keys_that_follow_
     ann, bob, cat, dan, _ = family("ann mode +o cat; sync")
     ann.clock_offset_ms = YEAR_MS
     play("ann invite dan history; sync; cat kick dan", ann, cat, dan)
-    for number in range(later_changes):
-        cat.add_account(f"guest{number}")
-        cat.perform("invite", f"guest{number}")
+    invite_strangers(cat, later_changes)
     authors = {cat.key, ann.key} if has_seen_invitation else {cat.key}
     bob.receive(batch for batch in cat.batches() if batch.feed.author in authors)
     bob.perform("say", "secret")

@@ -23,7 +23,7 @@ from gossipchat.identity.person import OWNER, person_id
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import PERMANENT_EPOCHS, Author
 from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
@@ -117,6 +117,12 @@ def tiny_feeds(key: Ed25519PrivateKey, rng: Random) -> Persist:
     return request_for(*(new_feed(key, rng, [raw_entry("x", b"")]) for _ in range(30)))
 
 
+def permanent_feed(key: Ed25519PrivateKey, rng: Random) -> Persist:
+    """Write ordinary messages where retention cannot delete them."""
+    author = Author(key, rng.choice(PERMANENT_EPOCHS))
+    return request_for(author.compose([make_entry(words(rng, 8000))]))
+
+
 def withheld_messages(key: Ed25519PrivateKey, rng: Random) -> Persist:
     request = request_for(new_feed(key, rng, [make_entry("x" * 20_000)]))
     (stored,) = request.batches
@@ -152,6 +158,7 @@ FLOODS: dict[str, Flood] = {
     "room keys": flood_of(room_key, 1),
     "introductions": flood_of(introduction, 1),
     "tiny feeds": tiny_feeds,
+    "permanent feed": permanent_feed,
     "withheld messages": withheld_messages,
 }
 
@@ -281,8 +288,9 @@ def test_directory_stays_within_max_bytes_during_a_flood_of_invented_identities(
     assert "local" in store.texts()
 
 
+@pytest.mark.parametrize("kind", ["room keys", "permanent feed"])
 def test_person_who_floods_data_that_is_never_deleted_is_paused_until_the_limit_rises(
-    store: BlockingStore,
+    store: BlockingStore, kind: str
 ) -> None:
     reports: list[AuthorsPaused] = []
     store.raw.on_paused = reports.append
@@ -290,12 +298,13 @@ def test_person_who_floods_data_that_is_never_deleted_is_paused_until_the_limit_
     devices = devices_of_one_person(store, 3)
     store.enforce(max_bytes=LIMIT)
 
-    flood_with(store, FLOODS["room keys"], identities=3, writes=60)
+    flood_with(store, FLOODS[kind], identities=3, writes=60)
     store.write("after")
 
     assert reports == [AuthorsPaused(frozenset(devices))]
     assert store.fetch_value("SELECT count(*) FROM room_records") < 40
-    assert store.texts() == ["before", "after"]
+    assert store.fetch_value("SELECT sum(permanent) FROM usage") < LIMIT / 4
+    assert [text for text in store.texts() if len(text) < 100] == ["before", "after"]
     assert not store.raw.refusal
 
     store.enforce(max_bytes=10 * LIMIT)
