@@ -14,9 +14,20 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from twisted.internet.task import deferLater
 
+from gossipchat.chat.model.bodies import (
+    Invitation,
+    Kick,
+    ModeChange,
+    ModeChanges,
+    SendableBody,
+)
+from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.errors import GossipChatError, StoreError
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.edits import RosterEdit
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_dir import replace_file
@@ -26,10 +37,11 @@ from gossipchat.store.database import set_mark
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.retention import Retention
 from gossipchat.team.inviter import IssuedInvite
+from gossipchat.types import RoomName
 from gossipchat.wire.keyring import format_keyring_file
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
-from tests.integration.support import reactor, wait_until
+from tests.integration.support import POLL_INTERVAL, WAIT_TIMEOUT, reactor, wait_until
 from tests.integration.test_invites import join
 
 DATABASE = "gossipchat.db"
@@ -139,17 +151,82 @@ async def invite_of_a_session(_: object, node: ChatNode) -> Grant:
     return Grant(partial(is_open, invite), partial(revoke_session, phone))
 
 
-async def team_member(_: object, node: ChatNode) -> Grant:
-    carl = node.people.resolve("carl").id
+def edit_roster(edit: RosterEdit, node: ChatNode) -> Awaitable[object]:
+    assert node.team_admin is not None
+    return node.team_admin.edit(edit, keep=())
+
+
+async def team_member(test: "RevocationTests", node: ChatNode) -> Grant:
+    carl = test.team.person("carl")
 
     async def is_member(node: ChatNode) -> bool:
         return carl in node.member.team.roster.people
 
-    def remove(node: ChatNode) -> Awaitable[object]:
-        assert node.team_admin is not None
-        return node.team_admin.edit(RosterEdit(person=carl, is_removal=True), keep=())
+    removal = RosterEdit(person=carl, is_removal=True)
+    return Grant(is_member, partial(edit_roster, removal))
 
-    return Grant(is_member, remove)
+
+async def device(name: str, test: "RevocationTests", node: ChatNode) -> Grant:
+    key = test.team.device(name)
+
+    async def is_linked(node: ChatNode) -> bool:
+        return key in node.member.team.roster.devices
+
+    unlinking = RosterEdit(person=test.team.person(name), unlink=frozenset([key]))
+    return Grant(is_linked, partial(edit_roster, unlinking))
+
+
+async def admin(test: "RevocationTests", node: ChatNode) -> Grant:
+    fred = test.team.person("fred")
+
+    async def is_admin(node: ChatNode) -> bool:
+        return node.member.team.roster.people[fred].role is TeamRank.ADMIN
+
+    demotion = RosterEdit(person=fred, role=TeamRank.MEMBER)
+    return Grant(is_admin, partial(edit_roster, demotion))
+
+
+def send(room: Room, body: SendableBody, node: ChatNode) -> Awaitable[object]:
+    return node.view(node.people.owner).send(room, body)
+
+
+async def create_room(node: ChatNode, name: str, guest: PersonId) -> PrivateRoom:
+    room = await node.view(node.people.owner).create_private_room(name)
+    await send(room, Invitation(person=guest), node)
+    return room
+
+
+async def appoint(room: Room, person: PersonId, node: ChatNode) -> Grant:
+    async def is_operator(node: ChatNode) -> bool:
+        return node.view(node.people.owner).rules(room).is_operator(person)
+
+    def change(*, is_set: bool) -> ModeChanges:
+        return ModeChanges(
+            changes=(ModeChange(mode="o", is_set=is_set, person=person),)
+        )
+
+    await send(room, change(is_set=True), node)
+    return Grant(is_operator, partial(send, room, change(is_set=False)))
+
+
+async def public_operator(test: "RevocationTests", node: ChatNode) -> Grant:
+    return await appoint(PublicRoom(RoomName("#ops")), test.team.person("gina"), node)
+
+
+async def private_operator(test: "RevocationTests", node: ChatNode) -> Grant:
+    gina = test.team.person("gina")
+    return await appoint(await create_room(node, "&board", gina), gina, node)
+
+
+async def private_member(test: "RevocationTests", node: ChatNode) -> Grant:
+    gina = test.team.person("gina")
+    room = await create_room(node, "&family", gina)
+
+    async def is_member(node: ChatNode) -> bool:
+        view = node.view(node.people.owner).private_room(room)
+        return view is not None and gina in [each.person for each in view.members]
+
+    return Grant(is_member, partial(send, room, Kick(person=gina)))
 
 
 KINDS = {
@@ -163,7 +240,19 @@ KINDS = {
     "password of a session": Kind(password_of_a_session, {DATABASE, CREDENTIALS}),
     "invite of a session": Kind(invite_of_a_session, {DATABASE, CREDENTIALS, INVITES}),
     "team member": Kind(team_member, {ROSTER}),
+    "own device": Kind(partial(device, "anna-laptop"), {ROSTER}),
+    "someone else's device": Kind(partial(device, "gina-laptop"), {ROSTER}),
+    "admin": Kind(admin, {ROSTER}),
+    "operator of a public room": Kind(public_operator, {DATABASE}),
+    "operator of a private room": Kind(private_operator, {DATABASE}),
+    "member of a private room": Kind(private_member, {DATABASE}),
 }
+
+IN_ROSTER = {name for name, kind in KINDS.items() if kind.recorded_in == {ROSTER}}
+IN_ROOMS = {name for name, kind in KINDS.items() if kind.recorded_in == {DATABASE}}
+RIGHTS = IN_ROSTER | IN_ROOMS
+"""The kinds that are not credentials. Every node knows of them, so their revocation is
+written before it takes effect, and a restore does not suspend them."""
 
 
 def refuse_commit() -> None:
@@ -174,7 +263,11 @@ class RevocationTests(NodeTestCase):
     """Anna grants one of each kind, and a session that she never revokes."""
 
     async def set_up_anna(self) -> None:
-        self.team = TeamBuilder.of("anna", "bert", "carl")
+        self.team = TeamBuilder.of(
+            "anna", "bert", "carl", "fred", "gina", admins=["fred"]
+        )
+        for name in ("anna", "gina"):
+            self.team.link(f"{name}-laptop", to=name)
         self.data = self.make_directory()
         self.team.install("anna", self.data)
         self.service = await self.start_service("anna", data_dir=self.data)
@@ -224,6 +317,12 @@ class RevocationTests(NodeTestCase):
         grants = self.grants.items()
         return {name for name, grant in grants if await grant.works(self.anna)}
 
+    async def wait_until_nothing_works(self) -> None:
+        deadline = reactor.seconds() + WAIT_TIMEOUT
+        while working := await self.working():
+            self.assertLess(reactor.seconds(), deadline, working)
+            await deferLater(reactor, POLL_INTERVAL)
+
     def is_suspended(self) -> bool:
         return SUSPENDED_WARNING in self.anna.revocations.warnings()
 
@@ -242,12 +341,8 @@ class RevocationTests(NodeTestCase):
         ours = self.anna.member.peer.replication
         theirs = bert.node.member.peer.replication
         await wait_until(lambda: theirs.entries == ours.entries)
-        await wait_until(
-            lambda: (
-                bert.node.member.team.roster.devices
-                == self.anna.member.team.roster.devices
-            )
-        )
+        roster = self.anna.member.team.roster
+        await wait_until(lambda: bert.node.member.team.roster.label == roster.label)
         await bert.stopService()
         await self.service.stopService()
         with closing(sqlite3.connect(data / DATABASE)) as database, database:
@@ -271,7 +366,8 @@ class RevocationTests(NodeTestCase):
             written = {
                 name for name, is_new in zip(files, choice, strict=True) if is_new
             }
-            if written == set(files):
+            # The roster is saved before the database's next commit.
+            if DATABASE in written:
                 written.add(ROSTER)
             newer = tuple(after / name for name in written)
             self.restore(is_noticed=False, newer=newer)
@@ -302,24 +398,26 @@ class RevocationTests(NodeTestCase):
                 with self.assertRaises(GossipChatError, msg=name) as caught:
                     await grant.revoke(self.anna)
                 self.assertNotRegex(str(caught.exception), "no (session|open|account)")
-        # A roster change is written before it takes effect.
-        self.assertEqual(await self.working(), {"team member"})
+        self.assertEqual(await self.working(), RIGHTS)
         self.assertIn("may be lost", self.anna.revocations.warnings()[0])
 
         self.anna.storage.store.before_commit = save_roster
         for obstacle in obstacles:
             obstacle.rmdir()
         await wait_until(lambda: not self.anna.revocations.warnings())
-        for name in ("team member", "used invite"):
+        for name in (*sorted(RIGHTS), "used invite"):
             await self.grants[name].revoke(self.anna)
         after = await self.stop_and_copy()
 
-        for written in ((DATABASE, ROSTER), (CREDENTIALS, INVITES, ROSTER)):
+        for written, unwritten in (
+            ((DATABASE, ROSTER), set()),
+            ((CREDENTIALS, INVITES, ROSTER), IN_ROOMS),
+        ):
             self.restore(
                 is_noticed=False, newer=tuple(after / name for name in written)
             )
             await self.start_anna()
-            self.assertEqual(await self.working(), set(), written)
+            self.assertEqual(await self.working(), unwritten, written)
             await self.service.stopService()
 
     @pytest.mark.promise("revocation")
@@ -335,14 +433,15 @@ class RevocationTests(NodeTestCase):
         await self.start_anna()
 
         self.assertTrue(self.is_suspended())
-        self.assertEqual(await self.working(), {"team member"})
+        self.assertEqual(await self.working(), RIGHTS)
         self.assertFalse(await accepts_token(self.kept_token, self.anna))
         self.assertTrue(await accepts_token(new_token, self.anna))
 
         await self.start_bert(bert_data)
         await wait_until(lambda: not self.is_suspended())
 
-        self.assertEqual(await self.working(), set())
+        self.assertLessEqual(await self.working(), RIGHTS)
+        await self.wait_until_nothing_works()
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
 
     async def test_node_that_cannot_notice_a_snapshot_relearns_its_revocations(
@@ -358,9 +457,8 @@ class RevocationTests(NodeTestCase):
         replication = self.anna.member.peer.replication
         await wait_until(lambda: replication.has_own_feeds(reactor.seconds()))
         await wait_until(lambda: len(self.anna.accounts.sessions()) == 1)
-        await wait_until(lambda: "carl" not in _handles(self.anna))
 
-        self.assertEqual(await self.working(), set())
+        await self.wait_until_nothing_works()
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
 
     async def test_corrupt_backup_revives_nothing(self) -> None:
@@ -371,7 +469,29 @@ class RevocationTests(NodeTestCase):
         with closing(sqlite3.connect(self.data / DATABASE)) as database, database:
             set_mark(database, "damaged", 1)
         await self.start_anna()
-        self.assertEqual(await self.working(), {"team member"})
+        credentials = [
+            grant for name, grant in self.grants.items() if name not in RIGHTS
+        ]
+        self.assertFalse(any([await each.works(self.anna) for each in credentials]))
+
+
+class WithoutChatTests(NodeTestCase):
+    """A node without chat has no feed from which to learn what it has revoked."""
+
+    async def test_restore_does_not_revive_a_revoked_invite(self) -> None:
+        data = self.make_directory()
+        TeamBuilder.of("anna").install("anna", data)
+        service = await self.start_without_chat("anna", data_dir=data)
+        invites = service.team_services().invites
+        invite, _code = await invites.create(seconds=600, is_for_device=False)
+        backup = (data / INVITES).read_bytes()
+        await invites.revoke(invite.id.hex())
+        await service.stopService()
+
+        (data / INVITES).write_bytes(backup)
+        service = await self.start_without_chat("anna", data_dir=data)
+
+        self.assertEqual(service.team_services().invites.open_invites(), [])
 
 
 class KeyRemovalTests(NodeTestCase):
@@ -417,7 +537,3 @@ class KeyRemovalTests(NodeTestCase):
 def _keys_of(service: MemberService) -> list[bytes]:
     assert service.member.keyring is not None
     return list(service.member.keyring.keys)
-
-
-def _handles(node: ChatNode) -> set[str]:
-    return {person.handle for person in node.member.team.roster.people.values()}

@@ -66,14 +66,15 @@ class RevocationFeed:
     The permanent record of a device's revocations, which other members can return.
 
     This base class records nothing. It serves a node without chat, which has no feed,
-    so that its revocations are only in the issuers' files.
+    and could neither notice a restore nor learn what it revoked after the backup. Such
+    a node treats every start as a restore, which cancels its open invites.
 
     Attributes:
-        is_restored: Whether the node's data was restored or moved before this start.
+        is_restored: Whether the data may have been restored or moved before this start.
         suspended: The IDs that were last passed to ``record_suspended``.
     """
 
-    is_restored = False
+    is_restored = True
     suspended: Collection[str] = ()
 
     def find_revoked(self, ids: Collection[str]) -> Set[str]:
