@@ -32,6 +32,7 @@ from gossipchat.effects import RequestRejected
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.log.chains import TipsByDevice
+from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, EntryId, RoomName
@@ -228,11 +229,14 @@ class AgingTeam:
                 self._visit(person, device, check)
         return problems
 
-    def feed_count(self) -> int:
-        """Return the number of feeds that a checked device stores."""
+    def feed_count(self, *, permanent: bool = False) -> int:
+        """Return how many ordinary or permanent feeds a checked device stores."""
         replication = self._relay.peer.replication
         authors = [proof.device for proof in self.builder.proofs.values()]
-        return sum(len(replication.feeds_by(author)) for author in authors)
+        feeds = (feed for author in authors for feed in replication.feeds_by(author))
+        return sum(
+            (feed.signed.epoch in PERMANENT_EPOCHS) == permanent for feed in feeds
+        )
 
     def switch_off(self) -> None:
         """Stop the device that is still running, so that its files can be used."""

@@ -151,6 +151,7 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
     # A restored snapshot forks a feed into two branches, and then begins a new feed.
     extra_feeds = counts["backups restored"] + 3 * counts["snapshots restored"]
     assert team.feed_count() <= counts["devices"] + extra_feeds
+    assert team.feed_count(permanent=True) <= team.feed_count()
 
     team.switch_off()
     devices = team.checked_devices[:REAL_NODES]
