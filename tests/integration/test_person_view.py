@@ -326,6 +326,7 @@ def calls_about(
 ) -> dict[str, Call]:
     """Return a callable for each view method that takes a conversation or a message."""
     return {
+        "mention_warning": lambda: view.mention_warning(conversation, "@eve"),
         "conversation": lambda: view.conversation(conversation.id),
         "send": lambda: view.send(conversation, Say(text="hello")),
         "reply": lambda: view.reply(target, Say(text="hello")),

@@ -1024,6 +1024,7 @@ class PersonView:
         """
         if not has_at_sign(text):
             return ""
+        self._access.require(conversation)
 
         def is_reader(person: PersonId) -> bool:
             if isinstance(conversation, DirectConversation):
