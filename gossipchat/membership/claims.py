@@ -67,7 +67,11 @@ def _apply_short_claims(
 
 
 def _is_outdated(alive: ShortClaim, member: MemberRecord) -> bool:
-    return member.in_table and alive.incarnation <= member.incarnation
+    if not member.in_table:
+        return False
+    if alive.incarnation == member.incarnation:
+        return alive.checksum == member.checksum
+    return alive.incarnation < member.incarnation
 
 
 def _apply_intent(

@@ -68,7 +68,6 @@ HELPERS_PER_ATTEMPT = 2
 """Number of members that are asked to ping the suspect on each attempt after the
 first."""
 
-
 MIN_SUSPICION_AGE = 0.5
 """Seconds for which a member must have been suspect here for a flooded verdict to be
 accepted unchecked. A report that was held up by a partition arrives together with the

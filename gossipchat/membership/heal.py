@@ -33,7 +33,7 @@ from msgspec.structs import replace
 from gossipchat.effects import Count, WantLink
 from gossipchat.membership import flood
 from gossipchat.membership.events import Effect, SendPacket, Status
-from gossipchat.membership.members import MAX_INCARNATION, MemberRecord
+from gossipchat.membership.members import MAX_INCARNATION, MemberRecord, SerfStatus
 from gossipchat.membership.probe import ping_suspect
 from gossipchat.membership.push_pull import Purpose, start_push_pull
 from gossipchat.membership.refutation import raise_incarnation
@@ -59,7 +59,6 @@ may have died without its knowledge."""
 
 MAX_SWEEP_PINGS = 20
 """Maximum number of members that one node pings during a sweep."""
-
 
 SWEEP_DELAY = 0.3
 """Seconds from the start of a heal until the sweep, in a small cluster."""
@@ -552,6 +551,9 @@ def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
     count = 0
     for member in list(state.members.others()):
         if member.state is not State.ALIVE or member.key is None:
+            continue
+        if member.serf_status is SerfStatus.LEAVING:
+            # A new incarnation would override the leave message that is about to come.
             continue
         node = remote_nodes.get(member.name)
         if node is None:

@@ -303,6 +303,7 @@ class MemberRecord(Struct, eq=False):
             and node.state is State.ALIVE
             and node.incarnation <= self.incarnation
             and node.address == self.address
+            and node.meta == self.meta
             and node.vsn == self.vsn
         )
 

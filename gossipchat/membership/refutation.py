@@ -54,7 +54,9 @@ def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
 def refute_alive(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     """Handle an alive message about this node, and refute it if it is wrong."""
     local = state.local
-    if state.has_left or claim == local.as_alive():
+    if state.has_left:
+        return _repeat_leave(state, claim)
+    if claim == local.as_alive():
         return []
     if claim.address != local.address:
         # Another node may be using our name, which ``names`` has to resolve.
@@ -152,6 +154,16 @@ def announce_leave(state: MembershipState, now: float) -> list[Effect]:
     local.changed_at = now
     effects = spread_own_claim(state, state.death_of(local))
     return [*effects, local.notify_changed(previous_status)]
+
+
+def _repeat_leave(state: MembershipState, claim: Alive) -> list[Effect]:
+    """Leave again if a member that missed our departure has vouched for this node."""
+    local = state.local
+    if claim.incarnation <= local.incarnation or not local.has_same_record(claim):
+        return []
+    local.incarnation = claim.incarnation
+    leave_message = state.death_of(local)
+    return [_persist_incarnation(state), *spread_own_claim(state, leave_message)]
 
 
 def _persist_incarnation(state: MembershipState) -> Effect:

@@ -116,7 +116,7 @@ def apply_alive(
         warning = state.warn_once(claim.node, f"ignored because {problem}")
         return [Count("dropped.vsn"), *warning]
     if not _is_new_information(claim, member):
-        return []
+        return _prompt_if_ambiguous(state, member, claim, now)
     if state.devices is not None:
         return _apply_in_team(state, member, claim, now, verified=verified)
     if member is None:
@@ -204,11 +204,33 @@ def _longest_unused(members: list[MemberRecord]) -> MemberRecord | None:
 
 
 def _is_new_information(claim: Alive, member: MemberRecord | None) -> bool:
-    if member is not None and member.in_table and claim.address == member.address:
-        return supersedes(claim.incarnation, State.ALIVE, member)
+    if member is not None and claim.address == member.address:
+        # A node that slept through a departure still has the member's last record. A
+        # gossipchat node keeps its incarnation for as long as it keeps its key.
+        has_left = member.state is State.LEFT and member.key is not None
+        if member.in_table or (has_left and member.has_same_record(claim)):
+            return supersedes(claim.incarnation, State.ALIVE, member)
     # A member that is not in the SWIM table, or that is at a new address, may have
     # started counting again. Any valid incarnation is accepted.
     return claim.incarnation > 0
+
+
+def _prompt_if_ambiguous(
+    state: MembershipState, member: MemberRecord | None, claim: Alive, now: float
+) -> list[Effect]:
+    """
+    Ask a member to announce itself again if one incarnation has two different records.
+
+    That happens if it changes its tags while another member vouches for it. Neither
+    claim overrides the other, and the digests of the member lists would still match.
+    """
+    if member is None or member.key is None or member.state is not State.ALIVE:
+        return []
+    if claim.incarnation != member.incarnation:
+        return []
+    if not state.cooldowns.allows(("accused", member.name), 1.0, now):
+        return []
+    return [member.packet(state.suspicion_of(member))]
 
 
 @lru_cache(maxsize=256)

@@ -57,7 +57,6 @@ BUCKET_HASH_BYTES = 16
 
 NONCE_BYTES = 8
 
-
 MAX_CLAIMS = 256
 """Maximum length of each list in a ``Claims`` frame."""
 
@@ -366,6 +365,12 @@ class Claims(ArrayMessage, frozen=True, tag=35):
     short_claims: Annotated[tuple[ShortClaim, ...], Meta(max_length=MAX_CLAIMS)] = ()
     wanted: Annotated[tuple[_Name, ...], Meta(max_length=MAX_CLAIMS)] = ()
     """The members whose complete alive messages the sender needs."""
+
+    def is_valid(self) -> bool:
+        """Check that each accuser's name would also fit in a memberlist message."""
+        accusers = {claim.by for claim in self.short_claims}
+        encoded = (name.encode(errors="surrogateescape") for name in accusers)
+        return all(len(name) <= MAX_NAME_BYTES for name in encoded)
 
 
 class Verify(ArrayMessage, frozen=True, tag=36):

@@ -11,15 +11,18 @@ from itertools import combinations
 
 import pytest
 
-from gossipchat.membership.events import DeclaredDead
-from testbed.simulator.cluster import SimulatedCluster
+from gossipchat.effects import LeaveRequest
+from gossipchat.membership.events import DeclaredDead, TagsRequest
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import (
     GossipchatProtocol,
     choose_sides,
     measure_partition_recovery,
 )
 from tests.simulation.builders import (
+    ALIVE,
     DEAD,
+    LEFT,
     duplicate_ratio,
     members_reported_as,
     no_duplicate_deliveries,
@@ -134,6 +137,70 @@ def test_both_sides_of_a_partition_converge_on_the_same_history(seed: int) -> No
 
     assert len(cluster.nodes["n0"].history()) == 24
     assert no_duplicate_deliveries(cluster)
+
+
+def heal_until_vouching(seed: int) -> tuple[SimulatedCluster, SimulatedNode]:
+    """
+    Run a heal up to the moment at which a node vouches for the members on its side.
+
+    Returns:
+        The cluster, and one of those members, which has not heard of this yet.
+    """
+    cluster = SimulatedCluster(seed)
+    names = cluster.start_converged(12)
+    cluster.run(3)
+    run_partitioned(cluster, [names[:6], names[6:]], seconds=15)
+    cluster.heal()
+
+    def vouchers() -> list[SimulatedNode]:
+        return [node for node in cluster.running_nodes if node.counters["heals"]]
+
+    assert cluster.run_until(lambda: bool(vouchers()), timeout=5)
+    voucher = vouchers()[0]
+    side = names[:6] if voucher.name in names[:6] else names[6:]
+    return cluster, cluster.nodes[next(name for name in side if name != voucher.name)]
+
+
+@seeds(2)
+def test_tags_that_change_during_a_heal_reach_every_member(seed: int) -> None:
+    """The member and the node that vouches for it choose the same incarnation."""
+    cluster, node = heal_until_vouching(seed)
+
+    node.handle(TagsRequest("tags", put={"role": "web"}))
+
+    def has_new_tags(observer: SimulatedNode) -> bool:
+        member = observer.member(node.name)
+        return member is not None and member.tags.get("role") == "web"
+
+    assert cluster.run_until(
+        lambda: all(map(has_new_tags, cluster.running_nodes)), timeout=5
+    )
+
+
+@seeds(2)
+def test_member_that_leaves_during_a_heal_is_listed_as_left(seed: int) -> None:
+    cluster, node = heal_until_vouching(seed)
+
+    node.handle(LeaveRequest())
+    assert cluster.run_until(lambda: node.has_left, timeout=10)
+    cluster.crash(node.name)
+    cluster.run(5)
+
+    assert cluster.all_consider(LEFT, node.name)
+
+
+def test_node_that_slept_through_a_departure_does_not_bring_the_member_back() -> None:
+    cluster = start_cluster(1, size=5)
+    cluster.sleep("n0")
+    cluster.run(1)
+    cluster.leave("n4")
+    cluster.run(60)
+    woke_at = cluster.scheduler.now
+
+    cluster.resume("n0")
+
+    assert cluster.run_until(lambda: cluster.all_consider(LEFT, "n4"), timeout=30)
+    assert "n4" not in members_reported_as(cluster, ALIVE, since=woke_at)
 
 
 def test_firewalled_node_is_not_declared_dead_while_one_member_can_reach_it() -> None:

@@ -3,10 +3,11 @@
 import pytest
 
 from gossipchat.effects import LinkMade, SendOverLinks, Stalled
+from gossipchat.errors import UsageError
 from gossipchat.membership.events import Status
 from gossipchat.membership.flood import REPLAY_PERIOD, ROUNDS
 from gossipchat.types import NodeName
-from gossipchat.wire.frames import ClaimKind, Claims
+from gossipchat.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
 from gossipchat.wire.memberlist import Alive, Message, encode
 from gossipchat.wire.serf import JoinIntent
 from tests.unit.membership import builders as b
@@ -132,3 +133,11 @@ def test_recent_claims_are_repeated_on_a_new_link(is_recent: bool) -> None:
     claims = node.handle(LinkMade(b.key_of("carl"))).flooded(to="carl")
 
     assert claims == ([(ClaimKind.DEAD, BOB, 1)] if is_recent else [])
+
+
+def test_frame_is_invalid_if_an_accusation_in_it_could_not_be_gossiped() -> None:
+    """A packet limits a name to 512 bytes, not characters."""
+    claim = ShortClaim(ClaimKind.SUSPECT, BOB, 1, by=NodeName("é" * 300))
+
+    with pytest.raises(UsageError):
+        encode_frame(Claims(short_claims=(claim,)))

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from msgspec.structs import replace as replace_field
 
-from gossipchat.effects import LinkMade, SendOverLinks, WantLink
+from gossipchat.effects import LeaveRequest, LinkMade, SendOverLinks, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Status, StreamResponseReceived
@@ -264,6 +264,28 @@ def test_node_adopts_and_persists_the_incarnation_that_was_vouched_for_it() -> N
 
     assert node.incarnation(ME) == 6
     assert events.PersistCounter("incarnation", 6) in effects
+
+
+def test_node_does_not_vouch_for_a_member_that_is_leaving() -> None:
+    node = node_with_bob_dead(EVE)
+    node.receive(b.serf(LeaveIntent(3, EVE)))
+
+    node.receive_push_pull(b.listed(BOB), b.listed(EVE, State.DEAD))
+
+    assert node.incarnation(EVE) == 1
+
+
+def test_node_that_is_vouched_for_after_its_leave_message_leaves_again() -> None:
+    node = node_with_members(*b.numbered_names(8))
+    state = node.membership.state
+    vouched = replace_field(state.local.as_alive(), incarnation=6)
+    node.handle(LeaveRequest())
+    while not state.has_left:
+        node.advance(0.1)
+
+    node.receive(vouched)
+
+    assert Dead(incarnation=6, node=ME, by=ME) in node.advance(0.5).sent(Dead)
 
 
 def test_members_that_die_and_return_together_cause_no_writes() -> None:
