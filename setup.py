@@ -50,6 +50,7 @@ setup(
             "VERSION",
             "frontends/web/static/*",
             "frontends/web/static/*/*",
+            "frontends/web/static/*/*/*",
             "tui/emoji.json",
         ]
     },
@@ -68,6 +69,9 @@ setup(
         "prometheus_client>=0.26",
         "segno>=1.6",
         "Pillow>=13",
+        "tzlocal>=5.3",
+        # Windows and slim containers have no time zone database.
+        "tzdata>=2025.1",
         "urwid>=5.3,<6",
     ],
     extras_require={

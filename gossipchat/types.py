@@ -35,6 +35,12 @@ RoomName = NewType("RoomName", str)
 """The canonical name of a room. It starts with ``#`` for a public room or ``&`` for a
 private room. See ``any_room_name``."""
 
+ENTRY_ID_PATTERN = "([0-9a-fA-F]{64})/([0-9]{1,20})/([0-9]{1,20})"
+
+MESSAGE_LINK_PREFIX = "gossipchat://message/"
+"""What precedes the ID in a link to a message. The link names no host, because each
+person opens it on their own node, and no conversation, because that may be private."""
+
 MAX_ROOM_CHARACTERS = 64
 MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
 MAX_EPOCH = 2**64 - 1
@@ -234,15 +240,20 @@ class EntryId(NamedTuple):
         """Format the ID as ``AUTHOR/EPOCH/SEQ``, with the author in hex."""
         return f"{self.author.hex()}/{self.epoch}/{self.seq}"
 
+    @property
+    def link(self) -> str:
+        """The link to the message that has this ID."""
+        return f"{MESSAGE_LINK_PREFIX}{self}"
+
     @classmethod
     def parse(cls, text: str) -> "EntryId":
         """
-        Parse an ID of the form ``AUTHOR/EPOCH/SEQ``.
+        Parse an ID of the form ``AUTHOR/EPOCH/SEQ``, or a link to a message.
 
         Raises:
             UsageError: The text is not a valid ID.
         """
-        match = re.fullmatch("([0-9a-fA-F]{64})/([0-9]{1,20})/([0-9]{1,20})", text)
+        match = re.fullmatch(ENTRY_ID_PATTERN, text.removeprefix(MESSAGE_LINK_PREFIX))
         if match:
             author = AuthorKey(bytes.fromhex(match[1]))
             entry_id = cls(author=author, epoch=int(match[2]), seq=int(match[3]))

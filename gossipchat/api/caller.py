@@ -208,6 +208,13 @@ def resolve_conversation(view: PersonView, text: str) -> Conversation:
     return conversation
 
 
+async def resolve_or_start(view: PersonView, text: str) -> Conversation:
+    """Do the same as ``resolve_conversation``, but start a group if necessary."""
+    if text.startswith("@"):
+        return await view.start_conversation(text)
+    return resolve_conversation(view, text)
+
+
 def resolve_room(view: PersonView, text: str) -> Room:
     """
     Look up a room by name or ID, and check that the person may read it.

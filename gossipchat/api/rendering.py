@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
-from gossipchat.chat.model.bodies import RuleChange, Topic, Void
+from gossipchat.chat.model.bodies import Pin, RuleChange, Topic, Void
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.message import ChatMessage
@@ -140,11 +140,13 @@ class MessageRenderer:
             sort_key=message.sort_key,
             is_own=sender.id == view.id,
             is_mention=view.is_mention(message),
+            is_silent=self._is_following and view.do_not_disturb.is_on,
             is_muted=view.is_muted(message),
             is_new_holder=sender.is_new_holder_for(view.id),
             edited=message.edited,
             redacted=message.redacted or isinstance(message.body, Void),
             hidden_by=self._nick_of(message.hidden_by) if message.hidden_by else "",
+            pinned_by=self._nick_of(message.pinned_by) if message.pinned_by else "",
             reactions=self._reactions(message),
             reply_to=None if reply_to is None else str(reply_to.id),
             quote=None if parent is None else self._quote(parent, message.conversation),
@@ -281,6 +283,8 @@ class MessageRenderer:
             if not body.text:
                 return f"{nick} removed the topic"
             return f"{nick} changed the topic to: {plain_text(parse_topic(body.text))}"
+        if isinstance(body, Pin):
+            return f"{nick} {'pinned' if body.is_pinned else 'unpinned'} a message"
         if isinstance(body, RuleChange):
             return f"{nick} {describe_rule_change(body, self._people)}"
         return ""

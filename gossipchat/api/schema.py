@@ -21,6 +21,9 @@ from gossipchat.chat.model.bodies import MessageKind as MessageKind
 from gossipchat.chat.model.conversation import ConversationId as ConversationId
 from gossipchat.chat.model.conversation_info import ConversationInfo as ConversationInfo
 from gossipchat.chat.model.conversation_info import ConversationKind as ConversationKind
+from gossipchat.chat.model.do_not_disturb_info import (
+    DoNotDisturbInfo as DoNotDisturbInfo,
+)
 from gossipchat.chat.model.file_status import Availability as Availability
 from gossipchat.chat.model.file_status import FileStatusInfo as FileStatusInfo
 from gossipchat.identity.person import PersonId as PersonId

@@ -262,6 +262,7 @@ def format_annotations(message: schema.Message) -> str:
         "this nick used to be someone else's": message.is_new_holder,
         "in a thread": message.thread is not None and message.target is None,
         "edited": message.edited,
+        "pinned": bool(message.pinned_by),
         "late": is_noticeably_late(message),
         "from a forked log": message.fork,
         "arrived out of order": message.gap,

@@ -16,6 +16,7 @@ from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,
+    is_group,
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import RosterChanged
@@ -263,10 +264,7 @@ class ChatNode:
             self.team_admin.roster_changed()
             self._refreshes.mark_all_changed()  # Admins moderate every public room.
         elif isinstance(event, events.PrivateRoomChanged):
-            self._preferences.handle_rooms_changed()
-            self._refreshes.mark_changed(PrivateRoom(event.room))
-            if self._shared_preferences is not None:
-                self._shared_preferences.mark_changed(PrivateRoom(event.room))
+            self._handle_room_changed(PrivateRoom(event.room))
         elif isinstance(event, events.PreferencesChanged | events.ChoicesShared):
             if self._shared_preferences is not None:
                 self._shared_preferences.handle_event(event)
@@ -311,6 +309,15 @@ class ChatNode:
         self._shared_preferences = shared
         self.member.warning_sources.append(shared.warnings)
         self.member.resources.on_close(shared.stop)
+
+    def _handle_room_changed(self, room: PrivateRoom) -> None:
+        self._preferences.handle_rooms_changed()
+        self._refreshes.mark_changed(room)
+        if is_group(room):
+            # Another room of the same people may have become a duplicate.
+            self._refreshes.mark_all_changed()
+        if self._shared_preferences is not None:
+            self._shared_preferences.mark_changed(room)
 
     def _preference_applied(self, target: Target | None) -> None:
         if isinstance(target, Conversation):

@@ -28,8 +28,8 @@ from gossipchat.chat.model.bodies import (
     AS_MEMBER,
     Action,
     ModeChanges,
+    Restrictable,
     RuleChange,
-    Topic,
 )
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.entries import try_decode
@@ -106,7 +106,7 @@ class ActionTable:
                 to_signed(epoch),
                 seq,
                 action.conversation.id,
-                body.authority if isinstance(body, Action | Topic) else None,
+                body.authority if isinstance(body, Action | Restrictable) else None,
                 isinstance(body, RuleChange),
                 changes_operators(body),
                 int(ActionVerdict.COUNTS if is_local else ActionVerdict.VOID),

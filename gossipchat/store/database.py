@@ -78,6 +78,9 @@ def kind_in(kinds: Iterable[MessageKind]) -> str:
 IS_TOPIC = kind_in([MessageKind.TOPIC])
 """An SQL condition on ``entries`` for topics, which have an index of their own."""
 
+IS_PIN = kind_in([MessageKind.PIN])
+"""An SQL condition on ``entries`` for pins, which have an index of their own."""
+
 IS_SEARCHED = f"{kind_in(kinds_of(WithText))} AND NOT erased"
 """An SQL condition on ``entries`` for the messages that a search can find."""
 
@@ -264,6 +267,7 @@ SCHEMA = f"""
     CREATE INDEX entries_by_time ON entries (conversation, wall);
     CREATE INDEX late_entries ON entries (conversation, n, order_key) WHERE late;
     CREATE INDEX topics ON entries (conversation, order_key) WHERE {IS_TOPIC};
+    CREATE INDEX pins ON entries (conversation, order_key) WHERE {IS_PIN};
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;

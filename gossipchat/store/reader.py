@@ -30,6 +30,7 @@ from gossipchat.chat.model.bodies import (
     Hide,
     MessageKind,
     ModeChanges,
+    Pin,
     Reaction,
     Redaction,
     Topic,
@@ -59,6 +60,7 @@ from gossipchat.store.batch_rows import (
 )
 from gossipchat.store.database import (
     FILE_SUFFIXES,
+    IS_PIN,
     IS_TOPIC,
     MAY_HAVE_ATTACHMENT,
     corruption_error,
@@ -146,6 +148,7 @@ _RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
 _AMENDMENT_QUERIES = [
     (f"kind = '{MessageKind.REACT}' ORDER BY n", MAX_LOADED_REACTIONS),
     (f"{kind_in([MessageKind.HIDE, MessageKind.UNHIDE])} {NEWEST_FIRST}", 1),
+    (f"{IS_PIN} {NEWEST_FIRST}", 1),
     (f"kind = '{MessageKind.REDACT}' AND sender = :sender", 1),
     (f"kind = '{MessageKind.EDIT}' AND sender = :sender {NEWEST_FIRST}", 1),
 ]
@@ -369,6 +372,21 @@ class Reader:
             current = self.apply_amendments(step)
             page += (limiter.fit(each) for each in current if each.attachment)
         return page[::-1]
+
+    def pinned(self, conversation: ConversationScope, limit: int) -> list[ChatMessage]:
+        """Return the messages that were pinned most recently, in display order."""
+        in_conversation, parameters = scope_filter(conversation)
+        where = f"{in_conversation} AND {IS_PIN} {NEWEST_FIRST}"
+        limiter = PageLimiter()
+        found: dict[EntryId, ChatMessage] = {}
+        for pin in self.select(where, MAX_SEQ, **parameters):
+            if len(found) >= limit:
+                break
+            is_pinning = isinstance(pin.body, Pin) and pin.body.is_pinned
+            message = self.target_of(pin) if is_pinning else None
+            if message is not None and message.pinned_by and message.id not in found:
+                found[message.id] = limiter.fit(message)
+        return in_display_order(found.values())
 
     def read_page(self, entries: Iterator[ChatMessage]) -> list[ChatMessage]:
         """Return the current state of selected entries, within ``MAX_PAGE_BYTES``."""
@@ -770,9 +788,10 @@ class Reader:
     # Amendments can arrive in any order, so they are applied when a message is read.
     # Only the person who sent a message can edit or redact it, and moderators can hide
     # it. An amendment counts only in its target's conversation. The last edit in
-    # display order wins, as does the last decision to hide or unhide, and a redaction
-    # is permanent. An edit is also a message, so it takes the latest text when it is
-    # superseded, and loses its text when its target is redacted or hidden.
+    # display order wins, as do the last decisions to hide or unhide and to pin or
+    # unpin. A redaction is permanent. An edit is also a message, so it takes the latest
+    # text when it is superseded, and loses its text when its target is redacted or
+    # hidden.
 
     def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
         """Return the current state of messages, with their parents and replies."""
@@ -1028,6 +1047,8 @@ def _amend(
     edit = _latest_edit(message, its_amendments)
     if edit is not None and isinstance(message.body, Written):
         message = _with_text_of(message, edit)
+    if isinstance(message.body, Written):
+        message = replace(message, pinned_by=_pinned_by(its_amendments))
     current = [each for each in its_amendments if each.id not in withdrawn_reactions]
     return replace(message, reactions=_group_reactions(current))
 
@@ -1055,6 +1076,14 @@ def _hidden_by(amendments: Iterable[ChatMessage]) -> PersonId | None:
     for amendment in reversed(in_display_order(amendments)):
         if isinstance(amendment.body, Hide | Unhide):
             return amendment.sender if isinstance(amendment.body, Hide) else None
+    return None
+
+
+def _pinned_by(amendments: Sequence[ChatMessage]) -> PersonId | None:
+    """Return the person who has pinned a message, unless it was unpinned later."""
+    for amendment in reversed(amendments):
+        if isinstance(amendment.body, Pin):
+            return amendment.sender if amendment.body.is_pinned else None
     return None
 
 

@@ -30,7 +30,10 @@ from gossipchat.chat.model.bodies import (
     MessageKind,
     Written,
 )
-from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    is_direct,
+)
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
@@ -140,7 +143,7 @@ def count_unread(
 
     marked = marked_messages(reader, query)
     messages = _newest_first([*messages, *(message.n for message in marked)])
-    if isinstance(query.conversation, DirectConversation) or not messages:
+    if is_direct(query.conversation) or not messages:
         mentions = messages
     else:
         marked_mentions = [each.n for each in marked if is_mention(each, query.person)]
@@ -383,7 +386,7 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
         return False
     if not isinstance(message.body, MarkedUp):
         return False
-    if isinstance(message.conversation, DirectConversation):
+    if is_direct(message.conversation):
         return True
     if message.parent is not None and message.parent.sender == person:
         return True

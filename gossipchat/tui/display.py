@@ -11,6 +11,7 @@ import os
 import select
 import sys
 import time
+from base64 import b64encode
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
@@ -339,6 +340,7 @@ class FullScreenApp:
             self._is_polling_transfers = True
             self.loop.set_alarm_in(TRANSFER_POLL_INTERVAL, self._poll_transfers)
         self._notify()
+        self._copy_to_clipboard()
         if session.bare_view_requested:
             session.bare_view_requested = False
             self._show_bare_view()
@@ -396,6 +398,15 @@ class FullScreenApp:
             # Several terminals run OSC 9 as a command if its text starts with a number
             # and a semicolon, so the text must not start with the sender's nick.
             screen.write(f"\a\x1b]9;From {escape_controls(text)}\x1b\\")
+            screen.flush()
+
+    def _copy_to_clipboard(self) -> None:
+        """Ask the terminal to copy what the user has chosen (OSC 52)."""
+        text = self.session.clipboard
+        self.session.clipboard = ""
+        screen = self.loop.screen
+        if text and isinstance(screen, Screen):
+            screen.write(f"\x1b]52;c;{b64encode(text.encode()).decode()}\x1b\\")
             screen.flush()
 
     def _update_input_box(self) -> None:

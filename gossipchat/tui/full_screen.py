@@ -57,7 +57,7 @@ from gossipchat.tui.requests import PendingRequest, Send
 from gossipchat.tui.session import ChatSession
 from gossipchat.tui.timeline import Timeline
 from gossipchat.tui.typists import Typists, describe_typists
-from gossipchat.types import escape_invisible
+from gossipchat.types import EntryId, escape_invisible
 
 MAX_SEARCH_RESULTS = 100
 
@@ -113,6 +113,7 @@ class FullScreenSession(ChatSession):
         has_focus: Whether the terminal window has focus. This stays true on terminals
             that do not report focus changes.
         alert: The latest message for which a notification has yet to be shown.
+        clipboard: Text that has yet to be copied to the clipboard.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
         notifications_enabled: Whether to notify the user of alerts.
         typists: The people who are typing.
@@ -125,6 +126,7 @@ class FullScreenSession(ChatSession):
         self.panel_columns = DEFAULT_COLUMNS
         self.has_focus = True
         self.alert: schema.Message | None = None
+        self.clipboard = ""
         self.bare_view_requested = False
         self.notifications_enabled = True
         self._ctrl_c_pressed = False
@@ -185,10 +187,14 @@ class FullScreenSession(ChatSession):
         if self.thread is not None:
             name = escape_controls(self.current.name)
             return [("bar current", f" Thread in {name} "), ("bar", " Esc to close")]
-        room = self._private_rooms.by_name.get(self.current.name)
+        room = self._private_rooms.by_name.get(self.current.id)
         person = self.people.by_id.get(self.current.person or PersonId(""))
         note = format_availability(self._as_displayed(person)) if person else ""
-        return title_bar(self.current, len(room.members) if room else 0, note)
+        label, *rest = title_bar(self.current, len(room.members) if room else 0, note)
+        settings = self.people.me.do_not_disturb if self.people.me else None
+        if settings is not None and settings.is_on:
+            rest.insert(0, ("bar", " [do not disturb]"))
+        return [label, *rest]
 
     @property
     def tabs(self) -> list[Tab]:
@@ -425,6 +431,8 @@ class FullScreenSession(ChatSession):
             self.alert = message
 
     def _deserves_notification(self, message: schema.Message) -> bool:
+        if message.is_silent:
+            return False
         conversation = self.conversations.get(message.conversation)
         if conversation is None or conversation.notify is NotifyLevel.MENTIONS:
             return message.is_mention
@@ -479,29 +487,28 @@ class FullScreenSession(ChatSession):
         self._dismissed_warnings.intersection_update(self.warnings)
 
     def _perform(self, result: schema.InputResult) -> None:
-        match result.action:
-            case schema.ClientAction.HELP:
-                self.open_help()
-            case schema.ClientAction.SEARCH:
-                self.open_search(result.argument)
-            case schema.ClientAction.CHOOSE:
-                self.open_switcher()
-            case schema.ClientAction.CLUSTER:
-                self.open_cluster()
-            case schema.ClientAction.PEOPLE:
-                self.open_people()
-            case schema.ClientAction.MENTIONS:
-                self.open_mentions()
-            case schema.ClientAction.THREADS:
-                self.open_threads()
-            case schema.ClientAction.BARE:
-                self.request_bare_view()
-            case schema.ClientAction.NOTIFY:
-                self.notifications_enabled = result.argument != "off"
-                state = "on" if self.notifications_enabled else "off"
-                self.show_notice(f"Notifications in this terminal are {state}.")
-            case _:
-                self._show_all(map(notice, result.lines))
+        without_argument = {
+            schema.ClientAction.HELP: self.open_help,
+            schema.ClientAction.CHOOSE: self.open_switcher,
+            schema.ClientAction.CLUSTER: self.open_cluster,
+            schema.ClientAction.PEOPLE: self.open_people,
+            schema.ClientAction.MENTIONS: self.open_mentions,
+            schema.ClientAction.THREADS: self.open_threads,
+            schema.ClientAction.PINS: self.open_pins,
+            schema.ClientAction.BARE: self.request_bare_view,
+        }
+        if result.action in without_argument:
+            without_argument[result.action]()
+        elif result.action is schema.ClientAction.SEARCH:
+            self.open_search(result.argument)
+        elif result.action is schema.ClientAction.NOTIFY:
+            self.notifications_enabled = result.argument != "off"
+            state = "on" if self.notifications_enabled else "off"
+            self.show_notice(f"Notifications in this terminal are {state}.")
+        elif result.message and result.message.conversation == self.current.id:
+            self._jump_to(result.message)
+        else:
+            self._show_all(map(notice, result.lines))
 
     # --- Switching conversations ------------------------------------------------------
 
@@ -727,25 +734,35 @@ class FullScreenSession(ChatSession):
 
     def open_mentions(self) -> None:
         """Open a panel of the recent messages that mention or answer the user."""
+        request = schema.MentionsRequest(limit=MAX_SEARCH_RESULTS)
+        self._open_results("Mentions and replies", "Filter mentions> ", request)
 
+    def open_pins(self) -> None:
+        """Open a panel of this conversation's pinned messages."""
+        request = schema.PinsRequest(room=self.current.id)
+        self._open_results("Pinned messages", "Filter pins> ", request)
+
+    def _open_results(
+        self, title: str, prompt: str, request: schema.StreamRequest[schema.Message]
+    ) -> None:
         def get_rows(filter_text: str) -> list[PanelRow]:
             rows = self._search_rows(filter_text)
             wanted = filter_text.casefold()
             return [each for each in rows if wanted in row_text(each.row).casefold()]
 
         self.panel = Panel(
-            title="Mentions and replies · Enter to open, Esc to close",
-            prompt="Filter mentions> ",
+            title=f"{title} · Enter to open, Esc to close",
+            prompt=prompt,
             get_rows=get_rows,
         )
-        self._load_results(schema.MentionsRequest(limit=MAX_SEARCH_RESULTS))
+        self._load_results(request)
 
     def _search(self, words: str) -> None:
         request = schema.SearchRequest(words=words, limit=MAX_SEARCH_RESULTS)
         self._load_results(request if words.strip() else None)
 
     def _load_results(
-        self, request: schema.SearchRequest | schema.MentionsRequest | None
+        self, request: schema.StreamRequest[schema.Message] | None
     ) -> None:
         def add_result(message: schema.Message) -> None:
             if not self.is_muted(message):
@@ -830,6 +847,24 @@ class FullScreenSession(ChatSession):
     def open_unread_chooser(self) -> None:
         """Open a panel of this conversation's messages, to mark one as unread."""
         self._open_chooser("Mark a message as unread", self._reading.mark_unread)
+
+    def open_pin_chooser(self) -> None:
+        """Open a panel of this conversation's messages, to pin or unpin one."""
+
+        def toggle(message: schema.Message) -> None:
+            kind = schema.UnpinRequest if message.pinned_by else schema.PinRequest
+            self._requests.call(kind(target=message.id), "Could not change the pin")
+
+        self._open_chooser("Pin or unpin a message", toggle)
+
+    def open_link_chooser(self) -> None:
+        """Open a panel of this conversation's messages, to copy a link to one."""
+
+        def copy(message: schema.Message) -> None:
+            self.clipboard = EntryId.parse(message.id).link
+            self.show_notice(f"Copied, if your terminal allows it: {self.clipboard}")
+
+        self._open_chooser("Copy a link to a message", copy)
 
     def _open_chooser(
         self, title: str, choose: Callable[[schema.Message], None]
@@ -1110,6 +1145,18 @@ KEY_BINDINGS = (
         "Show your threads",
         keys=("meta t",),
         action=FullScreenSession.open_threads,
+    ),
+    KeyBinding(
+        "Alt-I",
+        "Pin or unpin a message",
+        keys=("meta i",),
+        action=FullScreenSession.open_pin_chooser,
+    ),
+    KeyBinding(
+        "Alt-K",
+        "Copy a link to a message",
+        keys=("meta k",),
+        action=FullScreenSession.open_link_chooser,
     ),
     KeyBinding(
         "Ctrl-R",

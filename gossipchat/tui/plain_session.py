@@ -143,6 +143,9 @@ class PlainSession(ChatSession):
     def _perform(self, result: schema.InputResult) -> None:
         self._show_all(map(notice, result.lines))
         match result.action:
+            case None if result.message is not None:
+                self.show(notice("The link leads to:"))
+                self._print(result.message, show_room=True)
             case None | schema.ClientAction.HELP:
                 pass
             case schema.ClientAction.SEARCH:
@@ -158,8 +161,18 @@ class PlainSession(ChatSession):
                 self._list_mentions()
             case schema.ClientAction.THREADS:
                 self._list_threads()
+            case schema.ClientAction.PINS:
+                self._list_pins()
             case _:
                 self.show(notice("That command needs the full-screen mode."))
+
+    def _list_pins(self) -> None:
+        self.show(notice("Pinned messages:"))
+        self._requests.call(
+            schema.PinsRequest(room=self.current.id),
+            "Could not list the pinned messages",
+            lambda message: self._print(message, show_room=True),
+        )
 
     def _list_mentions(self) -> None:
         self.show(notice("Recent mentions and replies:"))

@@ -299,7 +299,7 @@ class ChatSession(ABC):
     def _handle_message(self, message: schema.Message) -> None:
         self._last_message_number = message.n
         if message.is_own:
-            is_private = message.room in self._private_rooms.by_name
+            is_private = message.conversation in self._private_rooms.by_name
             self.deliveries.track(message, is_in_private_room=is_private)
         self._display_message(message)
 

@@ -109,6 +109,8 @@ class PrivateRoomsView:
         """Record a change to a room, and announce invites and membership changes."""
         previous = self.by_name.get(room.room)
         self.by_name[room.room] = room
+        if room.is_group:
+            return []  # A group needs no accepting, and its name lists its people.
         commands = {
             "join": f"/join {room.room}",
             "leave": f"/leave-private {room.room}",

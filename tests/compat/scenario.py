@@ -127,7 +127,7 @@ def _use_public_rooms(anna: NodeProcess, bert: NodeProcess, cara: NodeProcess) -
     anna.request("invite_to", room="#ops", user="bert")
     spam = cara.say("spam", "#ops")
     _wait_for_text(anna, "spam", "#ops")
-    for action in ("hide", "unhide", "hide"):
+    for action in ("pin", "unpin", "hide", "unhide", "hide"):
         anna.request(action, target=spam)
     anna.request("mode", room="#ops", text="+o bert")
     anna.request("mode", room="#ops", text="-o bert")

@@ -7,7 +7,12 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_room
+from gossipchat.api.caller import (
+    Caller,
+    refuse_ambiguous_room,
+    resolve_or_start,
+    resolve_room,
+)
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.rendering import parse_topic, sent
 from gossipchat.api.streams import ItemStream, Listing
@@ -26,6 +31,7 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     PublicRoom,
     Room,
+    is_group,
     parse_room,
 )
 from gossipchat.chat.model.modes import mode_argument
@@ -63,7 +69,7 @@ async def listed_conversations(caller: Caller) -> list[schema.ConversationInfo]:
 async def join(caller: Caller, request: schema.JoinRequest) -> schema.ConversationInfo:
     """Add a conversation to the caller's list, and join it if it is a room."""
     view = caller.view
-    conversation = caller.conversation(request.room)
+    conversation = await resolve_or_start(view, request.room)
     if isinstance(conversation, PrivateRoom):
         details = view.private_room(conversation)
         if request.accept and details and details.state is RoomState.INVITED:
@@ -275,11 +281,14 @@ def private_room_info(caller: Caller, private: PrivateRoom) -> schema.PrivateRoo
     details = caller.view.private_room(private)
     if details is None:
         removed = schema.MembershipState.REMOVED
-        return schema.PrivateRoomInfo(room=private.name, state=removed)
+        return schema.PrivateRoomInfo(
+            room=private.name, state=removed, is_group=is_group(private)
+        )
     describe = partial(_member_info, caller)
     return schema.PrivateRoomInfo(
         room=private.name,
         state=schema.MembershipState(details.state.value),
+        is_group=is_group(private),
         invited_by=describe(details.invited_by),
         members=tuple(map(describe, details.members)),
         voided_invites=tuple(map(describe, details.not_invited)),

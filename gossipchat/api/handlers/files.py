@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller
+from gossipchat.api.caller import Caller, resolve_or_start
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.message_streams import MessagePage
 from gossipchat.api.rendering import renderer_for
@@ -36,7 +36,7 @@ async def _upload(
     caller: Caller, request: schema.UploadRequest
 ) -> schema.UploadStarted:
     view = caller.view
-    conversation = caller.conversation(request.room)
+    conversation = await resolve_or_start(view, request.room)
     upload = await view.files.start_upload(
         conversation, request.name, request.size, original=request.original
     )

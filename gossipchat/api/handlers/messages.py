@@ -4,7 +4,7 @@ from collections import deque
 from collections.abc import Callable
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_conversation
+from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_or_start
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers.reading import page_with_unread
 from gossipchat.api.message_streams import MessagePage, Tail
@@ -68,7 +68,7 @@ async def _send(
     view = caller.view_as(request.nick)
     if request.nick is not None:
         refuse_ambiguous_room(caller.view, request.room, counts_invitations=False)
-    conversation = resolve_conversation(view, request.room)
+    conversation = await resolve_or_start(view, request.room)
     entry_id = await view.send(conversation, body, request.token)
     return await sent_text(view, entry_id, body.text, conversation)
 
@@ -156,6 +156,34 @@ async def unhide(caller: Caller, request: schema.UnhideRequest) -> schema.Sent:
     """Show a hidden message again, as a moderator."""
     target = EntryId.parse(request.target)
     return sent(await caller.view_as(request.nick).unhide(target, request.token))
+
+
+@HANDLERS.register
+async def _pin(caller: Caller, request: schema.PinRequest) -> schema.Sent:
+    target = EntryId.parse(request.target)
+    return sent(await caller.view_as(request.nick).pin(target, request.token))
+
+
+@HANDLERS.register
+async def _unpin(caller: Caller, request: schema.UnpinRequest) -> schema.Sent:
+    target = EntryId.parse(request.target)
+    view = caller.view_as(request.nick)
+    return sent(await view.pin(target, request.token, is_pinned=False))
+
+
+@HANDLERS.register
+def _pins(caller: Caller, request: schema.PinsRequest) -> ItemStream:
+    view = caller.view
+    conversation = caller.conversation(request.room)
+    render = renderer_for(caller).render
+    return MessagePage(view, caller.totals, lambda: view.pins(conversation), render)
+
+
+@HANDLERS.register
+async def message(caller: Caller, request: schema.MessageRequest) -> schema.Message:
+    """Return one message."""
+    found = await caller.view.require_message(EntryId.parse(request.target))
+    return renderer_for(caller).render(found)
 
 
 @HANDLERS.register

@@ -48,6 +48,9 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
         devices=devices,
         is_self=person.id == reader,
         is_muted=caller.view.is_person_muted(person.id),
+        do_not_disturb=(
+            caller.view.do_not_disturb.describe() if person.id == reader else None
+        ),
         is_removed=person.is_removed,
         has_changed_key=person.is_unconfirmed_by(reader),
     )
@@ -86,6 +89,7 @@ def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
             people.watch(Presence, lambda new: queue((new.person, new.reason))),
             people.watch(PersonChanged, lambda new: handle_person(new.person.id)),
             caller.view.watch_muted_people(handle_person),
+            caller.view.do_not_disturb.watch(handle_person),
         )
 
     updates: list[_PersonUpdate] = [(person, None) for person in initial]
@@ -116,6 +120,15 @@ def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
         raise UsageError("specify a nick, a name or both")
     person = caller.node.people.rename(caller.person.id, request.nick, request.name)
     return person_info(caller, person)
+
+
+@HANDLERS.register
+def _do_not_disturb(
+    caller: Caller, request: schema.DoNotDisturbRequest
+) -> schema.DoNotDisturbInfo:
+    settings = caller.view.do_not_disturb
+    settings.change(request.state, request.quiet_hours, request.time_zone)
+    return settings.describe()
 
 
 @HANDLERS.register

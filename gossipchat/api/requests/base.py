@@ -13,10 +13,13 @@ MAX_NUMBER = 2**53
 Number = Annotated[int, Meta(ge=0, le=MAX_NUMBER)]
 
 MessageId = str
-"""The ID of a message, in the form ``AUTHOR/EPOCH/SEQ``."""
+"""The ID of a message, in the form ``AUTHOR/EPOCH/SEQ``. A request can also give
+the link to the message, which is ``gossipchat://message/`` followed by the ID."""
 
 ConversationRef = str
-"""A conversation's ID, a room's name, or ``@`` followed by a person's nick or ID."""
+"""A conversation's ID, a room's name, or ``@`` followed by a person's nick or ID. A
+group is a list of people, such as ``@anna,@bert``. Sending to it or joining it starts
+it."""
 
 PersonRef = str
 """A person's nick or ID."""

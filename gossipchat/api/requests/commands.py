@@ -10,7 +10,7 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.api.requests.messages import Sent
+from gossipchat.api.requests.messages import Message, Sent
 from gossipchat.chat.model.conversation_info import ConversationInfo
 
 
@@ -34,6 +34,8 @@ class ClientAction(StrEnum):
     """Show the recent messages that mention or answer the user."""
     THREADS = "threads"
     """Show the user's threads."""
+    PINS = "pins"
+    """Show the conversation's pinned messages."""
     BARE = "bare"
     """Show recent messages without decoration, for copying."""
     NOTIFY = "notify"
@@ -74,6 +76,8 @@ class InputResult(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Plain text to show to this user only. It can contain other people's text."""
     switch_to: ConversationInfo | None = None
     """The conversation to show."""
+    message: Message | None = None
+    """The message to show, which is in ``switch_to``."""
     action: ClientAction | None = None
     argument: str = ""
     """The argument of ``action``."""

@@ -68,6 +68,8 @@ class PrivateRoomInfo(Result, frozen=True, kw_only=True):
 
     room: str
     state: MembershipState
+    is_group: bool = False
+    """Whether the room is a group direct message, which nobody has to accept."""
     invited_by: RoomMemberInfo | None = None
     members: tuple[RoomMemberInfo, ...] = ()
     voided_invites: tuple[RoomMemberInfo, ...] = ()

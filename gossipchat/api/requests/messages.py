@@ -121,6 +121,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     is_own: bool = False
     is_mention: bool = False
     """Whether the message should alert the reader."""
+    is_silent: bool = False
+    """Whether the reader has do not disturb on, so that the client must neither notify
+    them nor play a sound. Only ``tail`` with ``follow`` sets this."""
     is_unread: bool = False
     """Whether the reader has yet to read it. Only ``mentions``, ``unread`` and
     ``partition_messages`` set this."""
@@ -135,6 +138,8 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     invalidated by its sender's removal."""
     hidden_by: str = ""
     """The current nick of the moderator who hid the message, if it is hidden."""
+    pinned_by: str = ""
+    """The current nick of the person who pinned the message, if it is pinned."""
     reactions: tuple[ReactionInfo, ...] = ()
     reply_to: MessageId | None = None
     """The message that this one answers."""
@@ -153,7 +158,7 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     thread_replies: RepliesInfo | None = None
     """In ``tail`` with ``follow``, the current state of this message's thread."""
     target: MessageId | None = None
-    """The message that an edit, a reaction or a deletion applies to."""
+    """The message that an edit, a reaction, a pin or a deletion applies to."""
     updated: Message | None = None
     """In ``tail``, the current state of the message that an edit, a reaction or a
     deletion has changed. It is None if that message has not arrived."""
@@ -291,6 +296,38 @@ class UnhideRequest(WriteRequest, frozen=True, kw_only=True, tag="unhide"):
     target: MessageId
 
 
+class PinRequest(WriteRequest, frozen=True, kw_only=True, tag="pin"):
+    """Pin a message for everyone. In a room with mode ``+t``, only moderators may."""
+
+    target: MessageId
+
+
+class UnpinRequest(WriteRequest, frozen=True, kw_only=True, tag="unpin"):
+    """Unpin a message, whoever pinned it."""
+
+    target: MessageId
+
+
+class PinsRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="pins"):
+    """Stream a conversation's pinned messages, oldest first."""
+
+    access = Access.SIGNED_IN
+
+    room: ConversationRef
+
+
+class MessageRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="message"):
+    """
+    Return one message, such as the one that a link leads to.
+
+    The error is the same whether the message has not arrived or you may not read it.
+    """
+
+    access = Access.SIGNED_IN
+
+    target: MessageId
+
+
 class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail"):
     """
     Stream messages in the order in which they arrived at this node.
@@ -344,7 +381,8 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
     access = Access.SIGNED_IN
 
     words: str
-    """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``."""
+    """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``. A link to a
+    message finds that message."""
     room: ConversationRef | None = None
     limit: PageLimit = 50
 

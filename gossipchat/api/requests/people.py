@@ -10,6 +10,7 @@ from gossipchat.api.requests.base import (
     StreamRequest,
 )
 from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.identity.person import PersonId, PersonKind, Role
 
 
@@ -42,6 +43,8 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     devices: tuple[DeviceInfo, ...] = ()
     is_self: bool = False
     is_muted: bool = False
+    do_not_disturb: DoNotDisturbInfo | None = None
+    """Only the person themselves gets this."""
     is_removed: bool = False
     has_changed_key: bool = False
     """Whether direct messages are blocked until ``verify`` accepts the new key."""
@@ -319,3 +322,23 @@ class IrcSettingsRequest(
     new_password: bool = False
     """Whether to generate a password, which is listed and revoked like a session."""
     label: str = "IRC client"
+
+
+class DoNotDisturbRequest(
+    SingleRequest[DoNotDisturbInfo], frozen=True, kw_only=True, tag="do_not_disturb"
+):
+    """
+    Return your do not disturb settings, after applying any changes.
+
+    They apply to all of your devices. To follow them, follow ``people``.
+    """
+
+    access = Access.SIGNED_IN
+
+    state: str | None = None
+    """``on``, ``off``, or how long to turn it on for, such as ``30m``, ``2h`` or
+    ``3d``. During quiet hours, ``off`` lasts until they end."""
+    quiet_hours: str | None = None
+    """A daily period such as ``22:00-07:00``, or ``off``."""
+    time_zone: str | None = None
+    """The IANA time zone of ``quiet_hours``. The default is the node's."""

@@ -8,7 +8,7 @@ its user could not request directly.
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.api import schema
+from gossipchat.api import rendering, schema
 from gossipchat.api.caller import NAME_PREFIXES, Caller, refuse_ambiguous_room
 from gossipchat.api.handlers import conversations, messages, people
 from gossipchat.api.schema import InputResult
@@ -21,10 +21,12 @@ from gossipchat.chat.model.conversation import (
     NotifyLevel,
     PrivateRoom,
     PublicRoom,
+    is_group,
 )
+from gossipchat.chat.model.markup.links import MESSAGE_LINK
 from gossipchat.errors import RefusedError, UsageError, short_repr
 from gossipchat.identity.person import PersonId
-from gossipchat.types import EntryId
+from gossipchat.types import MESSAGE_LINK_PREFIX, EntryId
 
 EMPTY_ARGUMENT = '""'
 """What the user types to pass an empty string to a command, as in a shell."""
@@ -145,7 +147,7 @@ async def _enter(caller: Caller, request: schema.JoinRequest) -> InputResult:
     joined = await conversations.join(caller, request)
     conversation = caller.conversation(joined.id)
     lines: list[str] = []
-    if isinstance(conversation, PrivateRoom):
+    if isinstance(conversation, PrivateRoom) and not is_group(conversation):
         members = conversations.private_room_info(caller, conversation)
         lines = descriptions.describe_private_room(members)
     return InputResult(switch_to=joined, lines=tuple(lines))
@@ -217,6 +219,8 @@ def is_msg_a_switch(arguments: str) -> bool:
 
 async def msg(call: CommandCall) -> InputResult:
     """Send a direct message, or without any text, switch to the conversation."""
+    if "," in call.split()[0]:
+        return await _message_group(call, switches=not call.split()[1])
     recipient, text = _split_recipient(call)
     if not text:
         return await _switch_to(call.caller, recipient.conversation)
@@ -230,10 +234,26 @@ async def msg(call: CommandCall) -> InputResult:
 
 async def query(call: CommandCall) -> InputResult:
     """Switch to a direct conversation, and send any text that follows the nick."""
+    if "," in call.split()[0]:
+        return await _message_group(call, switches=True)
     recipient, text = _split_recipient(call)
     sent = await _send_direct_message(call, recipient, text) if text else None
     result = await _switch_to(call.caller, recipient.conversation)
     return InputResult(sent=sent, switch_to=result.switch_to)
+
+
+async def _message_group(call: CommandCall, *, switches: bool) -> InputResult:
+    nicks, text = call.split()
+    group = await call.caller.view.start_conversation("@" + nicks.removeprefix("@"))
+    sent = None
+    if text:
+        request = schema.SayRequest(room=group.id, text=text, token=call.token)
+        sent = await messages.say(call.caller, request)
+    if switches:
+        result = await _switch_to(call.caller, group.id)
+        return InputResult(sent=sent, switch_to=result.switch_to)
+    line = f"Sent to {call.caller.view.name_of(group)}."
+    return InputResult(sent=sent, lines=(line,))
 
 
 async def reply(call: CommandCall) -> InputResult:
@@ -295,6 +315,68 @@ async def react(call: CommandCall) -> InputResult:
     target = await _last_message(call, sender, verb="react to")
     request = schema.ReactRequest(target=target, text=emoji, token=call.token)
     return InputResult(sent=await messages.react(call.caller, request))
+
+
+async def pin(call: CommandCall) -> InputResult:
+    """Pin the last message, the last one from a given person, or a linked one."""
+    target = await _chosen_message(call, verb="pin")
+    entry_id = await call.caller.view.pin(target, call.token)
+    return InputResult(sent=rendering.sent(entry_id))
+
+
+async def unpin(call: CommandCall) -> InputResult:
+    """Unpin the last pinned message, the last from a given person, or a linked one."""
+    view = call.caller.view
+    if call.arguments.startswith(MESSAGE_LINK_PREFIX):
+        target = EntryId.parse(call.arguments)
+    else:
+        sender = call.caller.resolve_person(call.arguments) if call.arguments else None
+        pinned = await view.pins(call.caller.conversation(call.room))
+        matches = [each for each in pinned if not sender or each.sender == sender.id]
+        if not matches:
+            raise RefusedError("there is no such pinned message here")
+        target = matches[-1].id
+    return InputResult(
+        sent=rendering.sent(await view.pin(target, call.token, is_pinned=False))
+    )
+
+
+async def link(call: CommandCall) -> InputResult:
+    """Show a link to the last message, or to the last one from a given person."""
+    return _show((await _chosen_message(call, verb="link to")).link)
+
+
+async def open_link(call: CommandCall) -> InputResult:
+    """Go to the message that a link leads to, by default the last link here."""
+    # A link that was copied from a terminal can have been wrapped.
+    target = "".join(call.arguments.split()) or await _last_link(call)
+    message = await messages.message(call.caller, schema.MessageRequest(target=target))
+    result = await _switch_to(call.caller, message.conversation)
+    return InputResult(switch_to=result.switch_to, message=message)
+
+
+async def _chosen_message(call: CommandCall, *, verb: str) -> EntryId:
+    if call.arguments.startswith(MESSAGE_LINK_PREFIX):
+        return EntryId.parse(call.arguments)
+    sender = call.caller.resolve_person(call.arguments).id if call.arguments else None
+    return EntryId.parse(await _last_message(call, sender, verb=verb))
+
+
+async def _last_link(call: CommandCall) -> str:
+    conversation = call.caller.conversation(call.room)
+    recent = await call.caller.view.span(
+        conversation,
+        after=None,
+        before=None,
+        limit=RECENT_MESSAGE_COUNT,
+        oldest=False,
+        kinds=WRITTEN_KINDS,
+        within=await call.caller.timeline_or_thread(conversation, call.thread),
+    )
+    for message in reversed(recent):
+        if found := MESSAGE_LINK.search(message.text):
+            return found[0]
+    raise RefusedError("no recent message here has a link to a message")
 
 
 async def _send_here(
@@ -486,6 +568,11 @@ async def notify(call: CommandCall) -> InputResult:
         levels = (each.notify for each in listed if each.id == conversation.id)
         level = next(levels, NotifyLevel.MENTIONS)
     return _show(descriptions.describe_notifications(conversation, level))
+
+
+async def dnd(call: CommandCall) -> InputResult:
+    """Show or set do not disturb and the quiet hours."""
+    return _show(call.caller.view.do_not_disturb.run_command(call.arguments))
 
 
 async def ignore(call: CommandCall) -> InputResult:

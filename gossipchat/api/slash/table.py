@@ -123,7 +123,7 @@ COMMANDS = (
     SlashCommand(
         name="/msg",
         usage="NICK [TEXT]",
-        description="Send a direct message",
+        description="Send a direct message (to a group: ann,bob)",
         run=commands.msg,
         aliases=("/m",),
         is_multiline=True,
@@ -191,6 +191,33 @@ COMMANDS = (
         usage="EMOJI [NICK]",
         description="React to the last message (from NICK)",
         run=commands.react,
+    ),
+    SlashCommand(
+        name="/pin",
+        usage="[NICK|LINK]",
+        description="Pin the last message (from NICK)",
+        run=commands.pin,
+    ),
+    SlashCommand(
+        name="/unpin",
+        usage="[NICK|LINK]",
+        description="Unpin the last pinned message (from NICK)",
+        run=commands.unpin,
+    ),
+    _client_command("/pins", ClientAction.PINS, "Show the pinned messages here"),
+    SlashCommand(
+        name="/link",
+        usage="[NICK]",
+        description="Get a link to the last message (from NICK)",
+        run=commands.link,
+    ),
+    SlashCommand(
+        name="/open",
+        usage="[LINK]",
+        description="Follow a link to a message, or the last one here",
+        run=commands.open_link,
+        is_multiline=True,
+        may_switch=_always,
     ),
     SlashCommand(
         name="/topic",
@@ -383,6 +410,12 @@ COMMANDS = (
         usage="[LEVEL]",
         description="Set notifications: all, mentions or none",
         run=commands.notify,
+    ),
+    SlashCommand(
+        name="/dnd",
+        usage="[on|off|TIME]",
+        description="Do not disturb; also /dnd quiet 22:00-07:00",
+        run=commands.dnd,
     ),
     SlashCommand(name="/help", description="Show this help", run=_show_help),
     _client_command(

@@ -258,6 +258,9 @@ def _has_embedded_direct_message(caller: Caller, line: str) -> bool:
 
 def _is_person(caller: Caller, name: str) -> bool:
     """Return whether a name could refer to a person, either by nick or by node name."""
+    first, _, others = name.partition(",")
+    if others:
+        name = first  # The name of a group starts with a person's.
     try:
         caller.node.people.resolve(name)
     except AmbiguousHandleError:

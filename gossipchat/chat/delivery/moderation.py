@@ -22,9 +22,9 @@ from gossipchat.chat.model.bodies import (
     ModeChange,
     ModeChanges,
     Redaction,
+    Restrictable,
     RuleChange,
     SendableBody,
-    Topic,
     Unhide,
 )
 from gossipchat.chat.model.conversation import (
@@ -156,7 +156,9 @@ class Moderation:
         """
         room = request.conversation
         body = request.body
-        if not isinstance(room, PublicRoom) or not isinstance(body, Action | Topic):
+        if not isinstance(room, PublicRoom):
+            return request
+        if not isinstance(body, Action | Restrictable):
             return request
         if isinstance(body, ModeChanges):
             body = self._with_appointments(room, body)
@@ -278,8 +280,8 @@ class Moderation:
         if mode:
             reason = REFUSAL_REASONS[mode]
             raise RefusedError(f"cannot send to {room.name}: {reason} (+{mode})")
-        is_protected_topic = isinstance(body, Topic) and rules.has("t")
-        if isinstance(body, Hide | Unhide) or is_protected_topic:
+        is_reserved = isinstance(body, Restrictable) and rules.has("t")
+        if isinstance(body, Hide | Unhide) or is_reserved:
             self._check_operator(sender, room)
         if isinstance(body, Hide) and isinstance(room, PublicRoom):
             self._check_may_hide(sender, room, body)

@@ -6,8 +6,8 @@ rooms, an action names the *appointment* that authorizes it: an admin's grant in
 roster, or the mode change with which an admin made its sender an operator. The end of
 an appointment lists cutoffs (see ``log.chains``), and later actions do not count.
 
-A public room's topic is judged like an action, but needs an appointment only if the
-room has mode ``+t`` at the topic's position in the message order.
+A public room's topics and pins are judged like actions, but need an appointment only if
+the room has mode ``+t`` at their position in the message order.
 
 Operators cannot appoint anyone, so a verdict never depends on itself. An appointment's
 validity depends only on the roster and on which entries are stored, not on their
@@ -31,7 +31,7 @@ from gossipchat.chat.model.bodies import (
     Kick,
     ModeChange,
     ModeChanges,
-    Topic,
+    Restrictable,
     Trait,
 )
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
@@ -128,11 +128,11 @@ class Judge:
         """Return whether an action counts."""
         body = action.body
         room = action.conversation
-        if not isinstance(body, Action | Topic) or self._is_discarded(action.id):
+        if not isinstance(body, Action | Restrictable) or self._is_discarded(action.id):
             return ActionVerdict.VOID
         if self._admins is None or not isinstance(room, PublicRoom):
             return ActionVerdict.COUNTS
-        if isinstance(body, Topic) and not self._is_topic_restricted(room, action):
+        if isinstance(body, Restrictable) and not self._is_restricted(room, action):
             return ActionVerdict.COUNTS
         if body.authority == AS_MEMBER:
             is_allowed = body.kind.has(Trait.FOR_MEMBERS)
@@ -147,10 +147,10 @@ class Judge:
             return ActionVerdict.COUNTS
         return self._check_cutoffs(action.id, appointment.cutoffs)
 
-    def _is_topic_restricted(self, room: PublicRoom, topic: ChatMessage) -> bool:
+    def _is_restricted(self, room: PublicRoom, message: ChatMessage) -> bool:
         modes = self._topic_modes(room)
         earlier = bisect(
-            modes, (topic.order_key, topic.id), key=lambda mode: mode.position
+            modes, (message.order_key, message.id), key=lambda mode: mode.position
         )
         return earlier > 0 and modes[earlier - 1].is_set
 
@@ -197,9 +197,9 @@ class Judge:
 
 def is_action(message: ChatMessage) -> bool:
     """Return whether a message is an action, which has no effect until it is judged."""
-    if isinstance(message.body, Invitation | Kick | Topic):
+    if isinstance(message.body, Invitation | Kick | Restrictable):
         # In a private room, the first two only announce a change to its members, and
-        # the members are trusted with the topic.
+        # the members are trusted with the topic and the pins.
         return isinstance(message.conversation, PublicRoom)
     return isinstance(message.body, Action)
 

@@ -74,6 +74,7 @@ class MessageKind(StrEnum):
     REDACT = "redact", Trait.CLEANUP
     HIDE = "hide", _MODERATION | Trait.CLEANUP
     UNHIDE = "unhide", _MODERATION | Trait.CLEANUP
+    PIN = "pin", Trait.CLEANUP
     MODE = "mode", _MODERATION
     INVITE = "invite", Trait.ROOM_ONLY | Trait.FOR_MEMBERS
     KICK = "kick", _MODERATION | Trait.CLEANUP
@@ -191,6 +192,15 @@ class Unhide(_Action, frozen=True, kw_only=True, tag=MessageKind.UNHIDE.value):
     target: Reference
 
 
+class Pin(_Body, frozen=True, kw_only=True, tag=MessageKind.PIN.value):
+    """A change that pins a message to its conversation, or unpins it."""
+
+    target: Reference
+    is_pinned: bool
+    authority: AppointmentId | None = None
+    """As in a ``Topic``."""
+
+
 class ModeChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One change to a room's modes, such as ``+m`` or ``-o bert``."""
 
@@ -255,7 +265,7 @@ WithText = MarkedUp | Topic
 Threaded = Written | Edit | Redaction
 """The messages that can be in a thread."""
 
-Amendment = Edit | Reaction | Redaction | Hide | Unhide
+Amendment = Edit | Reaction | Redaction | Hide | Unhide | Pin
 """The messages that change how another message is shown."""
 
 RuleChange = ModeChanges | Invitation | Kick | Archive
@@ -263,6 +273,9 @@ RuleChange = ModeChanges | Invitation | Kick | Archive
 
 Action = Hide | Unhide | RuleChange
 """The messages with which rooms are moderated."""
+
+Restrictable = Topic | Pin
+"""The messages that anyone may send, unless mode ``+t`` reserves them for operators."""
 
 SendableBody = Written | Topic | TagsOnly | Amendment | RuleChange
 """Every body that can be in a log entry."""

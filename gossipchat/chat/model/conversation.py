@@ -8,7 +8,9 @@ the program: in a request, in an IRC command and in a database row.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from enum import StrEnum
+from hashlib import sha256
 from typing import NewType
 
 from msgspec import Struct
@@ -32,6 +34,8 @@ FOUNDER_WARNING = (
 """What clients tell a private room's founder before they leave it to others."""
 
 _DIRECT_ID = re.compile(r"@([0-9a-f]{32}):([0-9a-f]{32})")
+
+_GROUP_NAME = re.compile(r"&group-[0-9a-f]{16}(~[0-9a-f]+)?")
 
 
 class NotifyLevel(StrEnum):
@@ -91,6 +95,29 @@ class DirectConversation(Struct, frozen=True, tag="direct"):
 
 Room = PublicRoom | PrivateRoom
 Conversation = PublicRoom | PrivateRoom | DirectConversation
+
+
+def group_room_name(people: Iterable[PersonId]) -> RoomName:
+    """Return the name, without any suffix, of the room for a group of people."""
+    digest = sha256(",".join(sorted(people)).encode()).hexdigest()
+    return RoomName(f"&group-{digest[:16]}")
+
+
+def is_group(conversation: Conversation) -> bool:
+    """
+    Return whether a conversation is a group direct message.
+
+    A group is a private room with a name from ``group_room_name``. Anyone can give a
+    room such a name, so the name says how to show the room, and not who can read it.
+    """
+    if not isinstance(conversation, PrivateRoom):
+        return False
+    return _GROUP_NAME.fullmatch(conversation.name) is not None
+
+
+def is_direct(conversation: Conversation) -> bool:
+    """Return whether every message in a conversation is addressed to all its people."""
+    return isinstance(conversation, DirectConversation) or is_group(conversation)
 
 
 def parse_room(text: str) -> Room:

@@ -43,6 +43,8 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     kind: ConversationKind
     person: PersonId | None = None
     """The other person in a direct conversation."""
+    is_group: bool = False
+    """Whether this private room is a group direct message, such as ``@anna,@bert``."""
     topic: str = ""
     topic_spans: Spans = ()
     """The parsed topic, which is what a client displays."""

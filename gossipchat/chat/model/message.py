@@ -77,6 +77,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """Whether the message has been deleted or hidden. Its text is then empty."""
     hidden_by: PersonId | None = None
     """The moderator who hid the message, unless its sender has also deleted it."""
+    pinned_by: PersonId | None = None
+    """The person who pinned the message. A deleted or hidden message is not pinned."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
     parent: ReplyParent | None = None
@@ -116,7 +118,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
 
     @property
     def target(self) -> Reference | None:
-        """The message that an edit, a reaction, a deletion or hiding applies to."""
+        """The message that an ``Amendment``, such as an edit, applies to."""
         return self.body.target if isinstance(self.body, Amendment) else None
 
     @property
@@ -145,6 +147,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         people = {self.sender}
         if self.hidden_by is not None:
             people.add(self.hidden_by)
+        if self.pinned_by is not None:
+            people.add(self.pinned_by)
         if self.formatting is not None:
             people.update(mentioned_people(self.formatting))
         if isinstance(self.conversation, DirectConversation):

@@ -18,7 +18,7 @@ from gossipchat.chat.private_rooms.known_room import KnownRoom
 from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.errors import NotAdmittedError, RefusedError
 from gossipchat.identity.person import AccountId, PersonId
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, RoomName
 
 
 class RoomAccess:
@@ -96,6 +96,12 @@ class RoomAccess:
             if is_namesake and self.may_read(PrivateRoom(name), person):
                 return PrivateRoom(name)
         return None
+
+    def namesakes(self, name: RoomName, person: PersonId) -> list[PrivateRoomView]:
+        """Describe the readable rooms that have a name, with or without a suffix."""
+        names = (each for each in self._rooms.by_name if each.partition("~")[0] == name)
+        views = (self.view(PrivateRoom(each), person) for each in names)
+        return [view for view in views if view is not None]
 
     def _reader(self, room: PrivateRoom, person: PersonId) -> RoomReader | None:
         summary = self._rooms.by_name.get(room.name)

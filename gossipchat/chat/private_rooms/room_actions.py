@@ -40,7 +40,7 @@ from gossipchat.chat.core.room_roster import (
 )
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.bodies import Invitation, Kick, ModeChange, ModeChanges
-from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.conversation import PrivateRoom, is_group
 from gossipchat.chat.model.entries import (
     MAX_TEXT_BYTES,
     EntryDraft,
@@ -224,7 +224,8 @@ class RoomActions:
         check applies only until the sender has joined ``room``.
         """
         known, grant = self.access.require_member(room, sender)
-        if known.has_joined(grant):
+        # A group is chosen by its members, not by its name.
+        if known.has_joined(grant) or is_group(room):
             return
         other = self.access.readable_namesake(room, sender)
         if other is not None:
@@ -357,13 +358,9 @@ class RoomActions:
             message,
         ]
 
-    def _check_invitee(
-        self, room: PrivateRoom, known: KnownRoom, inviter: PersonId, invitee: PersonId
-    ) -> None:
+    def check_invitable(self, inviter: PersonId, invitee: PersonId) -> None:
+        """Raise RefusedError if a person cannot be invited to any private room."""
         person = self._people.get(invitee)
-        roster = known.roster
-        if invitee in roster.members:
-            raise RefusedError(f"{person.nick} is already a member of {room.name}")
         if person.is_removed:
             raise RefusedError(f"cannot invite {person.nick}: the account was removed")
         if not self._people.encryption_keys_of(invitee):
@@ -371,6 +368,17 @@ class RoomActions:
                 f"cannot invite {person.nick}: none of their devices is known yet; try"
                 " again later"
             )
+        # An invitation hands over the topic, the members and possibly all of history.
+        self._people.require_trusted(invitee, inviter)
+
+    def _check_invitee(
+        self, room: PrivateRoom, known: KnownRoom, inviter: PersonId, invitee: PersonId
+    ) -> None:
+        person = self._people.get(invitee)
+        roster = known.roster
+        if invitee in roster.members:
+            raise RefusedError(f"{person.nick} is already a member of {room.name}")
+        self.check_invitable(inviter, invitee)
         if roster.role_of(invitee) is TeamRank.OWNER:
             raise RefusedError(
                 f"{person.nick} founded {room.name} and cannot return after leaving"
@@ -382,8 +390,6 @@ class RoomActions:
                 " back until the founder's device has been online to confirm the"
                 " departure; try again later"
             )
-        # An invitation hands over the topic, the members and possibly all of history.
-        self._people.require_trusted(invitee, inviter)
         if len(roster.members) >= MAX_MEMBERS:
             raise RefusedError(f"{room.name} is full ({MAX_MEMBERS} members)")
         if len(roster.readers.union(person.devices)) > MAX_READERS:

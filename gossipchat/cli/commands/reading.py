@@ -9,7 +9,12 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.group import Section, command
-from gossipchat.cli.parameters import clean_text, follow_option
+from gossipchat.cli.parameters import (
+    clean_text,
+    follow_option,
+    id_argument,
+    room_argument,
+)
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
     as_shown_in_thread,
@@ -19,6 +24,7 @@ from gossipchat.client.formatting import (
     format_thread,
     format_unread_count,
 )
+from gossipchat.types import EntryId
 
 limit_option = click.option(
     "--limit",
@@ -125,6 +131,35 @@ def threads(session: NodeSession) -> None:
     )
 
 
+@command(Section.MESSAGES, example="gossipchat pins lobby")
+@room_argument
+@pass_session
+def pins(session: NodeSession, room: str) -> None:
+    """Show a conversation's pinned messages."""
+    session.print_stream(schema.PinsRequest(room=room), format_message)
+
+
+@command(Section.MESSAGES, example='gossipchat show "$LINK"')
+@id_argument
+@click.option("--link", is_flag=True, help="Print a link to the message instead.")
+@pass_session
+def show(session: NodeSession, target: str, link: bool) -> None:
+    """
+    Show one message, or a link to it.
+
+    A link works on every member's node, and only for people who can read the message.
+    Every command that takes a message's ID also takes its link.
+    """
+    message = session.client.request(schema.MessageRequest(target=target))
+    if not link:
+        session.print_result(message, format_message(message, show_room=True))
+    elif session.as_json:
+        session.print_result({"link": EntryId.parse(message.id).link}, text=None)
+    else:
+        # A link must not be wrapped.
+        print(EntryId.parse(message.id).link)
+
+
 @command(Section.MESSAGES, example="gossipchat search disk full from:bert in:ops")
 @click.argument("words", nargs=-1, required=True, callback=clean_text)
 @click.option(
@@ -210,6 +245,41 @@ def mute(session: NodeSession, room: str) -> None:
 def unmute(session: NodeSession, room: str) -> None:
     """Unmute a room or a person."""
     _print_muted(session, session.client.request(schema.UnmuteRequest(room=room)))
+
+
+@command(Section.ROOMS, example="gossipchat dnd 2h")
+@click.argument("state", metavar="[on|off|TIME]", required=False, callback=clean_text)
+@click.option(
+    "--quiet-hours",
+    metavar="FROM-TO|off",
+    callback=clean_text,
+    help="Turn it on at these times every day, such as 22:00-07:00.",
+)
+@click.option(
+    "--time-zone",
+    metavar="ZONE",
+    callback=clean_text,
+    help="The time zone of the quiet hours, such as Europe/Berlin.  [default: the"
+    " node's]",
+)
+@pass_session
+def dnd(
+    session: NodeSession,
+    state: str | None,
+    quiet_hours: str | None,
+    time_zone: str | None,
+) -> None:
+    """
+    Show or set do not disturb.
+
+    While it is on, none of your devices notifies you, and messages still count as
+    unread. TIME is how long to turn it on for, such as 30m, 2h or 3d.
+    """
+    request = schema.DoNotDisturbRequest(
+        state=state, quiet_hours=quiet_hours, time_zone=time_zone
+    )
+    result = session.client.request(request)
+    session.print_result(result, escape_controls(result.text))
 
 
 def _format_in_thread(message: schema.Message) -> str | None:

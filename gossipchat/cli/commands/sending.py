@@ -13,6 +13,7 @@ from gossipchat.cli.group import Section, command
 from gossipchat.cli.output import print_json, print_note, print_wrapped
 from gossipchat.cli.parameters import (
     clean_text,
+    id_argument,
     nick_option,
     room_argument,
     text_argument,
@@ -24,7 +25,6 @@ from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import UsageError
 from gossipchat.types import escape_invisible, room_name
 
-id_argument = click.argument("target", metavar="ID", callback=clean_text)
 verbatim_option = click.option(
     "--verbatim",
     is_flag=True,
@@ -65,9 +65,9 @@ def say(
     """
     Send a message to a room or a person.
 
-    ROOM is a room name, or @NICK for a direct message. TEXT can use Markdown. The
-    command returns once the message is on disk. With --json, it prints the message's
-    ID.
+    ROOM is a room name, @NICK for a direct message, or @NICK,@NICK for a group. TEXT
+    can use Markdown. The command returns once the message is on disk. With --json, it
+    prints the message's ID.
 
     If TEXT is -, each line of standard input is sent as a separate message, as fast as
     the rate limit allows. Blank lines are skipped. If a line is refused, the command
@@ -187,6 +187,39 @@ def unhide(session: NodeSession, target: str, token: str | None) -> None:
     """
     request = schema.UnhideRequest(target=target, token=token)
     session.print_result(session.client.request(request), "The message is shown again.")
+
+
+@command(Section.MESSAGES, example='gossipchat pin "$ID"')
+@id_argument
+@nick_option
+@token_option
+@pass_session
+def pin(session: NodeSession, target: str, nick: str | None, token: str | None) -> None:
+    """
+    Pin a message to its conversation.
+
+    Everyone there sees the pin. In a room with mode +t, only moderators can pin and
+    unpin. To find a message's ID, run `gossipchat history ROOM --json`.
+    """
+    request = schema.PinRequest(target=target, nick=nick, token=token)
+    session.print_result(session.client.request(request), "Pinned.")
+
+
+@command(Section.MESSAGES, example='gossipchat unpin "$ID"')
+@id_argument
+@nick_option
+@token_option
+@pass_session
+def unpin(
+    session: NodeSession, target: str, nick: str | None, token: str | None
+) -> None:
+    """
+    Unpin a message.
+
+    To find a message's ID, run `gossipchat pins ROOM --json`.
+    """
+    request = schema.UnpinRequest(target=target, nick=nick, token=token)
+    session.print_result(session.client.request(request), "Unpinned.")
 
 
 @command(Section.MESSAGES, example='gossipchat react "$ID" 👍')

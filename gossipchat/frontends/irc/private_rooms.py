@@ -14,6 +14,7 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import (
     PrivateRoom,
     describe_continuation,
+    is_group,
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomMember, RoomState
@@ -59,6 +60,11 @@ class PrivateRoomRelay:
         inviter = self._directory.user(view.invited_by.person)
         invite = Reply(inviter.source, "INVITE", [user.profile.nick, view.room.name])
         user.relay(invite, inviter.device)
+        if is_group(view.room):
+            text = f"{view.room.name} is your group with {user.view.name_of(view.room)}"
+            params = [user.profile.nick, text]
+            notice = Reply(self._directory.server_name, "NOTICE", params)
+            user.relay(notice, inviter.device)
 
     def handle_joined(self, user: LocalUser, view: PrivateRoomView) -> None:
         """

@@ -20,6 +20,7 @@ from gossipchat.chat.model.bodies import (
     Kick,
     ModeChange,
     ModeChanges,
+    Pin,
     Reaction,
     TagsOnly,
     Topic,
@@ -290,7 +291,7 @@ def is_for(user: LocalUser, message: ChatMessage) -> bool:
         return False
     if not user.view.is_person_muted(message.sender):
         return True
-    return not isinstance(message.body, Written | Edit | Reaction | TagsOnly)
+    return not isinstance(message.body, Written | Edit | Reaction | Pin | TagsOnly)
 
 
 def _deliver(

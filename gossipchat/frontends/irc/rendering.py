@@ -25,6 +25,7 @@ from gossipchat.chat.model.bodies import (
     Kick,
     ModeChanges,
     Notice,
+    Pin,
     Reaction,
     Redaction,
     RuleChange,
@@ -204,6 +205,9 @@ def render_message(
         return envelope.with_tags(tags).single_line("TAGMSG")
     if isinstance(body, Redaction):
         return _render_redaction(message, envelope)
+    if isinstance(body, Pin):
+        text = "pinned a message" if body.is_pinned else "unpinned a message"
+        return envelope.with_tags(_reply_tags(message)).single_line("NOTICE", text)
     if isinstance(body, Hide | Unhide):
         return _render_hiding(directory, message, envelope)
     return envelope.single_line("TAGMSG")

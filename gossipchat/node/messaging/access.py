@@ -9,11 +9,13 @@ from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
     PublicRoom,
+    is_group,
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
+from gossipchat.node.messaging.groups import Groups
 from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
@@ -39,6 +41,7 @@ class Access:
         self.person = person
         self._people = people
         self._rooms = rooms
+        self.groups = Groups(person, people, rooms)
 
     @property
     def devices(self) -> tuple[AuthorKey, ...]:
@@ -169,4 +172,6 @@ class Access:
         """
         if isinstance(conversation, DirectConversation):
             return "@" + self._people.get(conversation.other(self.person)).nick
+        if isinstance(conversation, PrivateRoom) and is_group(conversation):
+            return self.groups.name_of(conversation)
         return conversation.name

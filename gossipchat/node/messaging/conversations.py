@@ -24,6 +24,9 @@ from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
     PublicRoom,
+    Room,
+    is_direct,
+    is_group,
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.room_view import RoomState
@@ -259,7 +262,7 @@ class ConversationList:
         is_muted = self.is_muted(conversation)
         is_archived = False
         is_moderator = False
-        if not isinstance(conversation, DirectConversation):
+        if isinstance(conversation, Room) and not is_group(conversation):
             is_archived = self._rooms.rules(conversation).is_archived
             is_moderator = self._rooms.is_operator(self._access.person, conversation)
         unread = counted.unread
@@ -277,6 +280,7 @@ class ConversationList:
             name=name,
             kind=ConversationKind.of(conversation),
             person=other,
+            is_group=is_group(conversation),
             topic=topic,
             is_joined=not is_archived
             and self._is_joined(unread, counted.closed_at, is_open=is_open),
@@ -336,6 +340,7 @@ class ConversationList:
                         name=last.name,
                         kind=last.kind,
                         person=last.person,
+                        is_group=last.is_group,
                         is_listed=False,
                         is_joined=False,
                         sort_key=last.sort_key,
@@ -427,7 +432,7 @@ async def _refresh_or_log(
 
 def _sort_key(conversation: Conversation, name: str) -> str:
     """Return a string that sorts rooms before direct conversations, then by name."""
-    group = 1 if isinstance(conversation, DirectConversation) else 0
+    group = 1 if is_direct(conversation) else 0
     return f"{group} {name[1:].casefold()} {conversation.id}"
 
 

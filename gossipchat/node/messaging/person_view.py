@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from math import inf
 from typing import Protocol, TypeVar
 
@@ -25,8 +26,10 @@ from gossipchat.chat.model.bodies import (
     Hide,
     MessageKind,
     ModeChanges,
+    Pin,
     Reaction,
     Redaction,
+    RuleChange,
     Say,
     SendableBody,
     Trait,
@@ -41,6 +44,7 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     PublicRoom,
     Room,
+    is_group,
     parse_conversation,
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo
@@ -67,6 +71,7 @@ from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.messaging.threads import PersonThreads
 from gossipchat.node.people.choices import NOTIFY, OPEN, Choice, OpenState
 from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.do_not_disturb import DoNotDisturb
 from gossipchat.node.people.preferences import (
     Bookmark,
     MuteTarget,
@@ -77,7 +82,7 @@ from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader, Thread
 from gossipchat.store.rows import Level
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention, recent_mentions
-from gossipchat.types import EntryId, PageBound, Reference
+from gossipchat.types import MESSAGE_LINK_PREFIX, EntryId, PageBound, Reference
 
 T = TypeVar("T")
 
@@ -124,6 +129,7 @@ class PersonView:
         reading: What the person has read.
         threads: Looks up threads.
         partitions: What the other side of a partition wrote.
+        do_not_disturb: When the person's clients must not notify them.
         files: Sends and reads attachments.
     """
 
@@ -157,6 +163,7 @@ class PersonView:
             conversations=self.conversation_list,
             reading=self.reading,
         )
+        self.do_not_disturb = DoNotDisturb(self.id, preferences.choices, reactor)
         self.files = PersonFiles(
             node.file_service,
             self._messages,
@@ -176,17 +183,35 @@ class PersonView:
 
     def conversation(self, text: str) -> Conversation:
         """
-        Resolve a conversation's ID, a room's name or ``@NICK``, and check access to it.
+        Resolve an ID, a room's name, ``@NICK`` or ``@NICK,@NICK``, and check access.
 
         Raises:
             UsageError: The name is invalid or ambiguous, or access is refused.
         """
         self._access.require_active()
         parsed = parse_conversation(text)
-        if isinstance(parsed, str):
+        if not isinstance(parsed, str):
+            self._access.require(parsed)
+            return parsed
+        if "," not in parsed:
             return self.direct(self._node.people.resolve(parsed).id)
-        self._access.require(parsed)
-        return parsed
+        people = self._access.groups.people_in(parsed)
+        if len(people) <= 2:
+            return DirectConversation.between(min(people), max(people))
+        group = self._access.groups.find(people)
+        if group is None:
+            raise RefusedError(f"you have no group with {text}; a message starts one")
+        return group
+
+    @deferred
+    async def start_conversation(self, text: str) -> Conversation:
+        """Do the same as ``conversation``, but start a group if it does not exist."""
+        self._access.require_active()
+        if text.startswith("@") and "," in text:
+            people = self._access.groups.people_in(text)
+            if len(people) > 2:
+                return await self._access.groups.start(people)
+        return self.conversation(text)
 
     def direct(self, other: PersonId) -> DirectConversation:
         """Return the direct conversation with another person."""
@@ -241,10 +266,15 @@ class PersonView:
             # The methods for these check that the person may amend the target.
             raise UsageError(
                 f"a '{body.kind}' message cannot be sent directly;"
-                " use edit(), react(), delete() or hide()"
+                " use edit(), react(), delete(), hide() or pin()"
             )
         if isinstance(body, Written) and (body.reply_to or body.thread):
             raise UsageError("send() does not accept a reply; use reply() instead")
+        if isinstance(body, RuleChange) and is_group(conversation):
+            raise RefusedError(
+                "a group has no operators, and its people cannot be changed; write to"
+                " the people that you want, or create a private room"
+            )
         _reject_attachment(body)
         return await self._send(conversation, body, token, tags)
 
@@ -420,6 +450,22 @@ class PersonView:
             return Unhide(target=_reference_to(message))
 
         return await self._amend(target, build, token, tags="", allow_hidden=True)
+
+    @deferred
+    async def pin(
+        self, target: EntryId, token: str | None = None, *, is_pinned: bool = True
+    ) -> EntryId:
+        """Pin a message to its conversation for everyone, or unpin it."""
+
+        def build(message: ChatMessage) -> Pin:
+            if not isinstance(message.body, Written):
+                raise _wrong_kind("pin", message)
+            return Pin(target=_reference_to(message), is_pinned=is_pinned)
+
+        # A hidden message would otherwise be pinned again when it is unhidden.
+        return await self._amend(
+            target, build, token, tags="", allow_hidden=not is_pinned
+        )
 
     async def _amend(
         self,
@@ -641,11 +687,14 @@ class PersonView:
         Return the newest messages that match a query, oldest first.
 
         Args:
-            query: The search, as described for ``parse_query``.
+            query: The search, as described for ``parse_query``, or a message's link.
             conversation: The conversation to search if the query has no ``in:``, or
                 None for all that the person can read.
             limit: The maximum number of results.
         """
+        if query.startswith(MESSAGE_LINK_PREFIX):
+            # Pasting a link into a search box is how people open one from elsewhere.
+            return [await self.require_message(EntryId.parse(query.strip()))]
         parsed = parse_query(query)
         if parsed.conversation is not None:
             conversation = self.conversation(parsed.conversation)
@@ -655,6 +704,17 @@ class PersonView:
         page = await self._read(
             lambda reader: search(reader, parsed.terms, scope, limit, sender)
         )
+        return self._still_readable(page)
+
+    @deferred
+    async def pins(self, conversation: Conversation) -> list[ChatMessage]:
+        """Return a conversation's pinned messages, oldest first."""
+        earlier = [part.room for part in self._access.earlier_parts(conversation)]
+        page: list[ChatMessage] = []
+        for each in (*reversed(earlier), conversation):
+            scope = self._access.part_of(each)
+            query = partial(Reader.pinned, conversation=scope, limit=MAX_PAGE_SIZE)
+            page += await self._read(query)
         return self._still_readable(page)
 
     @deferred
@@ -760,7 +820,7 @@ class PersonView:
 
     @deferred
     async def rooms(self) -> list[RoomSummary]:
-        """Return the rooms that have messages or people, sorted by name."""
+        """Return the rooms with messages or people, sorted by name, without groups."""
         scope = self._access.readable()
         stored = await self._read(lambda reader: reader.conversations(scope))
         rooms = {
@@ -779,7 +839,7 @@ class PersonView:
         return [
             replace(rooms[room], is_archived=self._rooms.rules(room).is_archived)
             for room in sorted(rooms, key=lambda room: room.name)
-            if self.can_read(room)
+            if self.can_read(room) and not is_group(room)
         ]
 
     @deferred

@@ -46,7 +46,13 @@ from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.runtime.member import RunningMember
-from gossipchat.types import AuthorKey, EntryId, batched, new_private_room_name
+from gossipchat.types import (
+    AuthorKey,
+    EntryId,
+    RoomName,
+    batched,
+    new_private_room_name,
+)
 
 CATCH_UP_TIMEOUT = 30.0
 """Maximum seconds that a removal from a private room waits for the members' entries.
@@ -142,6 +148,10 @@ class RoomService:
         """Return a person's view of a private room, or None if they have no access."""
         return self._access.view(room, person)
 
+    def namesakes(self, person: PersonId, name: RoomName) -> list[PrivateRoomView]:
+        """Return a person's rooms that have a name, with or without a suffix."""
+        return self._access.namesakes(name, person)
+
     def may_read(self, person: PersonId, room: PrivateRoom) -> bool:
         """Return whether a local person may read a private room."""
         return self._access.may_read(room, person)
@@ -201,6 +211,39 @@ class RoomService:
                 f"the name {name} is taken; ask for an invite, or choose another name"
             )
         return await self._create(person, name)
+
+    @deferred
+    async def gather(
+        self, person: PersonId, name: RoomName, people: frozenset[PersonId]
+    ) -> PrivateRoom:
+        """
+        Return a private room that a person has founded, with exactly these members.
+
+        If an earlier attempt was interrupted, or someone has left since, the missing
+        people are invited to the existing room.
+        """
+        invitees = sorted(people - {person})
+        for invitee in invitees:
+            # An error must not leave behind a room with only some of the people.
+            self._member.peer.chat.room_actions.check_invitable(person, invitee)
+        for view in self.namesakes(person, name):
+            members = [member.person for member in view.members]
+            is_founder = members[:1] == [person] and not view.is_stranded
+            if is_founder and people.issuperset(members):
+                room = view.room
+                invitees = sorted(people.difference(members))
+                break
+        else:
+            room = await self._create(person, name)
+        for invitee in invitees:
+            request = SendRequest(
+                request_id=object(),
+                sender=person,
+                conversation=room,
+                body=Invitation(person=invitee),
+            )
+            await self.send(request)
+        return room
 
     @deferred
     async def join(self, person: PersonId, room: PrivateRoom) -> None:

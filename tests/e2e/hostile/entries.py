@@ -454,6 +454,7 @@ class Attacker:
             bodies.Redaction(target=target),
             bodies.Hide(target=Reference(self._invented_id()), reason=text[:100]),
             bodies.Unhide(target=Reference(self._invented_id())),
+            bodies.Pin(target=target, is_pinned=True),
             bodies.ModeChanges(changes=self._mode_changes(len(text) // 200 + 1)),
             bodies.Invitation(person=stranger),
             bodies.Kick(person=stranger, reason=text[:100]),

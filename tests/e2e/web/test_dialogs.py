@@ -22,6 +22,8 @@ DIALOGS = {
     "New message": ["New message"],
     "Create a room": ["Create a room"],
     "Browse rooms": ["Browse rooms"],
+    "Pinned messages": ["Pinned messages"],
+    "Do not disturb": ["Profile menu", "Do not disturb"],
     "Preferences": ["Profile menu", "Preferences"],
     "Shortcuts and commands": ["Profile menu", "Shortcuts and commands"],
     "Edit profile": ["Profile menu", "Edit profile"],
@@ -38,6 +40,7 @@ DIALOGS = {
 """The title of each dialog, and the labels of the controls that open it."""
 
 NESTED_DIALOGS = {
+    "New message": {"New group message": ["Message several people"]},
     "People": {
         "Profile": ["Options for bert", "Profile and devices"],
         "Safety numbers": ["Options for bert", "Verify safety number"],

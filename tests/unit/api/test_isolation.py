@@ -35,6 +35,8 @@ ROOM = "<room>"
 MESSAGE = "<message>"
 """In a probe, stands for each of the messages that the intruder aims at."""
 
+LINK = f"gossipchat://message/{MESSAGE}"
+
 IN_ROOM = {"room": ROOM, "text": "hi"}
 AT_MESSAGE = {"target": MESSAGE, "text": SECRET_EMOJI}
 FOLLOW: list[JsonObject] = [{}, {"follow": True}]
@@ -45,6 +47,7 @@ TYPED_INPUT: list[JsonObject] = [
     {"room": "#lobby", "text": "hi", "editing": MESSAGE},
     {"room": "#lobby", "text": "hi", "reply_to": MESSAGE},
     {"room": ROOM, "text": "/reply vera hi"},
+    {"room": "#lobby", "text": f"/open {LINK}"},
     *(
         {"room": room, "text": f"{command} {arguments}"}
         for command in dict.fromkeys(row.name for row in COMMANDS_BY_NAME.values())
@@ -81,6 +84,11 @@ PROBES: dict[str, list[JsonObject]] = {
     "redact": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
     "hide": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
     "unhide": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
+    "pin": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
+    "unpin": [{"target": MESSAGE}],
+    "pins": [{"room": ROOM}, {"room": "@bob"}, {"room": "@vera,@bob"}],
+    "message": [{"target": MESSAGE}, {"target": LINK}],
+    "do_not_disturb": [{}],
     "tail": [
         {"since": 0},
         {"last": 1000, "follow": True},
@@ -102,6 +110,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "search": [
         {"words": SECRET_WORD[:4]},
         {"words": "from:vera"},
+        {"words": LINK},
         {"words": f"{SECRET_WORD[:4]} from:bob"},
         {"words": f"{SECRET_WORD[:4]} in:{ROOM}"},
         {"words": f"{SECRET_WORD[:4]} in:@bob"},
@@ -251,6 +260,7 @@ class Scene:
             self.message_ids.append(sent)
             self.victim.call("edit", target=sent, text=f"{text}!")
             self.victim.call("react", target=sent, text=SECRET_EMOJI)
+            self.victim.call("pin", target=sent)
             self.victim.call("join", room=room)
             self.victim.call("read", room=room, n=1000)
         self.victim.call("mute", room=SECRET_ROOM)

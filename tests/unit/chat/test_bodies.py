@@ -21,7 +21,7 @@ def test_every_kind_has_exactly_one_body() -> None:
         ("mentions", bodies.MarkedUp),
         ("text", bodies.WithText),
         ("target", bodies.Amendment),
-        ("authority", bodies.Action | bodies.Topic),
+        ("authority", bodies.Action | bodies.Restrictable),
     ],
 )
 def test_union_has_exactly_the_bodies_with_its_field(
@@ -38,7 +38,7 @@ def test_actions_without_a_target_are_the_rule_changes() -> None:
     assert set(kinds_of(bodies.RuleChange)) == expected
 
 
-@pytest.mark.parametrize("kind", kinds_of(bodies.Action | bodies.Topic))
+@pytest.mark.parametrize("kind", kinds_of(bodies.Action | bodies.Restrictable))
 def test_kind_that_needs_authority_cannot_be_erased(kind: MessageKind) -> None:
     """Nodes that had applied an erased action would disagree with later nodes."""
     assert not kind.has(Trait.DELETABLE)

@@ -216,6 +216,7 @@ class Vandal:
             bodies.Redaction(target=target),
             bodies.Hide(target=target, authority=authority),
             bodies.Unhide(target=target, authority=authority),
+            bodies.Pin(target=target, is_pinned=True, authority=authority),
             bodies.ModeChanges(changes=(self._mode_change(),), authority=authority),
             bodies.Invitation(person=self._person(), authority=authority),
             bodies.Kick(person=self._person(), authority=authority),

@@ -208,6 +208,7 @@ ROOM_BODIES: dict[str, Callable[[str], bodies.SendableBody]] = {
     "redact": lambda text: bodies.Redaction(target=some_target()),
     "hide": lambda text: bodies.Hide(target=some_target(), reason=text[:100]),
     "unhide": lambda text: bodies.Unhide(target=some_target()),
+    "pin": lambda text: bodies.Pin(target=some_target(), is_pinned=True),
     "mode": mode_changes,
     "invite": lambda text: bodies.Invitation(person=some_person()),
     "kick": lambda text: bodies.Kick(person=some_person(), reason=text[:100]),

@@ -5,6 +5,7 @@ import re
 from linkify_it import LinkifyIt
 
 from gossipchat.chat.model.spans import Hyperlink, Span, Spans, Text, replace_text
+from gossipchat.types import ENTRY_ID_PATTERN, MESSAGE_LINK_PREFIX
 
 MAX_URL_CHARACTERS = 2000
 
@@ -14,7 +15,11 @@ MAX_LINK_CHARACTERS = 4000
 _COST_PER_URL = 20
 """The fixed cost of examining a URL, as a number of characters."""
 
-LINK_START = re.compile(r"(?<![a-z0-9./-])(?:https?://|mailto:|www\.)", re.I | re.A)
+LINK_START = re.compile(
+    rf"(?<![a-z0-9./-])(?:https?://|mailto:|www\.|{MESSAGE_LINK_PREFIX})", re.I | re.A
+)
+
+MESSAGE_LINK = re.compile(MESSAGE_LINK_PREFIX + ENTRY_ID_PATTERN)
 
 # linkify-it ends a path only at spaces and ASCII punctuation. Chinese and Japanese put
 # no space after a URL, and typographic quotes are as common as straight ones. Control
@@ -36,7 +41,7 @@ _LINKIFY.match_at_start("mailto:anna@example.org")
 
 def is_safe_url(url: str) -> bool:
     """Return whether a client can open a URL without running any code."""
-    return _SAFE_URL.fullmatch(url) is not None
+    return bool(_SAFE_URL.fullmatch(url) or MESSAGE_LINK.fullmatch(url))
 
 
 def possible_url_at(text: str, start: int) -> str:
@@ -84,6 +89,8 @@ def _match_url(candidate: str) -> tuple[str, str]:
     """
     if len(candidate) > MAX_URL_CHARACTERS:
         return "", ""
+    if link := MESSAGE_LINK.match(candidate):
+        return link[0], link[0]
     scheme = "https://" if candidate[:4].lower() == "www." else ""
     match = _LINKIFY.match_at_start(scheme + candidate)
     if match is None:

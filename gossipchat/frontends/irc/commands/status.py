@@ -6,10 +6,12 @@ from typing import TypeVar
 
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call
+from gossipchat.frontends.irc.commands.status_queries import QUERIES, run_query
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.users import User
 from gossipchat.membership.events import Member, Status
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.people import do_not_disturb
 
 T = TypeVar("T")
 
@@ -23,6 +25,12 @@ HELP_LINES = (
     "users: list the users and their nodes",
     "mute NICK: hide a person's messages, here and in your other clients",
     "unmute NICK: show a person's messages again",
+    "pins CHANNEL|NICK: list the pinned messages, with their links",
+    "pin LINK, unpin LINK: pin or unpin a message, given its link or its msgid",
+    "link CHANNEL|NICK [NICK]: get a link to the last message (from NICK)",
+    "show LINK: show the message that a link leads to",
+    "group NICK,NICK: start a group direct message, or find its channel",
+    f"dnd {do_not_disturb.USAGE}: pause notifications in your other clients",
     "verify NICK [accept]: compare safety numbers, or confirm who now has a nick",
 )
 
@@ -48,6 +56,8 @@ async def handle_status_query(call: Call, text: str) -> None:
             lines = [await _set_muted(call, argument.strip(), is_muted=False)]
         case "verify" if argument:
             lines = _verify(call, argument)
+        case name if name in QUERIES:
+            lines = await run_query(call, name, argument.strip())
         case _:
             lines = list(HELP_LINES)
 

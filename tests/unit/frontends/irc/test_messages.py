@@ -178,6 +178,29 @@ def test_clients_are_told_which_moderator_hid_a_message(server: Server) -> None:
     ]
 
 
+def test_status_user_pins_a_message_and_follows_its_link(server: Server) -> None:
+    anna = server.register("anna")
+    anna.send("JOIN #lobby")
+    cara = server.register("cara")
+    cara.send("JOIN #lobby")
+    link = server.node.receive_message("#lobby", "bert", "the plan\nstep two").id.link
+    anna.send()
+    cara.send()
+
+    def ask(text: str) -> list[str]:
+        lines = anna.send(f"PRIVMSG *status :{text}")
+        return [line.partition(" :")[2] for line in lines if "*status!" in line]
+
+    assert ask("link #lobby bert")[1].strip() == link
+    ask(f"pin {link}")
+
+    assert cara.send()[-1].endswith(" NOTICE #lobby :pinned a message")
+    assert ask("pins #lobby") == ask("link #lobby")
+    assert ask(f"show {link}")[-1] == "step two"
+    assert ask("dnd on") == ["Do not disturb is on."]
+    assert ask("group bert,cara") == ["guests cannot start a group"]
+
+
 def test_messages_sent_to_a_dead_connection_are_replayed_after_reconnecting(
     server: Server,
 ) -> None:

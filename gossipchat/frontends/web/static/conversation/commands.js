@@ -1,9 +1,10 @@
 /** The client's part in slash commands. The node has the table of commands and runs them. */
 
 import { list } from "../api/client.js";
-import { openHelp, openPeople } from "../lazy.js";
+import { openHelp, openPeople, openPins } from "../lazy.js";
 import { rememberConversation } from "../state/conversations.js";
 import {
+  currentConversation,
   openNetworkPanel,
   showConversation,
   showMentions,
@@ -11,6 +12,7 @@ import {
 } from "../state/navigation.js";
 import { signal } from "../vendor/preact.js";
 import { draftOf } from "./draft.js";
+import { showMessage } from "./messages.js";
 import { openSearch } from "./search.js";
 
 /** @import { CommandInfo, InputResult } from "../api/schema.js" */
@@ -28,6 +30,7 @@ const CLIENT_ACTIONS = {
   people: () => openPeople(),
   mentions: () => showMentions(),
   threads: () => showThreads(),
+  pins: () => currentConversation.value && openPins(currentConversation.value),
   upload: chooseFiles,
 };
 
@@ -49,10 +52,12 @@ export async function loadCommands() {
  * @param {InputResult} result
  * @param {Draft} draft The draft of the conversation in which the command was typed.
  */
-export function applyInputResult({ switch_to: target, action, argument = "", lines }, draft) {
+export function applyInputResult(result, draft) {
+  const { switch_to: target, message, action, argument = "", lines } = result;
   if (target) {
     rememberConversation(target);
-    showConversation(target.id);
+    if (message) showMessage(message);
+    else showConversation(target.id);
   }
   const { notice } = target ? draftOf(target.id) : draft;
   if (action && action in CLIENT_ACTIONS) CLIENT_ACTIONS[action](argument, draft);

@@ -69,7 +69,7 @@ export function MessageList({ conversation, thread }) {
       message=${row.message}
       thread=${thread}
       isGrouped=${row.isGrouped}
-      isDirect=${conversation.kind === "direct"}
+      isDirect=${conversation.kind === "direct" || conversation.is_group}
       isTabStop=${row.key === lastId}
       isLatestOwn=${row.key === latestOwnId}
       isLastOfFeed=${row.key === lastOwnIds.get(feedOf(row.message))}
@@ -258,7 +258,7 @@ function EmptyConversation({ conversation }) {
   };
   return html`<div class="empty-state">
     <h2>No messages yet</h2>
-    <p class="dim">${audience[conversation.kind]}</p>
+    <p class="dim">${audience[conversation.is_group ? "direct" : conversation.kind]}</p>
   </div>`;
 }
 

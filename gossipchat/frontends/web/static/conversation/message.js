@@ -20,6 +20,7 @@ import { EmojiButton } from "./emoji-picker.js";
 import { Attachment } from "./files/attachment.js";
 import { PendingUpload } from "./files/sending.js";
 import { focusComposer } from "./focus.js";
+import { copyLink } from "./links.js";
 import { jumpToMessage, showMessage } from "./messages.js";
 import { discard, newToken, retry, revise } from "./outbox.js";
 import { markUnread } from "./reading.js";
@@ -202,6 +203,8 @@ function Notes({ message }) {
   const delay = Date.parse(message.arrived) - Date.parse(message.time);
   const notes = [
     message.edited && "(edited)",
+    message.pinned_by &&
+      html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
     message.late && delay > NOTICEABLE_DELAY_MS && `Arrived ${formatTime(message.arrived)}`,
     message.gap && !message.late && "An earlier message is missing",
     message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
@@ -288,6 +291,8 @@ function Toolbar({ message, thread, sender }) {
     <${IconButton} icon="info" label="Message info" onClick=${() => openNetworkPanel(message)} />
     <${Menu} label="More actions">
       ${message.text && html`<${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>`}
+      <${MenuItem} icon="link" onSelect=${() => copyLink(message)}>Copy link<//>
+      <${MenuItem} icon="pin" onSelect=${() => togglePin(message)}>${message.pinned_by ? "Unpin" : "Pin"}<//>
       ${!message.is_own && html`<${MenuItem} icon="clock" onSelect=${() => markUnread(message)}>Mark as unread<//>`}
       ${message.is_own ? ownItems : senderItems}
       ${!message.is_own && mayModerate(message) && hideItem}
@@ -329,6 +334,12 @@ function toggleReaction(message, emoji) {
     text: emoji,
     token: newToken(),
   }).catch(showError);
+}
+
+/** @param {Message} message */
+function togglePin(message) {
+  const fields = { target: message.id, token: newToken() };
+  request(message.pinned_by ? "unpin" : "pin", fields).catch(showError);
 }
 
 /** @param {Message} message */

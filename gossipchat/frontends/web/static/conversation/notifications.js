@@ -87,7 +87,7 @@ export function NotificationMenuItems({ conversation }) {
     : "No notifications and no unread badge";
   // Every direct message counts as a mention.
   return html`<p class="menu-heading" aria-hidden="true">Notify me about</p>
-    ${isDirect ? item("mentions", "All messages") : [item("all", "All messages"), item("mentions", "Mentions and replies")]}
+    ${isDirect || conversation.is_group ? item("mentions", "All messages") : [item("all", "All messages"), item("mentions", "Mentions and replies")]}
     ${item("none", "Nothing")}
     <${MenuItem} isChecked=${isMuted} description=${muteEffect} onSelect=${() => request("mute", { room }).catch(showError)}>Mute<//>`;
 }
@@ -105,6 +105,7 @@ export function playSound() {
 
 /** @param {Message} message */
 function deservesNotification(message) {
+  if (message.is_silent) return false;
   if (message.is_own || message.is_muted || message.target || message.summary) return false;
   if (!message.spans && !message.attachment) return false;
   const conversation = conversations.get(message.conversation);

@@ -1,6 +1,7 @@
 /** The search dialog, which finds rooms, people and messages. It never creates anything. */
 
 import { list } from "../api/client.js";
+import { openNewGroup } from "../lazy.js";
 import { conversations, conversationWith } from "../state/conversations.js";
 import { openConversation, showConversation } from "../state/navigation.js";
 import { people } from "../state/people.js";
@@ -83,6 +84,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
     </div>
     <p class="search-status dim" role="status">${count === 0 && (error ?? (isLoading ? "Searching…" : "No results"))}</p>
     ${messages.length === MAX_MESSAGES && html`<p class="small dim">Showing the latest ${MAX_MESSAGES} messages.</p>`}
+    ${isPeopleOnly && html`<p class="key-hints"><button type="button" class="link" onClick=${openNewGroup}>Message several people</button></p>`}
     ${
       !isPeopleOnly &&
       html`<p class="key-hints"><span>Narrow your search with <b>from:name</b> or <b>in:#room</b></span></p>`

@@ -7,6 +7,7 @@
 import { greeting } from "../api/client.js";
 import { Button } from "../ui/button.js";
 import { safeName, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
 import { copyText } from "../ui/toast.js";
 import { html, useState } from "../vendor/preact.js";
 
@@ -24,6 +25,8 @@ const ELEMENTS = {
   quote: "blockquote",
   list: "ul",
 };
+
+export const MESSAGE_LINK_PREFIX = "gossipchat://message/";
 
 const BLOCK_TYPES = ["code_block", "quote", "list", "item"];
 const LINK_PROTOCOLS = ["http:", "https:", "mailto:"];
@@ -209,6 +212,12 @@ function CodeBlock({ preview, fullText }) {
  * @param {unknown} content
  */
 function renderLink({ url, children }, content) {
+  if (url.startsWith(MESSAGE_LINK_PREFIX)) {
+    // A browser cannot open this address, so `links.js` handles the click.
+    return html`<button type="button" class="link message-link" title=${url} value=${url}>
+      <${Icon} name="link" />${plainText(children) === url ? "Link to a message" : content}
+    </button>`;
+  }
   const href = normalizeUrl(url);
   if (!href || !LINK_PROTOCOLS.includes(new URL(href).protocol)) return content;
   const text = plainText(children);

@@ -9,7 +9,7 @@ import { markRead } from "../conversation/reading.js";
 import { renderSpans } from "../conversation/spans.js";
 import { TypingIndicator } from "../conversation/typing.js";
 import { UnreadBar } from "../conversation/unread-bar.js";
-import { openPerson, openRoomSettings } from "../lazy.js";
+import { openPerson, openPins, openRoomSettings } from "../lazy.js";
 import { StatusPill } from "../network/indicators.js";
 import { presenceOf } from "../network/state.js";
 import { LOBBY, privateRooms } from "../state/conversations.js";
@@ -50,7 +50,9 @@ function Header({ conversation }) {
   const person = people.get(conversation.person);
   const isSilent = conversation.is_muted || conversation.notify === "none";
   const canClose =
-    conversation.is_joined && conversation.kind !== "private" && conversation.id !== LOBBY;
+    conversation.is_joined &&
+    (conversation.kind !== "private" || conversation.is_group) &&
+    conversation.id !== LOBBY;
 
   function close() {
     request("part", { room: conversation.id }).catch(showError);
@@ -64,8 +66,9 @@ function Header({ conversation }) {
       <${Menu} label="Conversation options" icon="down">
         ${person && html`<${MenuItem} icon="people" onSelect=${() => openPerson(person)}>View profile<//>`}
         ${!isDirect && html`<${MenuItem} icon="sliders" onSelect=${() => openRoomSettings(conversation)}>Members and settings<//>`}
+        <${MenuItem} icon="pin" onSelect=${() => openPins(conversation)}>Pinned messages<//>
         ${conversation.unread > 0 && html`<${MenuItem} icon="check" onSelect=${() => markRead(conversation)}>Mark as read<//>`}
-        ${canClose && html`<${MenuItem} icon="leave" onSelect=${close}>${isDirect ? "Close conversation" : "Leave room"}<//>`}
+        ${canClose && html`<${MenuItem} icon="leave" onSelect=${close}>${isDirect || conversation.is_group ? "Close conversation" : "Leave room"}<//>`}
         <hr />
         <${NotificationMenuItems} conversation=${conversation} />
       <//>
@@ -73,6 +76,7 @@ function Header({ conversation }) {
     <p class="topic grow truncate" dir="auto">${isDirect ? describePerson(conversation) : renderSpans(conversation.topic_spans)}</p>
     <div class="row desktop-only">
       <${RoomMembersButton} conversation=${conversation} />
+      <${IconButton} icon="pin" label="Pinned messages" onClick=${() => openPins(conversation)} />
       <${Menu} label="Notifications" icon=${isSilent ? "bellOff" : "bell"}>
         <${NotificationMenuItems} conversation=${conversation} />
       <//>

@@ -30,8 +30,11 @@ function RoomBrowser({ onClose }) {
   const rooms = conversations
     .values()
     .filter(
-      ({ kind, is_listed, name, topic }) =>
-        kind !== "direct" && is_listed && `${name} ${topic}`.toLowerCase().includes(typed),
+      ({ kind, is_group, is_listed, name, topic }) =>
+        kind !== "direct" &&
+        !is_group &&
+        is_listed &&
+        `${name} ${topic}`.toLowerCase().includes(typed),
     )
     .sort((a, b) => +a.is_archived - +b.is_archived || (a.sort_key < b.sort_key ? -1 : 1));
   // The list of conversations leaves out rooms that have been quiet for a long time.

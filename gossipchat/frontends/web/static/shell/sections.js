@@ -24,7 +24,10 @@ const isListed = (conversation) =>
 export const listedRooms = computed(() => {
   const missing = [...pinnedIds.value].filter((id) => /^[#&]/.test(id) && !conversations.get(id));
   return [...conversations.values(), ...missing.map((id) => unlisted(id, id))]
-    .filter((conversation) => conversation.kind !== "direct" && isListed(conversation))
+    .filter(
+      (conversation) =>
+        conversation.kind !== "direct" && !conversation.is_group && isListed(conversation),
+    )
     .sort((a, b) => (a.sort_key < b.sort_key ? -1 : 1));
 });
 
@@ -39,7 +42,11 @@ export const listedDirectConversations = computed(() => {
     )
     .filter((person) => person.kind !== "bot" && (person.online || person.kind !== "guest"))
     .slice(0, Math.max(0, MIN_DIRECT_ENTRIES - opened.size));
-  return [...opened, ...suggested].sort(onlineFirst).map(conversationWith);
+  const groups = conversations
+    .values()
+    .filter((conversation) => conversation.is_group && isListed(conversation))
+    .sort((a, b) => (a.sort_key < b.sort_key ? -1 : 1));
+  return [...[...opened, ...suggested].sort(onlineFirst).map(conversationWith), ...groups];
 });
 
 /** The conversations with unread messages, starting with those that have mentions. */

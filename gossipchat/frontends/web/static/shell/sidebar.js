@@ -7,7 +7,14 @@ import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { outbox } from "../conversation/outbox.js";
 import { markAllRead } from "../conversation/reading.js";
 import { openNewMessage, openSearch } from "../conversation/search.js";
-import { openCreateRoom, openHelp, openPeople, openPreferences, openRoomBrowser } from "../lazy.js";
+import {
+  openCreateRoom,
+  openDoNotDisturb,
+  openHelp,
+  openPeople,
+  openPreferences,
+  openRoomBrowser,
+} from "../lazy.js";
 import { presenceOf } from "../network/state.js";
 import {
   currentConversation,
@@ -124,15 +131,15 @@ function ConversationItem({ conversation }) {
 
 /** @param {{conversation: ConversationInfo, isUnread: boolean}} props */
 function ItemStatus({ conversation, isUnread }) {
-  const { id, kind, unread, mentions } = conversation;
+  const { id, unread, mentions } = conversation;
+  const isDirect = conversation.kind === "direct" || conversation.is_group;
   if (outbox.value.some((entry) => entry.conversation === id && entry.error)) {
     return html`<span class="small error">Not sent</span>`;
   }
-  if (isUnread && kind !== "direct" && mentions > 0) {
+  if (isUnread && !isDirect && mentions > 0) {
     return html`<${Badge} count=${mentions} prefix="@ " isForYou meaning="unread mentions" />`;
   }
-  if (isUnread)
-    return html`<${Badge} count=${unread} isForYou=${kind === "direct"} meaning="unread" />`;
+  if (isUnread) return html`<${Badge} count=${unread} isForYou=${isDirect} meaning="unread" />`;
   if (conversation.is_muted) return html`<span class="small dim">Muted</span>`;
 
   const person = people.get(conversation.person);
@@ -152,16 +159,18 @@ function ProfileMenu() {
   const person = self.value;
   if (!person) return null;
   const presence = person.away ? "away" : "online";
+  const isQuiet = person.do_not_disturb?.is_on;
   const toggleAway = () => request("away", { text: person.away ? null : "Away" }).catch(showError);
   return html`<div class="profile-card">
     <${Avatar} person=${person} presence=${presence} />
     <span class="grow desktop-only">
       <b class="truncate">${displayName(person)}</b>
-      <span class="small dim truncate">${PRESENCE_LABELS[presence]}</span>
+      <span class="small dim truncate">${isQuiet ? "Do not disturb" : PRESENCE_LABELS[presence]}</span>
     </span>
     <${Menu} label="Profile menu" icon="selector" class="profile-button">
       <${MenuItem} icon="clock" onSelect=${toggleAway}>${person.away ? "Set yourself as active" : "Set yourself as away"}<//>
       <${MenuItem} icon="check" onSelect=${markAllRead}>Mark all as read<//>
+      <${MenuItem} icon="moon" description=${isQuiet && "On"} onSelect=${openDoNotDisturb}>Do not disturb<//>
       <${MenuItem} icon="sliders" onSelect=${openPreferences}>Preferences<//>
       <${MenuItem} icon="help" onSelect=${() => openHelp(commands.value)}>Shortcuts and commands<//>
       <hr />

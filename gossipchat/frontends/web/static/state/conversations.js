@@ -77,6 +77,7 @@ export function unlisted(id, name, person = null) {
     name,
     kind: kinds[name[0]],
     person,
+    is_group: false,
     topic: "",
     topic_spans: [],
     is_listed: false,

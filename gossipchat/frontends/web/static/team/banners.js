@@ -47,7 +47,8 @@ export function TeamBanners() {
 /** @param {{conversation: ConversationInfo}} props */
 export function ConversationBanners({ conversation }) {
   const person = people.get(conversation.person);
-  const privateRoom = privateRooms.get(conversation.id);
+  // A group needs no accepting, and has no admins.
+  const privateRoom = conversation.is_group ? undefined : privateRooms.get(conversation.id);
   const restore = () =>
     request("archive", { room: conversation.id, archived: false }).catch(showError);
   const archived = html`<${Banner} icon="info" isInfo actions=${action("Restore", restore)}>

@@ -43,7 +43,29 @@ const MODE_LABELS = {
 /** @param {ConversationInfo} conversation */
 export function openRoomSettings(conversation) {
   if (conversation.person) openPerson({ id: conversation.person });
+  else if (conversation.is_group) openDialog(GroupDialog, { room: conversation.id });
   else openDialog(RoomDialog, { room: conversation.id });
+}
+
+/** @param {{room: string, onClose: () => void}} props */
+function GroupDialog({ room, onClose }) {
+  const rows = (privateRooms.get(room)?.members ?? []).map(
+    (member) => html`<${MemberRow}
+      key=${member.id}
+      person=${people.get(member.id) ?? member}
+      note=${member.host && hostNote(safeName(member.host))}
+      tags=${[]}
+    />`,
+  );
+  return html`<${Dialog} title="Group" class="room-settings" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <${Note} icon="lock">
+        Only these people, and those who run their computers, can read this conversation. To
+        include someone else, start a new group.
+      <//>
+      <ul class="item-list room-member-list">${rows}</ul>
+    </div>
+  <//>`;
 }
 
 /** @param {{room: string, onClose: () => void}} props */

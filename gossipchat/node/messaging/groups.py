@@ -1,0 +1,95 @@
+"""
+Group direct messages, which are private rooms that are known by their members.
+
+The room's name is derived from the people, so every node finds the same room for the
+same people. Both sides of a partition can start the same group. Both rooms then remain,
+and the one with the lower ID becomes the group.
+"""
+
+from twisted.internet.defer import Deferred, succeed
+
+from gossipchat.chat.model.conversation import PrivateRoom, group_room_name
+from gossipchat.chat.model.room_view import PrivateRoomView
+from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.node.async_utils import Signal
+from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.people.directory import PeopleService
+
+
+class Groups:
+    """One local person's groups. Every set of people here includes that person."""
+
+    def __init__(
+        self, person: PersonId, people: PeopleService, rooms: RoomService
+    ) -> None:
+        self._person = person
+        self._people = people
+        self._rooms = rooms
+        self._starting: dict[frozenset[PersonId], Signal[PrivateRoom]] = {}
+
+    def people_in(self, text: str) -> frozenset[PersonId]:
+        """
+        Resolve a list such as ``@anna,@bert``, and add the person.
+
+        Raises:
+            UsageError: A nick is unknown or ambiguous.
+        """
+        nicks = [each.strip().removeprefix("@") for each in text.split(",")]
+        if not all(nicks):
+            # In a shell, "@anna, @bert hi" would otherwise send "@bert hi" to Anna.
+            raise RefusedError("list a group's people without spaces, as in @ann,@bob")
+        others = {self._people.resolve(nick).id for nick in nicks}
+        return frozenset({self._person, *others})
+
+    def find(self, people: frozenset[PersonId]) -> PrivateRoom | None:
+        """Return the group that has exactly these people, if there is one."""
+        rooms = self._rooms_of(people)
+        return rooms[0] if rooms else None
+
+    def start(self, people: frozenset[PersonId]) -> Deferred[PrivateRoom]:
+        """Return the group that has exactly these people, and create it if needed."""
+        result = self._starting.get(people)
+        if result is not None:
+            return result.wait()
+        if room := self.find(people):
+            return succeed(room)
+        if self._people.get(self._person).kind is PersonKind.GUEST:
+            raise RefusedError("guests cannot start a group")
+        # A script can send several messages at once, and they must share one room.
+        result = Signal()
+        self._starting[people] = result
+        started = self._rooms.gather(self._person, group_room_name(people), people)
+        started.addBoth(lambda outcome: self._starting.pop(people).fire(outcome))
+        return result.wait()
+
+    def name_of(self, room: PrivateRoom) -> str:
+        """
+        Name a group after the other people who can read it now, as in ``@anna,@bert``.
+
+        A room that this name does not lead to has a note after it.
+        """
+        people = _members_of(self._rooms.view(self._person, room))
+        nicks = [self._people.get(id).nick for id in people - {self._person}]
+        name = "@" + (",@".join(sorted(nicks, key=str.casefold)) or "nobody")
+        rooms = self._rooms_of(people)
+        if room not in rooms:
+            return f"{name} (former group)"
+        return name if room == rooms[0] else f"{name} (duplicate)"
+
+    def _rooms_of(self, people: frozenset[PersonId]) -> list[PrivateRoom]:
+        """Return the rooms that could be a group, in an order that all nodes share."""
+        if len(people) <= 2:
+            return []  # Two people have a direct conversation instead.
+        # Anyone can create a room with this name, so check who can read it. Its founder
+        # must be among them, because the founder decides who can read it later.
+        views = [
+            view
+            for view in self._rooms.namesakes(self._person, group_room_name(people))
+            if _members_of(view) == people and not view.is_stranded
+        ]
+        return [view.room for view in sorted(views, key=lambda view: view.id)]
+
+
+def _members_of(view: PrivateRoomView | None) -> frozenset[PersonId]:
+    return frozenset(member.person for member in view.members) if view else frozenset()

@@ -1,0 +1,47 @@
+"""Pins, links, groups and do not disturb in the web UI."""
+
+import pytest
+
+from gossipchat.types import EntryId
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.controls import click, close_dialogs
+from testbed.team_builder import TeamBuilder
+from tests.e2e.web.chat_page import message_action
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+
+def test_pin_a_message_then_link_to_it_from_a_group(lab: Lab) -> None:
+    (anna,) = lab.start_team(TeamBuilder.of("anna"), "anna", options=WEB_UI_OPTIONS)
+    for account in ("bert", "carl"):
+        anna.request("add_account", account=account)
+    plan = anna.request("say", room="#lobby", text="Failover runbook: drain db-2 first")
+    with open_browsers(anna) as (ui,):
+        message_action(ui, "Failover runbook", "More actions", "Pin")
+        ui.wait_for_text("Pinned by", ".message")
+        click(ui, "Pinned messages")
+        ui.wait_for_text("Failover runbook", "dialog")
+        ui.assert_accessible()
+        close_dialogs(ui)
+
+        click(ui, "New message", "Message several people")
+        ui.click(".choice-row:nth-of-type(1) input")
+        ui.click(".choice-row:nth-of-type(2) input")
+        ui.assert_accessible()
+        click(ui, "Start")
+        ui.wait_for_text("bert, carl", ".conversation-title")
+        ui.say(f"Please review {EntryId.parse(plan['id']).link}")
+        click(ui, "Link to a message")
+        ui.wait_for_text("Failover runbook", ".message:focus")
+
+        click(ui, "Profile menu", "Do not disturb", "2 hours")
+        ui.wait_for_text("Notifications are paused until", "dialog")
+        ui.click("dialog [type=checkbox]")
+        ui.assert_accessible()
+        click(ui, "Save")
+        ui.wait_for(
+            lambda: anna.request("do_not_disturb")["quiet_hours"] == "22:00-07:00",
+            "the node has the quiet hours",
+        )
+        assert not ui.console_errors()

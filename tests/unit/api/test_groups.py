@@ -1,0 +1,89 @@
+"""Tests of group direct messages."""
+
+import pytest
+
+from gossipchat.chat.model.conversation import group_room_name
+from gossipchat.client.connection import JsonObject
+from testbed.team_builder import TeamBuilder
+from tests.inline_team import InlineTeam, TeamNode
+
+
+@pytest.fixture
+def team() -> InlineTeam:
+    return InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"))
+
+
+def groups(node: TeamNode) -> dict[str, JsonObject]:
+    listed = node.api.items_of("conversations")
+    return {each["name"]: each for each in listed if each["is_group"]}
+
+
+def test_same_people_share_one_group_in_which_every_message_alerts_them(
+    team: InlineTeam,
+) -> None:
+    team["anna"].say("one", room="@bert,@carl")
+    team.run()
+    team["carl"].api.call("input", room="#lobby", text="/msg bert,carl,anna two")
+    team.run()
+
+    ((name, group),) = groups(team["bert"]).items()
+    assert (name, group["is_joined"], group["mentions"]) == ("@anna,@carl", True, 2)
+    assert team["anna"].texts("@carl,@bert") == ["one", "two"]
+    assert groups(team["dora"]) == {}
+    assert team["anna"].api.items_of("rooms") == []
+    error = team["anna"].api.error("invite_to", room="@bert,@carl", user="dora")
+    assert "cannot be changed" in error
+
+
+def test_group_that_both_sides_of_a_partition_start_converges_on_one_room(
+    team: InlineTeam,
+) -> None:
+    team.disconnect("bert")
+    team["anna"].say("from anna", room="@bert,@carl")
+    team["bert"].say("from bert", room="@anna,@carl")
+    team.connect("anna", "bert", "carl")
+
+    team["anna"].say("anna again", room="@bert,@carl")
+    team.run()
+    team["bert"].say("bert again", room="@anna,@carl")
+    team.run()
+
+    carl = team["carl"]
+    first, *later = carl.texts("@anna,@bert")
+    assert later == ["anna again", "bert again"]
+    duplicate = groups(carl)["@anna,@bert (duplicate)"]["id"]
+    assert {first, *carl.texts(duplicate)} == {"from anna", "from bert"}
+    carl.say("both can still be answered", room=duplicate)
+    carl.say("both can still be answered", room="@anna,@bert")
+
+
+def test_room_with_a_groups_name_and_another_member_is_not_that_group(
+    team: InlineTeam,
+) -> None:
+    people = frozenset(map(team.builder.person, ["anna", "bert", "carl"]))
+    dora = team.builder.person("dora")
+    team["dora"].room_service.gather(dora, group_room_name(people), people)
+    team.run()
+
+    team["anna"].say("not for dora", room="@bert,@carl")
+    team.run()
+
+    assert set(groups(team["anna"])) == {
+        "@bert,@carl",
+        "@bert,@carl,@dora (former group)",
+    }
+    assert team["bert"].texts("@anna,@carl") == ["not for dora"]
+    assert "not for dora" not in str(team["dora"].api.items_of("tail"))
+
+
+@pytest.mark.parametrize("room", ["@bert,@carl", "@bert,@nobody", "@bert,"])
+def test_group_is_not_started_unless_everyone_can_be_invited(
+    team: InlineTeam, room: str
+) -> None:
+    team.remove("carl")
+    team.announce("anna")
+
+    team["anna"].api.error("say", room=room, text="hello")
+
+    assert team["anna"].api.items_of("tail") == []
+    assert groups(team["anna"]) == {}
