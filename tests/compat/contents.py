@@ -8,6 +8,7 @@ from testbed.lab import NodeProcess, Row
 # These are the fields that depend only on stored data, and not on who is online.
 MESSAGE_FIELDS = (
     "id sender nick kind text sort_key target reply_to edited redacted reactions"
+    " thread pinned_by"
 )
 ATTACHMENT_FIELDS = "name size media_type width height"
 CONVERSATION_FIELDS = (

@@ -116,6 +116,8 @@ def _use_public_rooms(anna: NodeProcess, bert: NodeProcess, cara: NodeProcess) -
     answer = bert.request("reply", target=question, text="not yet", token="t1")["id"]
     bert.request("edit", target=answer, text="it opens at nine")
     bert.request("react", target=question, text="👍")
+    bert.request("reply", target=question, text="which pier?", thread=True)
+    bert.request("pin", target=question)
     mistake = bert.say("a deleted password")
     _wait_for_text(anna, "a deleted password")
     bert.request("redact", target=mistake)

@@ -69,7 +69,7 @@ def record_transfer(encoded: bytes, message: object) -> None:
     write("transfer", encoded)
 
 
-@after("chat.encryption", "_padded")
+@after("chat.core.encryption", "_padded")
 def record_plaintext(padded: bytes, plaintext: bytes, *args: object) -> None:
     if plaintext:
         write("plaintext", plaintext)
