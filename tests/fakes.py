@@ -470,7 +470,8 @@ class FakeNode(ChatNode):
             self.member._member_watchers,
             self.member._event_watchers,
         ]
-        return sum(map(len, groups))
+        # The node itself watches the members for as long as it runs, for partitions.
+        return sum(map(len, groups)) - 1
 
     @property
     def owner(self) -> PersonView:
