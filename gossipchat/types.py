@@ -55,6 +55,14 @@ RELAYED_PREFIX_BYTES = bytes.fromhex(RELAYED_PREFIX.replace(":", ""))
 DEFAULT_PORT = 7946
 """The cluster port of an address that does not specify one, as in Serf."""
 
+IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
+"""Environment variable that makes a node exit after this many seconds without a user.
+``gossipchat chat`` sets it for a node that it starts."""
+
+AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
+"""Environment variable that keeps a node off the network while it has neither a team
+nor a cluster key. Its network options take effect once it creates or joins a team."""
+
 _INVISIBLE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp", "Zs")
 """Unicode categories of control, format, surrogate and separator characters."""
 

@@ -6,10 +6,9 @@ import signal
 import sys
 from itertools import chain
 from pathlib import Path
-from types import FrameType
 
 from gossipchat.client.formatting import escape_controls
-from gossipchat.client.terminal import write_line
+from gossipchat.client.terminal import exit_on_signal, write_line
 from gossipchat.demo.experiment import Experiment, format_entry
 from gossipchat.demo.nodes import DemoCluster
 from gossipchat.demo.tour import TourRunner, tour_steps
@@ -36,7 +35,7 @@ def run_demo(node_count: int, *, script: bool, keep: Path | None) -> None:
     has_terminal = sys.stdin.isatty() and sys.stdout.isatty()
     is_scripted = script or not has_terminal
     for signal_number in TERMINATION_SIGNALS:
-        signal.signal(signal_number, _exit_on_signal)
+        signal.signal(signal_number, exit_on_signal)
     cluster = DemoCluster(node_count, keep=keep.absolute() if keep else None)
     try:
         if is_scripted:
@@ -66,13 +65,6 @@ def run_scripted(cluster: DemoCluster) -> None:
     while tour.advance():
         experiment.poll(POLL_INTERVAL)
     _print_line("All checks passed.")
-
-
-def _exit_on_signal(signal_number: int, frame: FrameType | None) -> None:
-    """Exit by raising an exception, so that the cluster is cleaned up."""
-    # A repeated signal must not interrupt the cleanup.
-    signal.signal(signal_number, signal.SIG_IGN)
-    raise SystemExit(128 + signal_number)
 
 
 def _print_line(line: str) -> None:

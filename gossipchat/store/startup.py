@@ -71,12 +71,7 @@ class StoredState(StoredChat, frozen=True):
     """The database file that was replaced, until its batches have been salvaged."""
 
 
-def read_state(
-    database: sqlite3.Connection,
-    wall_ms: int,
-    last_n: int,
-    local_author: AuthorKey | None,
-) -> StoredState:
+def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> StoredState:
     """
     Load the persisted state.
 
@@ -84,7 +79,6 @@ def read_state(
         database: A connection to the database.
         wall_ms: The current time in milliseconds since the Unix epoch.
         last_n: The highest arrival number that may have been used.
-        local_author: This node's identity, if it has one.
 
     Raises:
         DecodeError: A stored value is corrupt.

@@ -345,9 +345,7 @@ class Store:
         trim_members(connection, DiskBudget.of(max_bytes=0).members)
         local_feed.check_marker(connection, self.path)
         next_n = startup.resume_arrival_numbers(connection)
-        state = startup.read_state(
-            connection, wall_ms, last_n=next_n - 1, local_author=local_author
-        )
+        state = startup.read_state(connection, wall_ms, last_n=next_n - 1)
         connection.execute("COMMIT")
         self._tables = LogTables(connection, next_n, local_author)
         self._inodes_at_open = self._inodes()

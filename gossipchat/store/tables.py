@@ -490,11 +490,11 @@ class LogTables:
         replies whose parents have arrived. If there are none and the request has
         ``ends_reply_wait`` set, held replies are shown without their parents.
         """
-        due = self._take_withheld(f"{IS_DUE} ORDER BY future.rowid", request)
+        due = self._take_withheld(f"{IS_DUE} ORDER BY future.rowid")
         if due or not request.ends_reply_wait:
             shown = self._show_late(due, request.wall_ms)
         else:
-            held = self._take_withheld("parent IS NOT NULL ORDER BY parent", request)
+            held = self._take_withheld("parent IS NOT NULL ORDER BY parent")
             shown = self._show_late(held, request.wall_ms, may_hold=False)
         return events.Revealed(
             messages=shown,
@@ -502,9 +502,7 @@ class LogTables:
             has_held_replies=self._held.exist(),
         )
 
-    def _take_withheld(
-        self, where: str, request: events.Reveal
-    ) -> list[tuple[int, ChatMessage]]:
+    def _take_withheld(self, where: str) -> list[tuple[int, ChatMessage]]:
         """
         Remove a few messages from the ``future`` table, and return them.
 

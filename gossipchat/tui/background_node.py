@@ -23,7 +23,7 @@ from gossipchat.system.platforms import (
     create_private_directory,
     open_unless_symlink,
 )
-from gossipchat.types import hash_arguments
+from gossipchat.types import AWAIT_TEAM_VARIABLE, IDLE_TIMEOUT_VARIABLE, hash_arguments
 
 STARTUP_TIMEOUT = 30.0
 """Seconds to wait for the node to start. This allows for a large database on a slow
@@ -34,15 +34,6 @@ STARTUP_POLL_INTERVAL = 0.05
 
 USAGE_ERROR_STATUS = 2
 """The exit status of a node that was given invalid options."""
-
-IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
-"""
-The environment variable that makes a node stop when idle (see ``node.daemon.process``).
-"""
-
-AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
-"""The environment variable that keeps a node off the network until it has a team (see
-``node.daemon.process``)."""
 
 STOP_TIMEOUT = 10.0
 

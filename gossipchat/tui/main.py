@@ -6,10 +6,9 @@ import signal
 import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from types import FrameType
 
 from gossipchat.client.connection import Client, connect
-from gossipchat.client.terminal import is_dumb_terminal
+from gossipchat.client.terminal import exit_on_signal, is_dumb_terminal
 from gossipchat.errors import NodeNotRunningError
 from gossipchat.system.platforms import IS_WINDOWS, TERMINATION_SIGNALS
 from gossipchat.tui.background_node import BackgroundNode, require_started_with
@@ -44,7 +43,7 @@ def run_chat(
             different options, or stopped and did not come back.
     """
     for signal_number in TERMINATION_SIGNALS:
-        signal.signal(signal_number, _exit_on_signal)
+        signal.signal(signal_number, exit_on_signal)
     if IS_WINDOWS and not plain and _is_interactive():
         print(NO_FULL_SCREEN_NOTICE, file=sys.stderr)
     client, restart_node = _connect_or_start_node(data_dir, node_options, started_node)
@@ -59,12 +58,6 @@ def run_chat(
             from gossipchat.tui.display import FullScreenApp
 
             FullScreenApp(client, restart_node).run(UnsentText(data_dir))
-
-
-def _exit_on_signal(signal_number: int, frame: FrameType | None) -> None:
-    """Exit by raising an exception, so that the terminal's settings are restored."""
-    signal.signal(signal_number, signal.SIG_IGN)
-    raise SystemExit(128 + signal_number)
 
 
 def _connect_or_start_node(

@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import Self
 
 from gossipchat.api import schema
+from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import TAB_WIDTH, display_width, escape_controls
 from gossipchat.client.terminal import (
@@ -35,7 +36,6 @@ from gossipchat.tui.session import (
     COMMAND_TIMEOUT,
     NEWLINE_SYMBOL,
     QUIT_COMMANDS,
-    VI_QUIT_COMMANDS,
     ChatSession,
 )
 from gossipchat.tui.transfers import TRANSFER_POLL_INTERVAL

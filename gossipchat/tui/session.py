@@ -20,7 +20,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.slash.lookalikes import strip_invisible
+from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS, strip_invisible
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
@@ -40,8 +40,6 @@ LOBBY = schema.ConversationInfo(
     id=ConversationId("#lobby"), name="#lobby", kind=schema.ConversationKind.PUBLIC
 )
 """The conversation in which every session starts."""
-
-VI_QUIT_COMMANDS = (":q", ":quit")
 
 QUIT_COMMANDS = (*VI_QUIT_COMMANDS, "/quit")
 """The only commands that the terminal runs itself. They must work without a node."""

@@ -14,6 +14,9 @@ from itertools import dropwhile
 
 from gossipchat.types import is_invisible
 
+VI_QUIT_COMMANDS = (":q", ":quit")
+"""What users of vi type out of habit. It is taken for ``/quit``, and never sent."""
+
 DIRECT_MESSAGE_COMMANDS = frozenset(
     ("/msg", "/mgs", "/smg", "/query", "/privmsg", "/whisper", "/m", "/q", "/dm", "/w")
 )

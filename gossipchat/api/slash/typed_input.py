@@ -20,6 +20,7 @@ from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers import messages
 from gossipchat.api.slash import lookalikes
 from gossipchat.api.slash.commands import CommandCall
+from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS
 from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME, SlashCommand
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.chat.model.bodies import Say
@@ -39,8 +40,6 @@ MAX_INPUT_CHARACTERS = 32_000
 
 MAX_CHECKED_LINES = 1000
 """Maximum number of lines with a slash that are checked, which takes a few ms."""
-
-VI_QUIT_COMMANDS = (":q", ":quit")
 
 VERBATIM_HINT = "to send the text as it is, start it with /say"
 

@@ -16,6 +16,7 @@ from gossipchat.frontends.serf_rpc.output import RpcOutput
 from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
 from gossipchat.membership.events import Member, QueryReceived, QueryReply
 from gossipchat.membership.serf.filters import search_regex
+from gossipchat.membership.serf.queries import PING_QUERY
 from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.config.settings import is_event_type, matches_event
 from gossipchat.node.monitoring.log_events import LogLine
@@ -34,9 +35,6 @@ MAX_STREAMS = 32
 
 MAX_PENDING_QUERIES = 256
 """Number of recent queries that a client can still respond to."""
-
-PING_QUERY = "_serf_ping"
-"""The internal query that ``serf reachability`` sends."""
 
 NANOSECONDS_PER_SECOND = 1e9
 

@@ -34,19 +34,12 @@ from gossipchat.system.signals import (
     block_harmless_signals,
     catch_signals,
 )
+from gossipchat.types import AWAIT_TEAM_VARIABLE, IDLE_TIMEOUT_VARIABLE
 
 log = Logger()
 
 STDOUT_FD = 1
 STDERR_FD = 2
-
-IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
-"""Environment variable that makes a node exit after this many seconds without a user.
-``gossipchat chat`` sets it for a node that it starts."""
-
-AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
-"""Environment variable that keeps a node off the network while it has neither a team
-nor a cluster key. Its network options take effect once it creates or joins a team."""
 
 CRASH_MESSAGE = (
     "the node is shutting down because of a bug in gossipchat; all acknowledged"

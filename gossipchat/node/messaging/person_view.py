@@ -73,7 +73,6 @@ from gossipchat.node.people.choices import NOTIFY, OPEN, Choice, OpenState
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.do_not_disturb import DoNotDisturb
 from gossipchat.node.people.preferences import (
-    Bookmark,
     MuteTarget,
     Preferences,
 )
@@ -1002,13 +1001,6 @@ class PersonView:
     ) -> None:
         self._preferences.choices.set(choice, conversation, value)
         await self._notify_watchers([conversation])
-
-    async def _set_bookmark(
-        self, conversation: Conversation, bookmark: Bookmark
-    ) -> None:
-        if bookmark != self._preferences.bookmark(conversation):
-            self._preferences.set_bookmark(conversation, bookmark)
-            await self._notify_watchers([conversation])
 
     async def _notify_watchers(self, changed: Collection[Conversation] | None) -> None:
         if self.conversation_list.is_watched:

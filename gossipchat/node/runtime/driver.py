@@ -25,11 +25,7 @@ from twisted.python.failure import Failure
 
 from gossipchat import effects
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
-from gossipchat.errors import (
-    NotPersistedError,
-    RateLimitError,
-    RefusedError,
-)
+from gossipchat.errors import NotPersistedError, RateLimitError, RefusedError
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms

@@ -7,11 +7,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.task import deferLater
 
-from gossipchat.effects import (
-    MemberForgotten,
-    WarningCleared,
-    WarningRaised,
-)
+from gossipchat.effects import MemberForgotten, WarningCleared, WarningRaised
 from gossipchat.membership import events
 from gossipchat.memory import MemoryUsage
 from gossipchat.net.connections import wall_ms

@@ -8,25 +8,15 @@ from typing import TYPE_CHECKING
 
 from twisted.logger import Logger
 
-from gossipchat.effects import (
-    WarningCleared,
-    WarningRaised,
-)
-from gossipchat.errors import (
-    AddressUnavailableError,
-    RefusedError,
-)
+from gossipchat.effects import WarningCleared, WarningRaised
+from gossipchat.errors import AddressUnavailableError, RefusedError
 from gossipchat.membership import events
 from gossipchat.membership.events import Status
-from gossipchat.net.addresses import (
-    resolve,
-)
+from gossipchat.net.addresses import resolve
 from gossipchat.net.connections import team_key
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport
-from gossipchat.node.async_utils import (
-    Signal,
-)
+from gossipchat.node.async_utils import Signal
 from gossipchat.node.config.settings import NodeSettings, is_loopback
 from gossipchat.node.datadir.starting_point import read_first_contacts
 from gossipchat.node.runtime.driver import Driver

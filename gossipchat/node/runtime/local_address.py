@@ -7,10 +7,7 @@ from collections.abc import Callable, Sequence
 
 from twisted.logger import Logger
 
-from gossipchat.errors import (
-    AddressUnavailableError,
-    UsageError,
-)
+from gossipchat.errors import AddressUnavailableError, UsageError
 from gossipchat.net.addresses import (
     choose_advertise_address,
     is_local_address,

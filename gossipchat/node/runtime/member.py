@@ -21,15 +21,8 @@ from twisted.internet.defer import Deferred, execute
 from twisted.logger import Logger
 
 from gossipchat import __version__
-from gossipchat.effects import (
-    LeaveRequest,
-    MemberForgotten,
-    Started,
-)
-from gossipchat.errors import (
-    RefusedError,
-    UsageError,
-)
+from gossipchat.effects import LeaveRequest, MemberForgotten, Started
+from gossipchat.errors import RefusedError, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
@@ -38,17 +31,8 @@ from gossipchat.memory import MemoryUsage
 from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.net.proxy import Proxy
 from gossipchat.net.transport import Transport
-from gossipchat.node.async_utils import (
-    Signal,
-    Unsubscribe,
-    Watchers,
-    deferred,
-)
-from gossipchat.node.config.settings import (
-    NodeSettings,
-    check_tags,
-    is_in_team,
-)
+from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred
+from gossipchat.node.config.settings import NodeSettings, check_tags, is_in_team
 from gossipchat.node.datadir import data_dir
 from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.monitoring.status import ActiveWarnings, StatusWatch
@@ -64,11 +48,7 @@ from gossipchat.peer import Event
 from gossipchat.routing.events import Route
 from gossipchat.status import NodeStatus
 from gossipchat.system.platforms import cpu_architecture
-from gossipchat.types import (
-    Address,
-    NodeName,
-    hash_arguments,
-)
+from gossipchat.types import Address, NodeName, hash_arguments
 from gossipchat.wire.go_codec import MAX_NAME_BYTES
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull

@@ -10,9 +10,7 @@ from twisted.logger import Logger
 
 from gossipchat import effects
 from gossipchat.chat.core import events as chat
-from gossipchat.errors import (
-    GossipChatError,
-)
+from gossipchat.errors import GossipChatError
 from gossipchat.files import events as files
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.net.transfers import TransferManager

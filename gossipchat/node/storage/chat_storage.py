@@ -19,12 +19,8 @@ from gossipchat import __version__
 from gossipchat.chat.core.events import WriteRequest
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.entries import AuthorIntroduction
-from gossipchat.effects import (
-    RosterChanged,
-)
-from gossipchat.errors import (
-    GossipChatError,
-)
+from gossipchat.effects import RosterChanged
+from gossipchat.errors import GossipChatError
 from gossipchat.files.machine import FileTransfers
 from gossipchat.identity.handles import validate_handle
 from gossipchat.identity.people import People
@@ -33,10 +29,7 @@ from gossipchat.membership.identity import KIND_TAG
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.transfers import TransferManager
 from gossipchat.net.transport import Transport
-from gossipchat.node.async_utils import (
-    call_in_worker,
-    deferred,
-)
+from gossipchat.node.async_utils import call_in_worker, deferred
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.data_dir import read_encryption_key
 from gossipchat.node.datadir.default_handle import default_handle, personal_login
@@ -64,12 +57,7 @@ from gossipchat.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.store.reader import Reader
 from gossipchat.store.store import Store
 from gossipchat.team.machine import TeamMachine
-from gossipchat.types import (
-    AuthorKey,
-    DurationHistogram,
-    FileUsage,
-    NodeName,
-)
+from gossipchat.types import AuthorKey, DurationHistogram, FileUsage, NodeName
 
 log = Logger()
 

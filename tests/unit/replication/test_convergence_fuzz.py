@@ -92,7 +92,7 @@ class Node:
         for queue in (self._writes, self._results, self._loads):
             queue.clear()
         self.sent = {}
-        feeds = read_state(self.database, WALL, last_n=0, local_author=None).feeds
+        feeds = read_state(self.database, WALL, last_n=0).feeds
         self.harness = ReplicationHarness(
             feeds=feeds.values(), cache_bytes=self._cache_bytes, page_entries=4
         )

@@ -128,7 +128,7 @@ class Node:
         self.runs_judging = True
         self._effects_at_start = len(self.effects)
         self.key_searches_left = inf
-        state = startup.read_state(self.database, WALL, 0, self.key)
+        state = startup.read_state(self.database, WALL, 0)
         resume = state.local_end if continues_feed else None
         self.author = Author(self.signing_key, next(TICKS), resume=resume)
         self.log = Replication(

@@ -210,7 +210,7 @@ def test_messages_are_held_until_their_missing_key_arrives(
     if is_killed:
         ann.start()
     assert ann.texts() == ann.delivered_texts() == texts
-    assert not startup.read_state(ann.database, WALL, 0, ann.key).has_due_room_messages
+    assert not startup.read_state(ann.database, WALL, 0).has_due_room_messages
 
 
 def test_every_missing_key_is_requested_while_a_feed_is_fetched_backward() -> None:
