@@ -1,11 +1,13 @@
 """
 Stand-ins that let the real chat state machine and store run without threads or sockets.
 
-``tests.fakes.FakeNode`` is assembled from these.
+``InlineNode`` is assembled from these.
 """
 
 from __future__ import annotations
 
+import os
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
 from functools import partial
@@ -21,9 +23,11 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from gossipchat import effects
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.core.events import Effect, Event, SendRequest
 from gossipchat.chat.machine import Chat
+from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.effects import (
     BatchesArrived,
     Moment,
@@ -32,24 +36,28 @@ from gossipchat.effects import (
     RosterChanged,
 )
 from gossipchat.errors import GossipChatError, UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import REGISTERS, Feed, Segment
-from gossipchat.membership.events import (
-    QueryReply,
-)
+from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
+from gossipchat.membership.events import QueryReply
 from gossipchat.memory import MemoryCap
 from gossipchat.node.async_utils import Watchers
+from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.runtime.driver import Driver
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
-from gossipchat.peer import CHAT, REPLICATION, ROUTES
+from gossipchat.peer import CHAT, REPLICATION, ROUTES, Peer
 from gossipchat.replication.machine import Replication
+from gossipchat.store.startup import StoredState
 from gossipchat.store.store import Store
 from gossipchat.team_peer import ROSTER_FOLLOWERS
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import SendDatagram
+from testbed.simulator.encryption import encryption_key_for
 
 _NO_TRANSFERS = SimpleNamespace(buffers=MemoryCap[int]("transfer_buffers", 1))
 
@@ -338,6 +346,103 @@ class InlineMember(RunningMember):
             on_crash=_reraise,
         )
         return self.driver
+
+
+class InlineNode(ChatNode, ABC):
+    """
+    A ``ChatNode`` without threads or sockets. A subclass connects it to other nodes.
+
+    The node runs after ``_open`` and ``_start``, which a restart calls again.
+
+    Args:
+        member: The node's member, which has its data directory and its clock.
+        identity: The device's key.
+        config: The chat settings.
+        roster: The roster that the node knows, if it is in a team.
+        person: The device's person in that team.
+    """
+
+    member: InlineMember
+
+    def __init__(
+        self,
+        member: InlineMember,
+        identity: Ed25519PrivateKey,
+        config: ChatConfig,
+        roster: TeamRoster | None,
+        person: PersonId | None,
+    ) -> None:
+        member.use_identity(identity)
+        self.member = member
+        self.name = member.name
+        self.key = member.key
+        self._identity = identity
+        self._chat_config = config
+        self._roster = roster
+        self._person = person
+
+    @property
+    def peer(self) -> Peer:
+        return self.member.peer
+
+    @property
+    def owner(self) -> PersonView:
+        """The view through which the node's owner reads and sends messages."""
+        return self.view(self.people.owner)
+
+    @property
+    def roster(self) -> TeamRoster:
+        """The roster that the node knows."""
+        assert self._roster is not None, "the node is not in a team"
+        return self._roster
+
+    @roster.setter
+    def roster(self, roster: TeamRoster) -> None:
+        """Set the roster for the next start, without telling the running node."""
+        self._roster = roster
+
+    def learn(self, roster: TeamRoster) -> None:
+        """Give the node a new roster."""
+        change = RosterChanged(roster=roster, previous=self.roster)
+        self._roster = roster
+        self.driver.feed(change)
+
+    def _open(self, database: Path, wall_ms: int) -> None:
+        """Open the database, and create the state machines and the chat services."""
+        storage = InlineStorage(self.member, database, wall_ms)
+        self.store = cast(InlineStore, storage.store)
+        stored = storage.stored
+        self.author = Author(
+            self._identity, self._next_epoch(), resume=stored.local_end
+        )
+        self.driver = self.member.run(self._make_peer(stored), self.store)
+        self.member.resources.on_close(self.store.close, self.driver.stop)
+        super().__init__(self.member, storage, InlineExecutor)
+
+    def _start(self) -> None:
+        self.driver.feed(effects.Started())
+        self.file_service.start()
+
+    @abstractmethod
+    def _next_epoch(self) -> int:
+        """Choose the epoch for a new feed."""
+
+    @abstractmethod
+    def _make_peer(self, stored: StoredState) -> Any:
+        """Combine the result of ``_make_chat`` with a log."""
+
+    def _make_chat(self, stored: StoredState, log: Any, host_name: str) -> Chat:
+        return Chat(
+            self.author,
+            AuthorIntroduction(host_name),
+            self._chat_config,
+            stored,
+            os.urandom,
+            log=log,
+            encryption_key=encryption_key_for(self._identity),
+            roster=self._roster,
+            person=self._person,
+        )
 
 
 def _reraise() -> None:

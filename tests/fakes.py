@@ -21,7 +21,7 @@ from hashlib import sha256
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
-from typing import Any, cast
+from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
@@ -34,13 +34,12 @@ from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Emote, Notice, Say, SendableBody, Topic
 from gossipchat.chat.model.conversation import Conversation, parse_room
-from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
-from gossipchat.effects import MemberIdentified, Publish, RosterChanged, Started
+from gossipchat.effects import MemberIdentified, Publish
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.identity.person import PersonId, PersonKind
-from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -53,12 +52,10 @@ from gossipchat.membership.events import (
     Status,
 )
 from gossipchat.node.async_utils import Unsubscribe
-from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.runtime.changes import UserEvent
 from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
-from gossipchat.peer import Peer
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.status import MemoryStatus, NodeStatus, StatusWarning, StoreStatus
 from gossipchat.store.config import StoreConfig
@@ -69,13 +66,11 @@ from gossipchat.wire.keyring import KeyRing, format_key
 from testbed.inline import (
     ChatOnlyPeer,
     CompleteLog,
-    InlineExecutor,
     InlineMember,
+    InlineNode,
     InlineReactor,
-    InlineStorage,
     InlineStore,
 )
-from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 
 MAX_STORED = 10_000
@@ -285,7 +280,7 @@ class FakeMember(InlineMember):
         return succeed(None)
 
 
-class FakeNode(ChatNode):
+class FakeNode(InlineNode):
     """
     A ``ChatNode`` without threads or a network, which responds synchronously.
 
@@ -313,16 +308,15 @@ class FakeNode(ChatNode):
         team: TeamBuilder | None = None,
     ) -> None:
         self._nick = nick
-        self._chat_config = config
-        self._identity = team.identities[name] if team else identity_of(name)
-        self._person = team.person(name) if team else None
         self._log = CompleteLog()
-        self._roster = team.roster if team else None
         self.clock: Any = reactor or InlineReactor()
-        data_dir = Path(mkdtemp(dir=_TEMP_DIR.name))
-        self.member = FakeMember(self, name, data_dir)
-        self.member.use_identity(self._identity)
-        self.name = self.member.name
+        super().__init__(
+            FakeMember(self, name, Path(mkdtemp(dir=_TEMP_DIR.name))),
+            identity=team.identities[name] if team else identity_of(name),
+            config=config,
+            roster=team.roster if team else None,
+            person=team.person(name) if team else None,
+        )
         self.wall_ms = 1_700_000_000_000
         self._cluster: dict[str, FakeNode] = {name: self}
         """This node and those that ``remote`` has connected to it. They share this."""
@@ -358,41 +352,22 @@ class FakeNode(ChatNode):
         if next(_node_numbers) % NODES_PER_COLLECTION == 0:
             gc.collect()
         data_dir = self.member.settings.data
-        storage = InlineStorage(self.member, data_dir / "messages.db", self._now_ms())
-        self.store = cast(InlineStore, storage.store)
+        self._open(data_dir / "messages.db", self._now_ms())
         weakref.finalize(self, _discard, self.store, data_dir)
-        stored = storage.stored
-        self.author = Author(
-            self._identity, self._next_epoch(), resume=stored.local_end
-        )
-        peer = self._make_peer(stored)
-        self.driver = self.member.run(peer, self.store)
-        super().__init__(self.member, storage, InlineExecutor)
         # The finalizer holds the store, which therefore must not keep the node alive.
         node = weakref.proxy(self)
         self.store.on_erased = _ignore
         if self._roster is not None:
             self.store.on_erased = lambda erased: node._batches_erased(erased)
         self.store.enforce(StoreConfig(), on_floor=_ignore)
-        self.driver.feed(Started())
-        self.file_service.start()
+        self._start()
 
     def _make_peer(self, stored: StoredState) -> Any:
         chat = self._make_chat(stored, self._log, self.name)
         return ChatOnlyPeer(chat, self._log, self._now_ms, self._transmit)
 
     def _make_chat(self, stored: StoredState, log: Any, host_name: str) -> Chat:
-        chat = Chat(
-            self.author,
-            AuthorIntroduction(host_name),
-            self._chat_config,
-            stored,
-            os.urandom,
-            log=log,
-            encryption_key=encryption_key_for(self._identity),
-            roster=self._roster,
-            person=self._person,
-        )
+        chat = super()._make_chat(stored, log, host_name)
         if self._nick is not None:
             chat.people.name_owner(self._nick)
         return chat
@@ -455,14 +430,6 @@ class FakeNode(ChatNode):
         )
 
     @property
-    def key(self) -> AuthorKey:
-        return self.member.key
-
-    @property
-    def peer(self) -> Peer:
-        return self.member.peer
-
-    @property
     def watchers(self) -> int:
         """The number of active subscriptions, which should be 0 after cleanup."""
         groups = [
@@ -474,13 +441,6 @@ class FakeNode(ChatNode):
         return sum(map(len, groups)) - 1
 
     @property
-    def owner(self) -> PersonView:
-        """
-        The ``PersonView`` through which the node's owner reads and sends messages.
-        """
-        return self.view(self.people.owner)
-
-    @property
     def next_error(self) -> GossipChatError | None:
         """If set, the next message that is sent fails with this error."""
         return self.driver.next_error
@@ -488,23 +448,6 @@ class FakeNode(ChatNode):
     @next_error.setter
     def next_error(self, error: GossipChatError | None) -> None:
         self.driver.next_error = error
-
-    @property
-    def roster(self) -> TeamRoster:
-        """The roster that the node knows."""
-        assert self._roster is not None, "the node is not in a team"
-        return self._roster
-
-    @roster.setter
-    def roster(self, roster: TeamRoster) -> None:
-        """Set the roster for the next start, without telling the running node."""
-        self._roster = roster
-
-    def learn(self, roster: TeamRoster) -> None:
-        """Give the node a new roster."""
-        change = RosterChanged(roster=roster, previous=self.roster)
-        self._roster = roster
-        self.driver.feed(change)
 
     def stop(self) -> None:
         """Simulate a crash by canceling all timers and closing the store."""

@@ -9,7 +9,6 @@ virtual.
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -25,33 +24,25 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.machine import Chat
-from gossipchat.chat.model.entries import AuthorIntroduction
-from gossipchat.effects import MemberIdentified, Moment, RosterChanged, Started
+from gossipchat.effects import MemberIdentified, Moment
 from gossipchat.files import events as files
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.log.batch import claimed_author
-from gossipchat.log.feed import Author
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.database import connect
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
-from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
 from testbed.inline import (
-    InlineExecutor,
     InlineMember,
+    InlineNode,
     InlineReactor,
-    InlineStorage,
-    InlineStore,
     LogPeer,
 )
-from testbed.simulator.encryption import encryption_key_for
 
 T = TypeVar("T")
 
@@ -122,7 +113,7 @@ class Device:
             shutil.rmtree(self.backup.directory)
 
 
-class RunningDevice(ChatNode):
+class RunningDevice(InlineNode):
     """
     One run of a device, from its start until it is switched off.
 
@@ -137,37 +128,30 @@ class RunningDevice(ChatNode):
         self.network = network
         self.device = device
         self.authors = authors
-        self.name = NodeName(device.name)
-        self.key = device.key
+        self._rng = Random(network.rng.getrandbits(64))
 
         device.directory.mkdir(mode=0o700, exist_ok=True)
         member = InlineMember(device.name, device.directory, self.clock)
-        member.use_identity(device.identity)
         cast(Any, member.transport).links = self
-        self.member = member
-        storage = InlineStorage(member, device.database, self.wall_ms)
-        self.store = cast(InlineStore, storage.store)
-        self.peer = self._make_peer(storage.stored)
-        self.driver = member.run(self.peer, self.store)
-        member.resources.on_close(self.store.close, self.driver.stop)
-        super().__init__(member, storage, InlineExecutor)
-        self.driver.feed(Started())
-        self.file_service.start()
+        super().__init__(
+            member,
+            identity=device.identity,
+            config=member.settings.config_for("chat"),
+            roster=device.roster,
+            person=device.person,
+        )
+        self._open(device.database, self.wall_ms)
+        self._start()
 
     @property
     def wall_ms(self) -> int:
         return self.network.wall_ms
 
-    @property
-    def owner(self) -> PersonView:
-        return self.view(self.people.owner)
-
     def learn(self, roster: TeamRoster) -> None:
         """Tell the node about the current roster, as a neighbor would."""
-        previous = self.device.roster
-        if roster is not previous:
+        if roster is not self.roster:
             self.device.roster = roster
-            self.driver.feed(RosterChanged(roster=roster, previous=previous))
+            super().learn(roster)
 
     def send(self, link: int, frames: Iterable[Frame]) -> bool:
         self.network.transmit(self, link, frames)
@@ -176,31 +160,21 @@ class RunningDevice(ChatNode):
     def end(self, link: int, reason: str) -> None:
         raise AssertionError(f"{self.name} closed a link to an honest node: {reason}")
 
+    def _next_epoch(self) -> int:
+        return self._rng.getrandbits(64)
+
     def _make_peer(self, stored: StoredState) -> Any:
-        device = self.device
-        rng = Random(self.network.rng.getrandbits(64))
-        author = Author(device.identity, rng.getrandbits(64), resume=stored.local_end)
         replication = Replication(
             self.key,
             self.member.settings.config_for("replication"),
-            rng,
+            self._rng,
             feeds=stored.feeds,
-            author=author,
-            roster=device.roster,
+            author=self.author,
+            roster=self.roster,
             received=stored.received,
         )
-        chat = Chat(
-            author,
-            AuthorIntroduction(name=self.name),
-            self.member.settings.config_for("chat"),
-            stored,
-            random_bytes=os.urandom,
-            log=replication,
-            encryption_key=encryption_key_for(device.identity),
-            roster=device.roster,
-            person=device.person,
-        )
-        chat.people.name_owner(device.nick, is_default=True)
+        chat = self._make_chat(stored, replication, self.name)
+        chat.people.name_owner(self.device.nick, is_default=True)
         return _PeerWithoutTransfers(replication, chat, lambda: self.wall_ms)
 
 
