@@ -349,7 +349,8 @@ class NodeSettings:
             "no-chat",
             OptionGroup.SERF,
             help="Take part in membership, events and queries only. The node does not"
-            " store or forward messages, and it rejects chat commands.",
+            " store or forward messages or files, not even as a relay, and it rejects"
+            " chat commands. In a team, each restart cancels its open invites.",
         ).as_metadata(),
     )
     tags: Mapping[str, str] = field(

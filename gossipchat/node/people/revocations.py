@@ -106,6 +106,9 @@ class Revocations:
     Args:
         feed: The device's permanent record of revocations.
         reactor: The reactor that times the retries.
+
+    Attributes:
+        is_restored: Whether the issuers' files may have come from a backup.
     """
 
     def __init__(self, feed: RevocationFeed, reactor: Any) -> None:
@@ -114,7 +117,7 @@ class Revocations:
         self._issuers: list[Issuer] = []
         self._unpublished: set[str] = set()
         self._unwritten: set[Issuer] = set()
-        self._is_restored = feed.is_restored
+        self.is_restored = feed.is_restored
         self._suspended = set(feed.suspended)
         self._flush_lock = DeferredLock()
         self._write_lock = DeferredLock()
@@ -142,9 +145,9 @@ class Revocations:
         outdated = {id for id, creator in loaded.items() if creator not in known}
         if loaded:
             outdated |= self._feed.find_revoked(loaded)
-        if self._is_restored and survives_restore:
+        if self.is_restored and survives_restore:
             self._suspended.update(loaded)
-        elif self._is_restored:
+        elif self.is_restored:
             outdated.update(loaded)
         self._discard(outdated)
 
@@ -158,7 +161,7 @@ class Revocations:
             )
             self._suspended.clear()
         await self._flush_until_saved()
-        if self._is_restored:
+        if self.is_restored:
             self._feed.record_suspended(self._suspended)
         if not self._suspended:
             return

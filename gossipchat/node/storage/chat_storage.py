@@ -67,8 +67,8 @@ FEEDS_PER_TURN = 256
 """Number of feeds that ``status`` examines per reactor turn, at most 4 ms of work."""
 
 RELAY_WITHOUT_CHAT_WARNING = (
-    "this node's relays run with --no-chat, so its messages do not leave its own LAN;"
-    " run a reachable member with chat"
+    "this node's relays run with --no-chat, so its messages and files do not leave its"
+    " own LAN; run a reachable member with chat"
 )
 
 

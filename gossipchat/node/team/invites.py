@@ -79,6 +79,11 @@ SHARED_KEY_CLUSTER = (
     " run `gossipchat invite --data DIR` with a new directory"
 )
 
+INVITES_CANCELED = (
+    "this node's open invites have been canceled, as they are after a restore from a"
+    " backup and at every start with --no-chat; run `gossipchat invite` for new codes"
+)
+
 NO_ADDRESS = (
     "cannot invite anyone right now, because this computer has no network address;"
     " connect it to a network and try again. For a team on this computer only, restart"
@@ -118,6 +123,8 @@ class InviteManager:
         # This lock is held from validating an invite until the updated invite is on
         # disk.
         self._lock = DeferredLock()
+        if revocations.is_restored and self.open_invites():
+            log.warn(INVITES_CANCELED)
         # A backup may predate the only member who could say that an invite was used.
         revocations.add_issuer(self, survives_restore=False)
 

@@ -5,6 +5,7 @@ from os import urandom
 import pytest
 
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.invites import found_team, invite
 
 pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
@@ -76,3 +77,19 @@ def test_every_node_detects_the_crash_of_a_node_with_or_without_chat(
             ),
             f"every node reports {victim.name} as dead",
         )
+
+
+def test_device_without_chat_admits_people_and_reports_canceled_invites(
+    lab: Lab,
+) -> None:
+    server = found_team(lab, "server", "--no-chat")
+    anna = invite(server, "anna")
+    server.request("invite")
+    assert len(server.stream("invites")) == 1
+
+    assert server.stop() == 0
+    server.start()
+
+    assert server.stream("invites") == []
+    assert server.log_lines("open invites have been canceled")
+    lab.wait_for_all_alive([server, anna])
