@@ -1,9 +1,12 @@
 /** The parts of the UI that the first screen does not need. Use them through `lazy.js`. */
 
+export { openPins } from "./conversation/pins.js";
 export { NetworkPanel } from "./network/panel.js";
+export { openDoNotDisturb } from "./shell/do-not-disturb.js";
 export { openHelp } from "./shell/help.js";
-export { openDoNotDisturb, openPreferences } from "./shell/preferences.js";
-export { openCreateRoom, openNewGroup, openPins, openRoomBrowser } from "./shell/rooms.js";
+export { openNewGroup } from "./shell/new-group.js";
+export { openPreferences } from "./shell/preferences.js";
+export { openCreateRoom, openRoomBrowser } from "./shell/rooms.js";
 export {
   AccountsDialog,
   IrcDialog,

@@ -20,12 +20,14 @@ import { EmojiButton } from "./emoji-picker.js";
 import { Attachment } from "./files/attachment.js";
 import { PendingUpload } from "./files/sending.js";
 import { focusComposer } from "./focus.js";
+import { copyLink } from "./links.js";
 import { jumpToMessage, showMessage } from "./messages.js";
 import { discard, newToken, retry, revise } from "./outbox.js";
 import { markUnread } from "./reading.js";
-import { MESSAGE_LINK_PREFIX, renderSpans, truncateSpans } from "./spans.js";
+import { renderSpans, truncateSpans } from "./spans.js";
+import { ThreadSummary } from "./thread-summary.js";
 
-/** @import { Message, PersonInfo, QuoteInfo, RepliesInfo } from "../api/schema.js" */
+/** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
 /** @import { Upload } from "./files/uploads.js" */
 /** @import { OutboxEntry } from "./outbox.js" */
 
@@ -368,46 +370,4 @@ function moderate(action, message) {
 function mutePerson(person) {
   const text = `Muted ${safeName(person.nick)}. To undo this, open your direct message with them and select the bell.`;
   request("mute", { room: `@${person.id}` }).then(() => showToast(text), showError);
-}
-
-/** @param {Message} message */
-async function copyLink(message) {
-  if (await copyText(MESSAGE_LINK_PREFIX + message.id))
-    showToast("Link copied. It opens only for people who can read this message.");
-}
-
-/** @param {string} link */
-function openLink(link) {
-  request("message", { target: link }).then(
-    (message) => showMessage(message),
-    (error) =>
-      error.kind === "refused"
-        ? showToast("That message hasn’t arrived here yet, or you don’t have access to it.")
-        : showError(error),
-  );
-}
-
-// Links are handled here, so that rendering text does not depend on the timelines.
-addEventListener("click", ({ target }) => {
-  const link = target instanceof Element ? target.closest("button.message-link") : null;
-  if (link instanceof HTMLButtonElement) openLink(link.value);
-});
-
-const MAX_NAMED_PEOPLE = 3;
-
-/** @param {{replies: RepliesInfo, unread: number}} props */
-export function ThreadSummary({ replies: { count, people: ids = [], nicks = [], last }, unread }) {
-  const repliers = ids.map((id, index) => people.get(id) ?? { id, nick: nicks[index] });
-  const names = formatNames(
-    repliers.map(({ nick }) => safeName(nick)),
-    MAX_NAMED_PEOPLE,
-  );
-  const counted = count === 1 ? "1 reply" : `${count > 999 ? "999+" : count} replies`;
-  return html`<span class="repliers" aria-hidden="true">
-      ${repliers.slice(0, MAX_NAMED_PEOPLE).map((person) => html`<${Avatar} person=${person} size=${18} />`)}
-    </span>
-    <b>${counted}</b>${" "}
-    <bdi class="truncate">from ${names}</bdi>${" "}
-    ${last && html`<time class="desktop-only">${formatTime(last)}</time>`}${" "}
-    ${unread > 0 && html`<span class="badge for-you">${unread > 99 ? "99+" : unread} new</span>`}`;
 }

@@ -213,7 +213,7 @@ function CodeBlock({ preview, fullText }) {
  */
 function renderLink({ url, children }, content) {
   if (url.startsWith(MESSAGE_LINK_PREFIX)) {
-    // A browser cannot open this address, so `message.js` handles the click.
+    // A browser cannot open this address, so `links.js` handles the click.
     return html`<button type="button" class="link message-link" title=${url} value=${url}>
       <${Icon} name="link" />${plainText(children) === url ? "Link to a message" : content}
     </button>`;

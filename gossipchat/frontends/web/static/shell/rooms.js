@@ -1,17 +1,13 @@
-/** The dialogs for browsing and creating rooms, starting a group and listing pinned messages. */
+/** The dialogs for browsing and creating rooms. */
 
 import { list, request } from "../api/client.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
-import { showMessage } from "../conversation/messages.js";
-import { MessageSummary, useMessageQuery } from "../conversation/results.js";
 import { plainText } from "../conversation/spans.js";
-import { conversations, rememberConversation } from "../state/conversations.js";
-import { currentConversation, openConversation, showConversation } from "../state/navigation.js";
-import { people } from "../state/people.js";
-import { ErrorMessage, useAction, useLoaded } from "../team/controls.js";
+import { conversations } from "../state/conversations.js";
+import { currentConversation, openConversation } from "../state/navigation.js";
+import { useLoaded } from "../team/controls.js";
 import { openRoomSettings } from "../team/room-settings.js";
-import { Avatar, PersonName } from "../ui/avatar.js";
-import { Button, IconButton } from "../ui/button.js";
+import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
 import { formatTime, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
@@ -19,7 +15,7 @@ import { TextField } from "../ui/text-field.js";
 import { errorText } from "../ui/toast.js";
 import { html, useState } from "../vendor/preact.js";
 
-/** @import { ConversationInfo, Message, PersonInfo, RoomInfo } from "../api/schema.js" */
+/** @import { ConversationInfo, RoomInfo } from "../api/schema.js" */
 
 /** Anyone can create any number of rooms, so the rest are found by searching. */
 const MAX_SHOWN_ROOMS = 100;
@@ -175,89 +171,5 @@ function CreateRoom({ initialName, onClose }) {
         <${Button} type="submit" variant="primary" disabled=${!bareName || isBusy}>Create<//>
       </div>
     </form>
-  <//>`;
-}
-
-/** The rest are found by searching. */
-const MAX_SUGGESTIONS = 8;
-
-export const openNewGroup = () => openDialog(NewGroup);
-
-/** @param {{onClose: () => void}} props */
-function NewGroup({ onClose }) {
-  const [query, setQuery] = useState("");
-  const [chosen, setChosen] = useState(/** @type {string[]} */ ([]));
-  const { onSubmit, error, isBusy } = useAction();
-  const typed = query.trim().toLowerCase();
-  const others = people
-    .values()
-    .filter(({ is_self, is_removed, kind }) => !is_self && !is_removed && kind !== "bot")
-    .sort((a, b) => (a.nick < b.nick ? -1 : 1));
-  const matches = others
-    .filter(({ nick, name }) => `@${nick} ${name}`.toLowerCase().includes(typed))
-    .slice(0, MAX_SUGGESTIONS);
-  // Everyone who will be able to read the conversation stays in view.
-  const shown = others.filter((person) => chosen.includes(person.id) || matches.includes(person));
-
-  async function start() {
-    const group = await request("join", { room: chosen.map((id) => `@${id}`).join(",") });
-    rememberConversation(group);
-    showConversation(group.id);
-    closeAllDialogs();
-  }
-
-  /** @param {PersonInfo} person */
-  function renderPerson(person) {
-    const isChosen = chosen.includes(person.id);
-    const toggle = () =>
-      setChosen(isChosen ? chosen.filter((id) => id !== person.id) : [...chosen, person.id]);
-    return html`<label key=${person.id} class="choice-row">
-      <input type="checkbox" checked=${isChosen} onChange=${toggle} />
-      <${Avatar} person=${person} size=${24} /><${PersonName} person=${person} />
-    </label>`;
-  }
-
-  return html`<${Dialog} title="New group message" onClose=${onClose}>
-    <form class="dialog-body stack" onSubmit=${onSubmit(start)}>
-      <${TextField} label="Search people" isLabelHidden placeholder="Search people" autofocus value=${query} onValue=${setQuery} />
-      <fieldset class="choices"><legend>Choose at least two people</legend>${shown.map(renderPerson)}</fieldset>
-      <${ErrorMessage} text=${error} />
-      <div class="dialog-actions">
-        <${Button} onClick=${onClose}>Cancel<//>
-        <${Button} type="submit" variant="primary" disabled=${chosen.length < 2 || isBusy}>Start<//>
-      </div>
-    </form>
-  <//>`;
-}
-
-/** @param {ConversationInfo} conversation */
-export const openPins = (conversation) => openDialog(Pins, { conversation });
-
-/** @param {{conversation: ConversationInfo, onClose: () => void}} props */
-function Pins({ conversation, onClose }) {
-  const room = conversation.id;
-  const { messages, error, isLoading } = useMessageQuery(room, () => list("pins", { room }));
-  const [refusal, setRefusal] = useState("");
-
-  /** @param {Message} message */
-  function renderPin(message) {
-    const open = () => {
-      onClose();
-      showMessage(message);
-    };
-    const unpin = () =>
-      request("unpin", { target: message.id }).catch((failure) => setRefusal(errorText(failure)));
-    return html`<li key=${message.id} class="row">
-      <button type="button" class="option result grow" onClick=${open}><${MessageSummary} message=${message} /></button>
-      <${IconButton} icon="close" label="Unpin the message from ${safeName(message.nick)}" onClick=${unpin} />
-    </li>`;
-  }
-
-  const isEmpty = messages.length === 0 && !isLoading;
-  const emptyText =
-    error ?? "Nothing is pinned yet. To pin a message, open its “More actions” menu.";
-  return html`<${Dialog} title="Pinned messages" subtitle=${safeName(conversation.name)} class="large" onClose=${onClose}>
-    <ul class="search-results plain-list">${messages.map(renderPin)}</ul>
-    <p class="search-status dim" role="status">${isEmpty ? emptyText : refusal}</p>
   <//>`;
 }

@@ -1,8 +1,8 @@
 /** The list of the user's threads, and the header of an open thread. */
 
 import { connectionState, list } from "../api/client.js";
-import { ThreadSummary } from "../conversation/message.js";
 import { jumpToMessage, onMessage, timelineOf } from "../conversation/messages.js";
+import { ThreadSummary } from "../conversation/thread-summary.js";
 import { StatusPill } from "../network/indicators.js";
 import {
   currentThread,
