@@ -160,7 +160,7 @@ class FileTransfers:
         file = event.file
         match event:
             case events.FileStored():
-                self._store(file, event.replicas, now, is_pinned=event.is_pinned)
+                self._store(file, event.replicas, now, is_kept=event.is_kept)
             case events.FileWanted() | events.FileDamaged() if file in self._damaged:
                 self._repair(file)
             case events.FileWanted() if file not in self._stored:
@@ -189,7 +189,7 @@ class FileTransfers:
                 download = self._downloads.handle_finished(file)
                 if download is not None:
                     self._damaged.discard(file)
-                    self._store(file, (), now, is_pinned=download.is_stored_as_replica)
+                    self._store(file, (), now, is_kept=download.is_stored_as_replica)
                     self._tell_requesters(download, self._stored[file], now)
             case events.DownloadFailed():
                 download = self._downloads.handle_failed(event)
@@ -205,10 +205,10 @@ class FileTransfers:
         replicas: tuple[AuthorKey, ...],
         now: float,
         *,
-        is_pinned: bool,
+        is_kept: bool,
     ) -> None:
-        if is_pinned or file.uploader == self._members.local:
-            self._stored[file] = CopyState.PINNED
+        if is_kept or file.uploader == self._members.local:
+            self._stored[file] = CopyState.KEPT
             self._replicas.add(file, replicas, now)
         else:
             self._stored.setdefault(file, CopyState.CACHED)
@@ -221,7 +221,7 @@ class FileTransfers:
 
     def _repair(self, file: FileRef) -> None:
         is_ours = file.uploader == self._members.local
-        is_replica = self._stored[file] is CopyState.PINNED and not is_ours
+        is_replica = self._stored[file] is CopyState.KEPT and not is_ours
         self._downloads.want(file, is_replica=is_replica)
 
     def _tell_requesters(
@@ -259,7 +259,7 @@ class FileTransfers:
         copy_state = self._stored.get(file, CopyState.ABSENT)
         if file in self._damaged:
             copy_state = CopyState.CACHED
-        elif query.keep and copy_state is not CopyState.PINNED:
+        elif query.keep and copy_state is not CopyState.KEPT:
             is_accepted = self._accept_replica(peer, file)
             # A cached copy stays available to a member that is fetching the file too.
             if is_accepted and copy_state is CopyState.ABSENT:

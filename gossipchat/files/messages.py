@@ -37,7 +37,8 @@ class CopyState(IntEnum):
     """The member has agreed to store a replica, and will report when it is on disk."""
     CACHED = 3
     """The member can serve the file, but does not promise to keep it."""
-    PINNED = 4
+    KEPT = 4
+    """The member has the file on disk, as its uploader or as a replica."""
 
 
 class _Message(Struct, frozen=True, array_like=True):

@@ -168,7 +168,7 @@ class ReplicaPlanner:
         was_replica = peer in placement.replicas
         if not was_replica and peer not in placement.candidates:
             return
-        if report.copy_state is CopyState.PINNED:
+        if report.copy_state is CopyState.KEPT:
             placement.candidates.pop(peer, None)
             placement.replicas[peer] = now
             if not was_replica:

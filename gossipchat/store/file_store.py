@@ -75,7 +75,7 @@ class FileRole(StrEnum):
     PARTIAL = "partial"
     CACHED = "cached"
     """A local user has downloaded the file."""
-    PINNED = "kept"
+    KEPT = "kept"
     """This node uploaded the file, or stores a replica of it for the uploader."""
 
 
@@ -218,7 +218,7 @@ class FileStore:
         """Each uploader's files, starting with the least recently used."""
         self._charges: Counter[AuthorKey] = Counter()
         self._used_bytes = 0
-        self._pinned_bytes = 0
+        self._kept_bytes = 0
         self._count = 0
         self._evictions = 0
         self._drafts: set[FileDraft] = set()
@@ -234,7 +234,7 @@ class FileStore:
             used_bytes=self._used_bytes,
             max_bytes=self._config.max_bytes,
             evictions=self._evictions,
-            pinned_bytes=self._pinned_bytes,
+            kept_bytes=self._kept_bytes,
         )
 
     def get(self, file: FileRef) -> DiskFile | None:
@@ -301,7 +301,7 @@ class FileStore:
 
         Call ``release`` after trying to send the message that the file is attached to.
         """
-        stored = DiskFile(file=file, role=FileRole.PINNED, lock=b"")
+        stored = DiskFile(file=file, role=FileRole.KEPT, lock=b"")
         with _explaining_errors(self._directory):
             directory = self._subdirectory(file.uploader.hex())
             draft.writer.close()  # Windows cannot rename an open file.
@@ -366,11 +366,11 @@ class FileStore:
         """Sync a download whose blocks have all been written, and close it."""
         writer = self._download(file)
         stored = self._files[file.uploader][file]
-        is_pinned = is_replica or stored.role is FileRole.PINNED
+        is_kept = is_replica or stored.role is FileRole.KEPT
         with _explaining_errors(self._directory):
             sync_file(writer.fd)
             self.close_download(file)
-            role = FileRole.PINNED if is_pinned else FileRole.CACHED
+            role = FileRole.KEPT if is_kept else FileRole.CACHED
             self._rename(stored, replace(stored, role=role))
 
     def close_download(self, file: FileRef) -> None:
@@ -380,7 +380,7 @@ class FileStore:
             writer.close()
         if file in self._arriving_replicas:
             self._arriving_replicas.remove(file)
-            self._pinned_bytes -= charge_for(file)
+            self._kept_bytes -= charge_for(file)
 
     def _create_download(
         self, file: FileRef, lock: bytes, purpose: SpacePurpose
@@ -395,7 +395,7 @@ class FileStore:
         self._add(stored)
         if purpose is SpacePurpose.REPLICA:
             self._arriving_replicas.add(file)
-            self._pinned_bytes += charge_for(file)
+            self._kept_bytes += charge_for(file)
         return b"\1" * file.chunk_count
 
     def _download(self, file: FileRef) -> _Writer:
@@ -479,7 +479,7 @@ class FileStore:
         with _explaining_errors(self._directory):
             path.unlink(missing_ok=True)
         self._count -= 1
-        self._pinned_bytes -= _pinned_charge(stored)
+        self._kept_bytes -= _kept_charge(stored)
         self._charge(file.uploader, -charge_for(file))
         del self._files[file.uploader][file]
         if not self._files[file.uploader]:
@@ -496,7 +496,7 @@ class FileStore:
         """
         other = self.get(stored.file)
         with suppress(OSError, StoreError):
-            if other is not None and stored.role is not FileRole.PINNED:
+            if other is not None and stored.role is not FileRole.KEPT:
                 self._path_of(stored).unlink()
                 return
             self.remove(stored.file)
@@ -506,7 +506,7 @@ class FileStore:
         file = stored.file
         self._files.setdefault(file.uploader, {})[file] = stored
         self._count += 1
-        self._pinned_bytes += _pinned_charge(stored)
+        self._kept_bytes += _kept_charge(stored)
         self._charge(file.uploader, charge_for(file))
 
     def _charge(self, uploader: AuthorKey, amount: int) -> None:
@@ -520,7 +520,7 @@ class FileStore:
         self._close_reader(old.file)  # Windows cannot rename an open file.
         move_file(self._path_of(old), path)
         self._files[new.file.uploader][new.file] = new
-        self._pinned_bytes += _pinned_charge(new) - _pinned_charge(old)
+        self._kept_bytes += _kept_charge(new) - _kept_charge(old)
         sync_directory(path.parent)
 
     def _path_of(self, stored: DiskFile) -> Path:
@@ -594,26 +594,25 @@ class FileStore:
         """
         Yield the files that may be evicted to make room for a new one, in order.
 
-        Cached and partial downloads come first, followed by *pinned* files.
+        Cached and partial downloads come first, followed by *kept* files.
 
-        Pinned files are our own uploads and the replicas that we store for other
+        Kept files are our own uploads and the replicas that we store for other
         members. In each group, the uploader who uses the most space loses a file first.
         A new replica never evicts the files of an uploader who uses less space, so a
         member who floods the cluster with uploads soon evicts only their own files.
 
         A local user's upload or download can also evict any cached or partial download.
-        Their download can evict any pinned file too, but only while pinned files fill
+        Their download can evict any kept file too, but only while kept files fill
         more than half of the quota. Without that limit, one huge file that everyone
         opens would displace every copy of every other file.
         """
         charges = self._charges + Counter({uploader: charge})
-        # A pinned file may be the last copy, so the user must have been warned.
+        # A kept file may be the last copy, so the user must have been warned.
         groups = (False, True) if self.usage().is_nearly_full else (False,)
-        for is_pinned in groups:
-            unprotected_bytes = self._unprotected_bytes(purpose, is_pinned=is_pinned)
+        for is_kept in groups:
+            unprotected_bytes = self._unprotected_bytes(purpose, is_kept=is_kept)
             queues = {
-                owner: self._evictable(owner, is_pinned=is_pinned)
-                for owner in self._files
+                owner: self._evictable(owner, is_kept=is_kept) for owner in self._files
             }
             while queues:
                 owner = max(queues, key=charges.__getitem__)
@@ -627,25 +626,25 @@ class FileStore:
                     unprotected_bytes -= charge_for(victim.file)
                     yield victim
 
-    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_pinned: bool) -> int:
+    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_kept: bool) -> int:
         """
         Return how many bytes may be evicted regardless of who uploaded them.
 
-        If ``is_pinned`` is true, the result applies to our uploads and the replicas
+        If ``is_kept`` is true, the result applies to our uploads and the replicas
         that we store for others. Otherwise it applies to cached and partial downloads.
         """
-        if not is_pinned:
+        if not is_kept:
             return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes
         if purpose is not SpacePurpose.DOWNLOAD:
             return 0
-        return self._pinned_bytes - self._config.max_bytes // 2
+        return self._kept_bytes - self._config.max_bytes // 2
 
-    def _evictable(self, owner: AuthorKey, *, is_pinned: bool) -> Iterator[DiskFile]:
-        is_own = is_pinned and owner == self._local_key
+    def _evictable(self, owner: AuthorKey, *, is_kept: bool) -> Iterator[DiskFile]:
+        is_own = is_kept and owner == self._local_key
         for stored in self._files[owner].values():
             is_only_copy = is_own and not stored.has_copies
             is_busy = stored.file in self._downloads
-            if (stored.role is FileRole.PINNED) == is_pinned and not (
+            if (stored.role is FileRole.KEPT) == is_kept and not (
                 is_only_copy or is_busy
             ):
                 yield stored
@@ -670,8 +669,8 @@ def charge_for(file: FileRef) -> int:
     return max(file.stored_bytes, MIN_CHARGE)
 
 
-def _pinned_charge(stored: DiskFile) -> int:
-    return charge_for(stored.file) if stored.role is FileRole.PINNED else 0
+def _kept_charge(stored: DiskFile) -> int:
+    return charge_for(stored.file) if stored.role is FileRole.KEPT else 0
 
 
 @contextmanager

@@ -567,7 +567,7 @@ class FileService:
         self._driver.feed(events.DownloadFailed(file, reason))
 
     def _handle_eviction(self, evicted: DiskFile) -> None:
-        if evicted.role is FileRole.PINNED:
+        if evicted.role is FileRole.KEPT:
             self._store.remember([PersistEviction(evicted.file)])
         self._withdraw(evicted.file, is_evicted=True)
         self._orphaned_at.pop(evicted.file, None)
@@ -641,10 +641,10 @@ class FileService:
             return
         self._recorded.add(file)
         if stored.role is not FileRole.PARTIAL:
-            is_pinned = stored.role is FileRole.PINNED
-            replicas = record.replicas if is_pinned else ()
+            is_kept = stored.role is FileRole.KEPT
+            replicas = record.replicas if is_kept else ()
             self._stored[file] = replicas
-            self._driver.feed(events.FileStored(file, is_pinned, replicas))
+            self._driver.feed(events.FileStored(file, is_kept, replicas))
             self._report(file)
 
     def _withdraw(self, file: FileRef, *, is_evicted: bool) -> None:

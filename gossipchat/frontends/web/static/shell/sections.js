@@ -12,17 +12,17 @@ import { computed } from "../vendor/preact.js";
 const MIN_DIRECT_ENTRIES = 12;
 
 /** The conversations that are listed even if the user has not joined them. */
-const pinnedIds = computed(() => {
+const retainedIds = computed(() => {
   const unsent = outbox.value.filter(({ error }) => error).map(({ conversation }) => conversation);
   return new Set([currentConversation.value?.id ?? "", ...unsent]);
 });
 
 /** @param {ConversationInfo} conversation */
 const isListed = (conversation) =>
-  (conversation.is_listed && conversation.is_joined) || pinnedIds.value.has(conversation.id);
+  (conversation.is_listed && conversation.is_joined) || retainedIds.value.has(conversation.id);
 
 export const listedRooms = computed(() => {
-  const missing = [...pinnedIds.value].filter((id) => /^[#&]/.test(id) && !conversations.get(id));
+  const missing = [...retainedIds.value].filter((id) => /^[#&]/.test(id) && !conversations.get(id));
   return [...conversations.values(), ...missing.map((id) => unlisted(id, id))]
     .filter(
       (conversation) =>
