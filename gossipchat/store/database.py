@@ -126,6 +126,18 @@ EVERYONE = "*"
 _IS_PERSON = f"value != '{EVERYONE}' AND value NOT LIKE '>%'"
 """An SQL condition for the words in ``entries.mentions`` that are people's IDs."""
 
+REBUILD_FOLLOWERS = (
+    "DELETE FROM followers WHERE thread = :thread",
+    _follow_first_message("thread = :thread"),
+    f"""
+    INSERT OR IGNORE INTO followers SELECT value, conversation, :thread FROM (
+        SELECT DISTINCT conversation, sender || coalesce(' ' || mentions, '') words
+        FROM entries WHERE thread = :thread
+    ), {_words_in("words")} WHERE {_IS_PERSON} OR value = '{EVERYONE}'
+    """,
+)
+"""The statements that derive the followers of a room's thread from its messages."""
+
 _FORGET_MENTIONS = f"""
     DELETE FROM mentioned
     WHERE word IN (SELECT value FROM {_words_in("old.mentions")})

@@ -23,6 +23,7 @@ from msgspec import msgpack
 from gossipchat.chat.core.discarded import digest_of, valid_names
 from gossipchat.chat.core.events import ApplyRemoval, StoredName, records_in
 from gossipchat.chat.model.bodies import MessageKind, Redaction
+from gossipchat.chat.model.conversation import is_direct
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import DecodeError
@@ -32,8 +33,17 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import ValidRanges, is_still_valid
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.database import pack_reference, to_signed, to_unsigned
-from gossipchat.store.rows import SELECT_MESSAGES, message_from_row
+from gossipchat.store.database import (
+    REBUILD_FOLLOWERS,
+    pack_reference,
+    to_signed,
+    to_unsigned,
+)
+from gossipchat.store.rows import (
+    SELECT_MESSAGES,
+    conversation_from_id,
+    message_from_row,
+)
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_ROWS_PER_STEP = 256
@@ -151,19 +161,33 @@ class DiscardStep:
         if not numbers:
             return
         self._database.executemany("INSERT INTO future VALUES (?, ?, 1, ?, NULL)", rows)
-        conversations = execute(
+        deleted = execute(
             "DELETE FROM entries WHERE n IN (SELECT value FROM json_each(?))"
-            " RETURNING conversation",
+            " RETURNING conversation, thread",
             (json.dumps(numbers),),
         ).fetchall()
         for message in moved:
             self._drop_placeholder(message)
+        self._rebuild_followers({thread for _, thread in deleted if thread})
         # A room that only discarded messages mention must not be listed.
         self._database.executemany(
             "DELETE FROM conversations WHERE id = ?1"
             " AND NOT EXISTS (SELECT 1 FROM entries WHERE conversation = ?1)",
-            sorted(set(conversations)),
+            sorted({(conversation,) for conversation, _ in deleted}),
         )
+
+    def _rebuild_followers(self, threads: set[int]) -> None:
+        """Stop people from following threads because of a discarded mention."""
+        rows = self._database.execute(
+            "SELECT threads.id, name FROM threads"
+            " CROSS JOIN conversations ON conversations.id = conversation"
+            " WHERE threads.id IN (SELECT value FROM json_each(?))",
+            (json.dumps(sorted(threads)),),
+        ).fetchall()
+        for thread, name in rows:
+            if not is_direct(conversation_from_id(name)):
+                for statement in REBUILD_FOLLOWERS:
+                    self._database.execute(statement, {"thread": thread})
 
     def _drop_placeholder(self, redaction: ChatMessage) -> None:
         """

@@ -12,7 +12,7 @@ import sqlite3
 from collections.abc import Iterator
 
 from gossipchat.chat.model.bodies import Written
-from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.conversation import Conversation, is_group
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.store.database import EVERYONE, fetch_value, to_signed, to_unsigned
 from gossipchat.store.reader import (
@@ -56,6 +56,12 @@ def register_thread(
         seq,
         n if isinstance(message.body, Written) else 0,
     )
+    if is_group(message.conversation):
+        # As in a direct conversation, which a trigger can recognize.
+        database.execute(
+            "INSERT OR IGNORE INTO followers VALUES (?, ?, ?)",
+            (EVERYONE, conversation_row, row),
+        )
     return row
 
 

@@ -30,17 +30,14 @@ from gossipchat.chat.model.bodies import (
     MessageKind,
     Written,
 )
-from gossipchat.chat.model.conversation import (
-    Conversation,
-    is_direct,
-)
+from gossipchat.chat.model.conversation import Conversation, is_direct
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.store.database import EVERYONE, kind_in, to_signed
-from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE, RANGE_BOUNDS
+from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE, MAX_GAPS, RANGE_BOUNDS
 from gossipchat.store.reader import (
     PageLimiter,
     PartialRoom,
@@ -67,6 +64,10 @@ MAX_EDIT_LEAD = 1000
 """Number of entries before the read marker that are searched for edits with a mention.
 Backfill can deliver an edit before its message, and the read marker may pass the edit
 before the message arrives."""
+
+RECENT_REPLY_COUNT = 200
+"""Number of a conversation's latest replies that can stay unread although the person
+does not follow their threads. Every unread count may examine that many."""
 
 _FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignored))"
 
@@ -275,6 +276,9 @@ def close_gaps(reader: Reader, query: UnreadQuery, newest: int) -> Ranges:
     or to messages that were read on another device. Without them, there is one range
     for each stretch that the person has skipped, and usually just one in all.
 
+    The latest replies in threads that the person does not follow stay unread, because
+    an edit or a late message can yet show that they do.
+
     Args:
         reader: The reader to query.
         query: What has been read.
@@ -297,18 +301,24 @@ def close_gaps(reader: Reader, query: UnreadQuery, newest: int) -> Ranges:
         if high < query.read.highest:
             last = reader.database.execute(f"{select} DESC LIMIT 1", bounds).fetchone()
         gaps.append((first[0], last[0]))
-    return everything.minus(Ranges(gaps))
+    closed = everything.minus(Ranges(gaps))
+    if query.within is not Level.REPLIES:
+        return closed
+    # With more gaps, linked devices would count replies that were read as unread.
+    spare = MAX_GAPS - len(gaps)
+    recent = _recent_unfollowed(reader, query, everything.minus(query.read))
+    return closed.minus(Ranges(recent[-spare:])) if spare > 0 else closed
 
 
 def stretches_of(reader: Reader, query: UnreadQuery, thread: Thread) -> Ranges:
     """Return ranges that cover a thread's replies, and no other unread reply."""
-    is_unread, parameters = unread_filter(query)
+    is_unseen, parameters = _unseen(query)
     rows = reader.database.execute(
         f"""
         SELECT n, {thread.has_reply} FROM entries CROSS JOIN feeds ON feeds.id = feed
-        WHERE {is_unread} AND n > {query.read.prefix} ORDER BY n
+        WHERE {is_unseen} AND {_IS_IN_GAP} AND n > {query.read.prefix} ORDER BY n
         """,
-        parameters,
+        {"read": json.dumps(query.read), **parameters},
     )
     stretches = []
     for is_in_thread, run in groupby(rows, key=itemgetter(1)):
@@ -398,15 +408,41 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
 
 def _counted(query: UnreadQuery) -> ScopeFilter:
     """Build the SQL condition for the messages that are unread if they are in a gap."""
+    is_unseen, parameters = _unseen(query)
+    if query.within is not Level.REPLIES:
+        return ScopeFilter(is_unseen, parameters)
+    parameters["person"] = query.person
+    return ScopeFilter(f"{is_unseen} AND {_IS_FOLLOWED}", parameters)
+
+
+def _unseen(query: UnreadQuery) -> ScopeFilter:
+    """Do the same as ``_counted``, but include the threads that are not followed."""
     in_conversation, parameters = scope_filter(query.part or query.conversation)
     parameters["ignored"] = _ignored_senders(query)
     parameters["read_positions"] = query.read_positions
     conditions = [in_conversation, _UNREAD_KINDS, _FROM_OTHERS, IS_UNREAD_ELSEWHERE]
     conditions.append(_within(query))
-    if query.within is Level.REPLIES:
-        conditions.append(_IS_FOLLOWED)
-        parameters["person"] = query.person
     return ScopeFilter(" AND ".join(conditions), parameters)
+
+
+def _recent_unfollowed(reader: Reader, query: UnreadQuery, gaps: Ranges) -> Ranges:
+    """Narrow some gaps down to the recent replies in threads that are not followed."""
+    is_unseen, parameters = _unseen(query)
+    in_conversation, _ = scope_filter(query.conversation)
+    rows = reader.database.execute(
+        f"""
+        SELECT min(n), max(n) FROM (
+            SELECT n FROM entries INDEXED BY replies
+            WHERE {in_conversation} AND {Level.REPLIES}
+            ORDER BY n DESC LIMIT {RECENT_REPLY_COUNT}
+        ) CROSS JOIN entries USING (n) CROSS JOIN feeds ON feeds.id = feed
+        CROSS JOIN json_each(:gaps) AS gap
+        WHERE {is_unseen} AND NOT {_IS_FOLLOWED} AND n BETWEEN {RANGE_BOUNDS}
+        GROUP BY gap.key ORDER BY gap.key
+        """,
+        {"gaps": json.dumps(gaps), "person": query.person, **parameters},
+    )
+    return Ranges(rows)
 
 
 def _within(query: UnreadQuery) -> str:

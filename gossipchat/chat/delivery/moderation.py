@@ -32,6 +32,7 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     PublicRoom,
     Room,
+    is_group,
 )
 from gossipchat.chat.model.masks import mask_of
 from gossipchat.chat.model.modes import validate_mode_changes
@@ -257,6 +258,9 @@ class Moderation:
         # ``RoomActions`` checks membership, and changes to it, when it signs.
         if isinstance(body, Invitation | Kick):
             return
+        if is_group(room) and not isinstance(body, Action):
+            self._authorize_in_group(sender, room, body)
+            return
         access = self._room_actions.access
         if not access.has_rules(room) and not isinstance(body, Action):
             return
@@ -269,6 +273,23 @@ class Moderation:
             self._check_operator(sender, room)
         else:
             self._check_message(sender, room, body, is_in_room=True)
+
+    def _authorize_in_group(
+        self, sender: PersonId, room: PrivateRoom, body: SendableBody
+    ) -> None:
+        """
+        Check a message to a group as if it were a direct message to each member.
+
+        A group is addressed by nicks, and whoever has taken over a nick can start one.
+        Rules do not apply, or a modified founder could archive the group for good.
+        """
+        view = self._room_actions.access.view(room, sender)
+        if view is None or isinstance(body, Redaction):
+            return
+        people = self._state.people
+        for member in view.members:
+            if not people.get(member.person).is_removed:
+                people.require_trusted(member.person, sender)
 
     def _check_message(
         self, sender: PersonId, room: Room, body: SendableBody, *, is_in_room: bool

@@ -21,6 +21,7 @@ from gossipchat.chat.core.events import (
 )
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
+    Action,
     Amendment,
     Edit,
     Hide,
@@ -29,7 +30,6 @@ from gossipchat.chat.model.bodies import (
     Pin,
     Reaction,
     Redaction,
-    RuleChange,
     Say,
     SendableBody,
     Trait,
@@ -44,6 +44,7 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     PublicRoom,
     Room,
+    is_direct,
     is_group,
     parse_conversation,
 )
@@ -269,11 +270,6 @@ class PersonView:
             )
         if isinstance(body, Written) and (body.reply_to or body.thread):
             raise UsageError("send() does not accept a reply; use reply() instead")
-        if isinstance(body, RuleChange) and is_group(conversation):
-            raise RefusedError(
-                "a group has no operators, and its people cannot be changed; write to"
-                " the people that you want, or create a private room"
-            )
         _reject_attachment(body)
         return await self._send(conversation, body, token, tags)
 
@@ -301,8 +297,8 @@ class PersonView:
             tags: See ``send``.
             conversation: The conversation that the text was written for, if known. The
                 reply is refused if the target is in another one.
-            in_thread: Whether to start or continue the target's thread. The target can
-                then be the first message of a thread although it is not available.
+            in_thread: Whether to start or continue the target's thread. With a
+                ``conversation``, the target can be a first message that is missing.
         """
         _reject_attachment(body)
         return await self._reply(
@@ -334,13 +330,13 @@ class PersonView:
         *,
         in_thread: bool,
     ) -> EntryId:
-        if in_thread and await self.message(target) is None:
+        # Anyone can start a public thread on the ID of a private message. If that
+        # message is missing, only the sender knows which conversation they mean.
+        if in_thread and conversation and await self.message(target) is None:
             thread = await self.threads.find(target, conversation)
             # Without a parent, no node holds the reply back to wait for that message.
             reply = replace(body, reply_to=None, thread=thread.first)
-            return await self._send(
-                conversation or thread.conversation, reply, token, tags
-            )
+            return await self._send(conversation, reply, token, tags)
         parent = await self.require_message(target)
         if conversation not in (None, parent.conversation):
             raise RefusedError(f"message {target} is in another conversation")
@@ -417,7 +413,7 @@ class PersonView:
                     thread=message.thread,
                 )
             refusal = self._not_own("delete", message)
-            if isinstance(message.conversation, Room):
+            if not is_direct(message.conversation):
                 raise RefusedError(f"{refusal}, but a moderator can use `hide` on it")
             raise refusal
 
@@ -503,6 +499,11 @@ class PersonView:
         target_lock: bytes | None = None,
     ) -> Deferred[EntryId]:
         self._access.require(conversation)
+        if isinstance(body, Action) and is_group(conversation):
+            raise RefusedError(
+                "a group has no operators, and its people cannot be changed; write to"
+                " the people that you want, or create a private room"
+            )
         if self._node.people.is_local_device_removed:
             raise RefusedError(
                 "this device has been removed from the team, so nobody would receive"

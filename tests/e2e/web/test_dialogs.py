@@ -20,6 +20,7 @@ ROOM_SETTINGS = "1 member. Show members and settings"
 DIALOGS = {
     "Search": ["Search"],
     "New message": ["New message"],
+    "New group message": ["New message", "Message several people"],
     "Create a room": ["Create a room"],
     "Browse rooms": ["Browse rooms"],
     "Pinned messages": ["Pinned messages"],
@@ -40,7 +41,6 @@ DIALOGS = {
 """The title of each dialog, and the labels of the controls that open it."""
 
 NESTED_DIALOGS = {
-    "New message": {"New group message": ["Message several people"]},
     "People": {
         "Profile": ["Options for bert", "Profile and devices"],
         "Safety numbers": ["Options for bert", "Verify safety number"],

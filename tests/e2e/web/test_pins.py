@@ -5,25 +5,30 @@ import pytest
 from gossipchat.types import EntryId
 from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
-from testbed.lab.controls import click, close_dialogs
+from testbed.lab.controls import click
 from testbed.team_builder import TeamBuilder
 from tests.e2e.web.chat_page import message_action
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 
 
-def test_pin_a_message_then_link_to_it_from_a_group(lab: Lab) -> None:
+def test_pin_a_thread_reply_then_link_to_it_from_a_group(lab: Lab) -> None:
     (anna,) = lab.start_team(TeamBuilder.of("anna"), "anna", options=WEB_UI_OPTIONS)
     for account in ("bert", "carl"):
         anna.request("add_account", account=account)
-    plan = anna.request("say", room="#lobby", text="Failover runbook: drain db-2 first")
+    first = anna.request("say", room="#lobby", text="How do we fail over?")["id"]
+    plan = anna.request(
+        "reply", target=first, text="Failover runbook: drain db-2 first", thread=True
+    )
     with open_browsers(anna) as (ui,):
+        ui.click(".thread-summary")
         message_action(ui, "Failover runbook", "More actions", "Pin")
         ui.wait_for_text("Pinned by", ".message")
-        click(ui, "Pinned messages")
+        click(ui, "Close thread", "Pinned messages")
         ui.wait_for_text("Failover runbook", "dialog")
         ui.assert_accessible()
-        close_dialogs(ui)
+        ui.click("dialog .result")
+        ui.wait_for_text("Failover runbook", ".message:focus")
 
         click(ui, "New message", "Message several people")
         ui.click(".choice-row:nth-of-type(1) input")

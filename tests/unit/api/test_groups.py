@@ -2,8 +2,11 @@
 
 import pytest
 
+from gossipchat.chat.core.events import SendRequest
+from gossipchat.chat.model.bodies import Archive
 from gossipchat.chat.model.conversation import group_room_name
 from gossipchat.client.connection import JsonObject
+from gossipchat.identity.person import PersonKind
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 
@@ -87,3 +90,50 @@ def test_group_is_not_started_unless_everyone_can_be_invited(
 
     assert team["anna"].api.items_of("tail") == []
     assert groups(team["anna"]) == {}
+
+
+def test_everyone_in_a_group_follows_its_threads(team: InlineTeam) -> None:
+    first = team["anna"].say("lunch?", room="@bert,@carl")
+    team["anna"].api.call("reply", target=first, text="at noon", thread=True)
+    team.run()
+
+    assert groups(team["bert"])["@anna,@carl"]["unread_threads"] == {first: 1}
+
+
+def test_person_who_started_a_group_cannot_moderate_it(team: InlineTeam) -> None:
+    anna = team["anna"]
+    anna.say("hello", room="@bert,@carl")
+    team.run()
+    answer = team["bert"].say("hi", room="@anna,@carl")
+    team.run()
+    assert "no operators" in anna.api.error("hide", target=answer)
+
+    request = SendRequest(
+        request_id=object(),
+        sender=team.builder.person("anna"),
+        conversation=anna.view(team.builder.person("anna")).conversation("@bert,@carl"),
+        body=Archive(is_archived=True),
+    )
+    anna.room_service.send(request)
+    team.run()
+
+    assert team["bert"].api.items_of("tail")[-1]["kind"] == "archive"
+    team["bert"].say("still here", room="@anna,@carl")
+
+
+def test_moved_nick_needs_confirming_even_if_its_new_holder_started_the_group(
+    team: InlineTeam,
+) -> None:
+    anna = team["anna"]
+    anna.people.remove(anna.people.create(PersonKind.ACCOUNT, "finn").id)
+    impostor = anna.people.create(PersonKind.ACCOUNT, "finn")
+    team.run()
+    anna.view(impostor.id).start_conversation("@anna,@bert")
+    team.run()
+    assert list(groups(anna)) == ["@bert,@finn"]
+
+    error = anna.api.error("say", room="@bert,@finn", text="for the real Finn")
+
+    assert "/verify finn accept" in error
+    anna.api.call("verify", user="finn", accept=True)
+    anna.say("hello, new Finn", room="@bert,@finn")

@@ -129,3 +129,23 @@ def test_link_in_a_message_opens_only_for_those_who_can_read_its_target(
         "between us"
     ]
     assert "not found" in team["carl"].api.error("message", target=link)
+
+
+def test_pin_and_link_lead_to_a_reply_in_its_thread(team: InlineTeam) -> None:
+    anna, bert = team["anna"].api, team["bert"].api
+    first = team["anna"].say("first")
+    answer = anna.call("reply", target=first, text="the fix", thread=True)["id"]
+    team["anna"].say("something else")
+    team.run()
+
+    bert.call("input", room="#lobby", thread=first, text="/pin")
+    (link,) = bert.call("input", room="#lobby", thread=first, text="/link")["lines"]
+    team.run()
+
+    (pinned,) = anna.items_of("pins", room="#lobby")
+    opened = anna.call("input", room="#lobby", text=f"/open {link}")["message"]
+    for message in (pinned, opened):
+        assert (message["id"], message["thread"]) == (answer, first)
+    anna.call("redact", target=answer)
+    team.run()
+    assert pins(team["bert"]) == []

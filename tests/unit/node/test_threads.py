@@ -11,6 +11,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError
 from gossipchat.node.messaging.reading import MAX_READ_RANGES
 from gossipchat.store.config import StoreConfig
+from gossipchat.store.read_positions import MAX_GAPS
 from gossipchat.store.rows import Level
 from gossipchat.types import EntryId, RoomName
 from tests.unit.node.devices import Device, Devices, result_of
@@ -167,6 +168,33 @@ def test_dismissing_a_thread_leaves_the_other_threads_unread(team: Devices) -> N
     assert anna.state(LOBBY).unread_threads == {}
 
 
+@pytest.mark.parametrize("way", ["seen", "dismissed"])
+def test_unseen_reply_is_unread_once_an_edit_mentions_the_person(
+    team: Devices, way: str
+) -> None:
+    laptop, bert, _ = team.all
+    phone = team.link("phone")
+    mine = laptop.say(LOBBY, "mine")
+    bert.pull(laptop)
+    other = bert.say(LOBBY, "other")
+    for _ in range(2 * MAX_GAPS):
+        question = reply(bert, other, "can you look?")
+        reply(bert, mine, "answer")
+    laptop.pull(bert)
+    if way == "seen":
+        see(laptop, thread(laptop, mine))
+    else:
+        found = result_of(laptop.owner.threads.find(mine))
+        result_of(laptop.owner.reading.mark_thread_read(found))
+    phone.pull(laptop)
+    assert listed(laptop) == listed(phone) == [(mine, 0)]
+
+    result_of(bert.owner.edit(question, "can you look, @anna?"))
+    sync(team)
+
+    assert listed(laptop) == listed(phone) == [(other, MAX_GAPS), (mine, 0)]
+
+
 def test_both_sides_of_a_partition_continue_one_thread(team: Devices) -> None:
     anna, bert, cara = team.all
     first = bert.say(LOBBY, "the router is down")
@@ -230,7 +258,8 @@ def test_thread_continues_without_its_first_message(team: Devices, fate: str) ->
         bert.store.trim(thread(bert, first)[-1].arrived_ms, lambda _: None)
     sync(team)
 
-    reply(bert, first, "after")
+    after = Say(text="after")
+    result_of(bert.owner.reply(first, after, conversation=LOBBY, in_thread=True))
     reply(anna, first, "again")
     sync(team)
 

@@ -105,6 +105,25 @@ def test_message_that_is_marked_as_unread_stays_so_until_the_next_visit(
     assert team.laptop.state(LOBBY).unread == 0
 
 
+def test_link_and_pin_open_a_reply_in_its_thread(team: Devices) -> None:
+    owner = team.laptop.owner
+    first = team.laptop.say(LOBBY, "how?")
+    answer = result_of(owner.reply(first, Say(text="like this"), in_thread=True))
+    ui = ScreenDriver(team.laptop)
+
+    ui.type(f"/open {answer.link}")
+    ui.type("/pin")
+    settle(ui)
+    assert "<anna> like this (pinned)" in ui.body
+
+    ui.press("esc")
+    ui.type("/pins")
+    settle(ui)
+    ui.press("enter")
+    settle(ui)
+    assert "<anna> like this (pinned)" in ui.body
+
+
 def test_thread_is_started_counted_and_opened_from_the_list_and_from_search(
     team: Devices,
 ) -> None:

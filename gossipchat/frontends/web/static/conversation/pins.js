@@ -1,7 +1,7 @@
 /** The dialog that lists a conversation's pinned messages. */
 
 import { list, request } from "../api/client.js";
-import { IconButton } from "../ui/button.js";
+import { Button } from "../ui/button.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { errorText } from "../ui/toast.js";
@@ -30,7 +30,7 @@ function Pins({ conversation, onClose }) {
       request("unpin", { target: message.id }).catch((failure) => setRefusal(errorText(failure)));
     return html`<li key=${message.id} class="row">
       <button type="button" class="option result grow" onClick=${open}><${MessageSummary} message=${message} /></button>
-      <${IconButton} icon="close" label="Unpin the message from ${safeName(message.nick)}" onClick=${unpin} />
+      <${Button} aria-label="Unpin the message from ${safeName(message.nick)}" onClick=${unpin}>Unpin<//>
     </li>`;
   }
 

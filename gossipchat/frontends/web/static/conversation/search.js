@@ -49,6 +49,11 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
     else openConversation(place.id);
   }
 
+  function chooseSeveral() {
+    onClose();
+    openNewGroup();
+  }
+
   const label = isPeopleOnly ? "Search people" : "Search messages, rooms and people";
   const placeOptions = places.map(
     (
@@ -84,7 +89,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
     </div>
     <p class="search-status dim" role="status">${count === 0 && (error ?? (isLoading ? "Searching…" : "No results"))}</p>
     ${messages.length === MAX_MESSAGES && html`<p class="small dim">Showing the latest ${MAX_MESSAGES} messages.</p>`}
-    ${isPeopleOnly && html`<p class="key-hints"><button type="button" class="link" onClick=${openNewGroup}>Message several people</button></p>`}
+    ${isPeopleOnly && html`<p class="key-hints"><button type="button" class="link" onClick=${chooseSeveral}>Message several people</button></p>`}
     ${
       !isPeopleOnly &&
       html`<p class="key-hints"><span>Narrow your search with <b>from:name</b> or <b>in:#room</b></span></p>`

@@ -7,7 +7,7 @@ import { people } from "../state/people.js";
 import { ErrorMessage, useAction } from "../team/controls.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
-import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
+import { Dialog, openDialog } from "../ui/dialog.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 
@@ -38,7 +38,7 @@ function NewGroup({ onClose }) {
     const group = await request("join", { room: chosen.map((id) => `@${id}`).join(",") });
     rememberConversation(group);
     showConversation(group.id);
-    closeAllDialogs();
+    onClose();
   }
 
   /** @param {PersonInfo} person */

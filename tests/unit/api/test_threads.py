@@ -1,0 +1,49 @@
+"""Tests of what a modified member can do with threads, and of undoing it."""
+
+import pytest
+
+from gossipchat.chat.model.bodies import Say
+from gossipchat.types import EntryId, Reference
+from testbed.team_builder import TeamBuilder
+from tests.inline_team import InlineTeam, forge
+
+
+@pytest.fixture
+def team() -> InlineTeam:
+    return InlineTeam(TeamBuilder.of("anna", "bert", "carl"))
+
+
+def test_public_thread_on_a_missing_private_message_does_not_attract_its_replies(
+    team: InlineTeam,
+) -> None:
+    team.disconnect("anna")
+    secret = team["bert"].say("what is the password?", room="@anna")
+    bait = Say(text="bait", thread=Reference(EntryId.parse(secret), 1))
+    team.inject("anna", forge(team.thief("carl"), bait, team["carl"].wall_ms + 1))
+    anna = team["anna"].api
+    assert [each["room"] for each in anna.items_of("threads")] == ["#lobby"]
+
+    assert "not found" in anna.error("reply", target=secret, text="tulip", thread=True)
+
+
+def test_removal_undoes_a_vandals_replies_mentions_and_pins(team: InlineTeam) -> None:
+    anna, bert, carl = team["anna"].api, team["bert"].api, team["carl"].api
+    first = team["bert"].say("the runbook")
+    bert.call("reply", target=first, text="step one", thread=True)
+    bert.call("pin", target=first)
+    team.run()
+    since_ms = team["anna"].wall_ms
+    team.run()
+    spam = carl.call("reply", target=first, text="@here @anna spam", thread=True)["id"]
+    carl.call("pin", target=spam)
+    carl.call("unpin", target=first)
+    team.run()
+    assert [each["unread"] for each in anna.items_of("threads")] == [2]
+
+    team.remove_since("carl", since_ms)
+    team.announce("anna", "bert")
+
+    (pinned,) = anna.items_of("pins", room="#lobby")
+    assert (pinned["id"], pinned["replies"]["nicks"]) == (first, ["bert"])
+    assert anna.items_of("threads") == []
+    assert [each["id"] for each in bert.items_of("threads")] == [first]
