@@ -37,7 +37,7 @@ LOCAL_FIELDS = {
     # These describe a node's own copy of a file.
     *("url", "thumbnail_url", "status"),
 }
-PERSONAL_FIELDS = {"is_own", "is_mention", "is_self", "conversation"}
+PERSONAL_FIELDS = {"is_own", "is_mention", "is_self", "conversation", "do_not_disturb"}
 
 
 def without(value: Any, fields: set[str]) -> Any:
