@@ -70,13 +70,26 @@ def tail(
     session.print_stream(request, format_item)
 
 
+def _require_room_or_thread(
+    context: click.Context, parameter: click.Parameter, room: str | None
+) -> str | None:
+    """Report a missing room as a usage error, even if no node is running."""
+    if room is None and context.params.get("thread") is None:
+        raise click.MissingParameter(ctx=context, param=parameter, param_hint="'ROOM'")
+    return clean_text(context, parameter, room)
+
+
 @command(Section.MESSAGES, example="gossipchat history lobby --limit 100")
 @click.argument(
-    "room", required=False, callback=clean_text, shell_complete=complete_conversations
+    "room",
+    required=False,
+    callback=_require_room_or_thread,
+    shell_complete=complete_conversations,
 )
 @click.option(
     "--thread",
     metavar="ID",
+    is_eager=True,  # The room's callback reads it.
     callback=clean_text,
     help="Show the thread that this message starts or is in. ROOM is then optional.",
 )
@@ -109,8 +122,6 @@ def history(
 
     If the node is still fetching history, the command waits up to two seconds for them.
     """
-    if room is None and thread is None:
-        raise click.UsageError("Missing argument 'ROOM'.")
     request = schema.HistoryRequest(
         room=room, thread=thread, before=before, limit=limit, all=all_kinds
     )
