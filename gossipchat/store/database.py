@@ -327,9 +327,10 @@ SCHEMA = f"""
     -- The people who wrote or were mentioned in each thread, including its first
     -- message. The rows outlive those messages.
     CREATE TABLE followers (
-        person TEXT, conversation INTEGER, thread INTEGER, PRIMARY KEY (thread, person)
+        person TEXT, conversation INTEGER, thread INTEGER,
+        PRIMARY KEY (person, conversation, thread)
     ) STRICT, WITHOUT ROWID;
-    CREATE INDEX followers_by_person ON followers (person, conversation);
+    CREATE INDEX followers_by_thread ON followers (thread, person);
     CREATE TRIGGER thread_added AFTER INSERT ON threads BEGIN
         {_follow_first_message("thread = new.id")}
         INSERT INTO followers SELECT '{EVERYONE}', id, new.id FROM conversations

@@ -57,7 +57,7 @@ PLANTED_BUGS = {
     ),
     "repeats_a_message_after_a_restart": PlantedBug(
         SourceEdit(
-            "api/streams.py",
+            "api/message_streams.py",
             "self._cursor = since or 0",
             "self._cursor = since - 1 if since else 0",
         ),

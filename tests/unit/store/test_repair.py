@@ -24,6 +24,7 @@ from tests.unit.store.builders import (
     corrupt_batches,
     make_author,
     make_entry,
+    open_store,
     persist_request_with,
     wait_until,
 )
@@ -284,3 +285,23 @@ def test_salvage_skips_rows_with_the_wrong_column_type(tmp_path: Path) -> None:
         database.execute("INSERT INTO runs VALUES (3, NULL), (4, ?)", (batch.encoded,))
 
     assert salvaged_batches(path) == [batch]
+
+
+def test_tables_without_rowid_declare_their_primary_key_first(tmp_path: Path) -> None:
+    """
+    Otherwise SQLite 3.40, which Debian 12 has, reports a sound database as corrupt.
+
+    Its integrity check finds "NULL value" in such a table once the table has a row.
+    """
+    path = tmp_path / "chat.db"
+    with open_store(path):
+        pass
+
+    with closing(sqlite3.connect(path)) as database:
+        misplaced_columns = database.execute(
+            "SELECT tables.name, columns.name"
+            " FROM pragma_table_list tables, pragma_table_info(tables.name) columns"
+            " WHERE tables.wr AND columns.pk NOT IN (0, columns.cid + 1)"
+        ).fetchall()
+
+    assert misplaced_columns == []
