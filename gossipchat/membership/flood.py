@@ -80,8 +80,9 @@ def record_sender(
     """Record that a peer has sent us some claims, so that they are not sent back."""
     queue = state.flood.queue
     for item in items:
-        if item in queue:
-            queue[item].add(peer)
+        informed = queue.get(item)
+        if informed is not None:
+            informed.add(peer)
 
 
 def send_recent_claims(
@@ -172,7 +173,9 @@ def _record_claim(
     if member is not None:
         member.spread_at = now
     if isinstance(claim, Alive):
-        return claim if is_new_record or member is None else _short_alive(member, claim)
+        if is_new_record or member is None:
+            return claim
+        return _short_alive(member, claim.incarnation)
     if isinstance(claim, Suspect):
         is_paused = member is not None and member.is_paused
         kind = ClaimKind.PAUSED if is_paused else ClaimKind.SUSPECT
@@ -184,11 +187,11 @@ def _record_claim(
     )
 
 
-def _short_alive(member: MemberRecord, claim: Alive) -> ShortClaim:
+def _short_alive(member: MemberRecord, incarnation: int) -> ShortClaim:
     return ShortClaim(
         kind=ClaimKind.ALIVE,
-        name=claim.node,
-        incarnation=claim.incarnation,
+        name=member.name,
+        incarnation=incarnation,
         by=NO_NAME,
         checksum=member.checksum,
     )
@@ -196,7 +199,7 @@ def _short_alive(member: MemberRecord, claim: Alive) -> ShortClaim:
 
 def _current_claim(member: MemberRecord) -> ShortClaim:
     if member.state is State.ALIVE:
-        return _short_alive(member, member.as_alive())
+        return _short_alive(member, member.incarnation)
     if member.is_live:
         kind = ClaimKind.PAUSED if member.is_paused else ClaimKind.SUSPECT
     else:
@@ -226,10 +229,10 @@ def _send_queue(state: MembershipState, now: float) -> list[Effect]:
     """
     queue = state.flood.queue
     state.flood.is_scheduled = False
-    batch = dict(islice(queue.items(), MAX_CLAIMS))
+    batch = list(islice(queue.items(), MAX_CLAIMS))
     effects: list[Effect] = []
     for peer in list(state.links):
-        lacking = [item for item, informed in batch.items() if peer not in informed]
+        lacking = [item for item, informed in batch if peer not in informed]
         items = _suitable_for(state, peer, lacking)
         if items:
             if effects and state.pace.wait(ROUNDS, now) > 0:
@@ -238,10 +241,10 @@ def _send_queue(state: MembershipState, now: float) -> list[Effect]:
             effects.append(SendOverLinks(_build_frame(items), to=(peer,)))
             # The other peers come first next time.
             state.links[peer] = state.links.pop(peer)
-        for item in lacking:
-            batch[item].add(peer)
+        for _, informed in batch:
+            informed.add(peer)
 
-    for item, informed in batch.items():
+    for item, informed in batch:
         if informed.issuperset(state.links):
             del queue[item]
     return effects + _schedule(state, now)

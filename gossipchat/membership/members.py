@@ -169,6 +169,9 @@ class MemberRecord(Struct, eq=False):
     term: int = 0
     """The value that the member contributes to ``Members.digest`` by XOR, or 0 if the
     member is not live."""
+    checksum: int = -1
+    """A CRC-32 of ``address``, ``meta`` and ``vsn``, or -1 until they are all known.
+    Change those fields with ``set_record``, which keeps it up to date."""
 
     def __post_init__(self) -> None:
         """Compute the ring position."""
@@ -180,16 +183,17 @@ class MemberRecord(Struct, eq=False):
         Create this node's own record, with the next incarnation after its last run.
         """
         previous = node.counters.get("incarnation", 0)
-        return cls(
+        record = cls(
             name=node.name,
             address=node.address,
-            meta=encode_tags(node.tags),
             incarnation=previous % MAX_INCARNATION + 1,
             state=State.ALIVE,
             tags=dict(node.tags),
             key=node.key,
             serf_status=SerfStatus.ALIVE,
         )
+        record.set_record(node.address, encode_tags(node.tags), OUR_VSN)
+        return record
 
     @property
     def is_live(self) -> bool:
@@ -228,13 +232,13 @@ class MemberRecord(Struct, eq=False):
         """Whether the member accepts packets that start with a checksum."""
         return self.max_protocol >= CHECKSUM_PROTOCOL
 
-    @property
-    def checksum(self) -> int:
-        """
-        A CRC-32 of everything in an alive message except the name and incarnation.
-        """
-        host, port = self.address
-        return crc32(host.encode() + port.to_bytes(2) + bytes(self.vsn) + self.meta)
+    def set_record(self, address: Address, meta: bytes, vsn: Vsn) -> None:
+        """Set everything in an alive message except the name and incarnation."""
+        self.address = address
+        self.meta = meta
+        self.vsn = vsn
+        host, port = address
+        self.checksum = crc32(host.encode() + port.to_bytes(2) + bytes(vsn) + meta)
 
     def as_member(self) -> Member:
         """Return an immutable snapshot of the record, for use outside this package."""

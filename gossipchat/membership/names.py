@@ -400,6 +400,6 @@ def _rename(
     state.members.rename_local(name)
     if identity_tag:
         local.tags = {**local.tags, IDENTITY_TAG: identity_tag}
-        local.meta = encode_tags(local.tags)
+        local.set_record(local.address, encode_tags(local.tags), local.vsn)
     state.names.claimed_at = now
     return [Notify(change), local.notify_changed(None, "renamed")]

@@ -119,7 +119,7 @@ def change_tags(
     if meta == local.meta:
         return []
     local.tags = tags
-    local.meta = meta
+    local.set_record(local.address, meta, local.vsn)
     effects = raise_incarnation(state)
     effects.append(local.notify_changed(local.status, "tags changed"))
     return effects
@@ -134,9 +134,8 @@ def change_address(
     if (address, tags) == (local.address, local.tags) or state.has_left:
         return []
     reason = "route changed" if address == local.address else "moved"
-    local.address = address
     local.tags = tags
-    local.meta = encode_tags(tags)
+    local.set_record(address, encode_tags(tags), local.vsn)
     # The score reflects the path that this node has just left. It would otherwise slow
     # down the probes that show which members failed while the node was unreachable.
     state.health_score = 0

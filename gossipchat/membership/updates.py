@@ -371,9 +371,7 @@ def _copy_record(state: MembershipState, member: MemberRecord, claim: Alive) -> 
         member.rtt = None
         member.rtts = ()
         member.path_rtts = ()
-    member.address = claim.address
-    member.meta = claim.meta
-    member.vsn = claim.vsn
+    member.set_record(claim.address, claim.meta, claim.vsn)
     member.tags = read_tags(claim.meta) or {}
     state.members.set_key(member, verified_key(claim.meta, claim.node, state.label))
 

@@ -88,6 +88,9 @@ that has this version or any later one."""
 HANDSHAKE_CHUNK_BYTES = 2048
 """Size of the chunks in which data is passed to TLS until the peer is authenticated."""
 
+ED25519_KEY_TYPE = 1087
+"""OpenSSL's ``EVP_PKEY_ED25519``, for which pyOpenSSL has no constant."""
+
 DIAL_ATTEMPT_TIMEOUTS = (1.0, 1.0)
 """Timeouts in seconds for the first connection attempts of a dial. The attempt after
 those lasts until the handshake timeout. Starting over detects the end of a partition
@@ -1111,7 +1114,11 @@ def _accept_ed25519_certificate(
     ok: int,
 ) -> bool:
     """Accept any single Ed25519 certificate, regardless of its issuer and dates."""
-    return depth == 0 and certificate_key(certificate) is not None
+    # This runs twice per handshake, and ``certificate_key`` is slow.
+    try:
+        return depth == 0 and certificate.get_pubkey().type() == ED25519_KEY_TYPE
+    except crypto.Error:
+        return False
 
 
 def certificate_key(certificate: crypto.X509 | None) -> AuthorKey | None:

@@ -64,6 +64,8 @@ class RouteTag(Struct, frozen=True):
         """
         Parse a ``gc-route`` tag. A missing or malformed tag gives an empty result.
         """
+        if not text:
+            return cls()
         try:
             relays, lan, site = text.split(" ")[:3]
             return cls(

@@ -476,7 +476,7 @@ class ClockWarnings(Struct):
             case LinkLost(peer) if peer in self._offsets:
                 del self._offsets[peer]
                 self._update_warnings()
-            case MemberChanged():
+            case MemberChanged(member) if member.key in self._offsets or self._warnings:
                 # The link to a seed opens before the member list gives its name.
                 self._update_warnings()
 

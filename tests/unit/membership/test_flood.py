@@ -1,14 +1,15 @@
 """Tests for spreading claims over the links, and for the ceiling on that work."""
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.effects import LinkMade, SendOverLinks, Stalled
 from gossipchat.errors import UsageError
-from gossipchat.membership.events import Status
+from gossipchat.membership.events import AddressChanged, Status
 from gossipchat.membership.flood import REPLAY_PERIOD, ROUNDS
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
-from gossipchat.wire.memberlist import Alive, Message, encode
+from gossipchat.wire.memberlist import Alive, Message, decode, encode
 from gossipchat.wire.serf import JoinIntent
 from tests.unit.membership import builders as b
 from tests.unit.membership.builders import BOB, EVE, Harness, signed_alive
@@ -141,3 +142,22 @@ def test_frame_is_invalid_if_an_accusation_in_it_could_not_be_gossiped() -> None
 
     with pytest.raises(UsageError):
         encode_frame(Claims(short_claims=(claim,)))
+
+
+def test_node_recognizes_a_short_claim_about_itself_after_it_has_moved() -> None:
+    node = linked_node()
+    moved = node.handle(AddressChanged(b.address_of("elsewhere"), "")) + node.advance(0)
+    own_alive = decode(b.Effects(moved).frames(Claims)[0].messages[0])
+    assert isinstance(own_alive, Alive)
+    incarnation = own_alive.incarnation + 1
+    other = linked_node()
+    other_name = NodeName("carl")
+    other.receive(replace(own_alive, node=other_name))
+    other.advance(10)
+    other.receive(replace(own_alive, node=other_name, incarnation=incarnation))
+    (claim,) = other.advance(10).frames(Claims)[0].short_claims
+
+    vouching = Claims(short_claims=(replace(claim, name=own_alive.node),))
+    node.receive_frame(EVES_KEY, vouching)
+
+    assert node.incarnation(own_alive.node) == incarnation
