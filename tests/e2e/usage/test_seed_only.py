@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import pytest
 
-from testbed.lab import TRACEBACK, UP_LINE, CommandResult, Row, is_running
+from testbed.lab import TRACEBACK, UP_LINE, CommandResult, NodeProcess, Row, is_running
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.serf import SerfAgent, random_key
 from testbed.network.interfaces import HOST_INTERFACE
@@ -300,7 +300,10 @@ def test_node_that_the_seed_cannot_reach_never_reports_itself_healthy(
 
     def is_declared_dead() -> bool:
         assert not laptop.status()["healthy"]
-        return seed.status_of(name) in ("dead", "failed")
+        if isinstance(seed, NodeProcess):
+            # The node refutes at once over its own link, so polling would miss this.
+            return bool(seed.log_lines(f"'{name}' .* is dead"))
+        return seed.status_of(name) == "failed"
 
     wired.wait_for(is_declared_dead, "the seed declares the node dead")
     wired.assert_holds(lambda: not laptop.status()["healthy"], "it is unhealthy", 5)

@@ -376,7 +376,14 @@ def test_rooms_are_created_by_dialog_and_joined_from_room_list(scene: Scene) -> 
     assert conversation_of(anna, "#garden")["is_joined"]
 
     tab_to(ui, "Conversation options", backward=True)
-    keys(ui, Keys.ENTER, Keys.DOWN, Keys.ENTER)
+    keys(ui, Keys.ENTER)
+
+    def moves_down_to_leave() -> bool:
+        keys(ui, Keys.DOWN)
+        return ui.driver.switch_to.active_element.text == "Leave room"
+
+    ui.wait_for(moves_down_to_leave, "Leave room has the focus")
+    keys(ui, Keys.ENTER)
     ui.wait_for(lambda: "garden" not in ui.texts(".sidebar")[0], "the room is left")
     assert "#nowhere" not in [row["room"] for row in anna.stream("rooms")]
 
