@@ -83,24 +83,31 @@ def handle_intent(
     effects = state.serf.clock.witness(intent.ltime)
 
     member = state.members.get(intent.node)
-    is_staying = state.leave_phase is LeavePhase.STAYING
     if member is None:
         effects += _prune_reaped_member(state, intent)
         if not _buffer_intent(state, intent, now):
             return effects
+    elif _must_refute(state, intent):
+        return effects + broadcast_join(state)
     elif intent.ltime <= member.status_ltime:
         return effects
     elif isinstance(intent, JoinIntent):
         _apply_join_intent(state, member, intent)
-    elif member is state.local and is_staying:
-        # This node is not leaving, so refute the intent.
-        return effects + broadcast_join(state)
     else:
         effects += _apply_leave_intent(state, member, intent, now)
 
     if body is not None and state.broadcasts.fits(user_message(body)):
         effects.append(Spread(UserMessage(body)))
     return effects
+
+
+def _must_refute(state: MembershipState, intent: Intent) -> bool:
+    """Return whether an intent wrongly says that this node is leaving."""
+    if not isinstance(intent, LeaveIntent) or intent.node != state.local.name:
+        return False
+    # On a tie with our join intent, each member keeps whichever it received first.
+    is_current = intent.ltime >= state.local.status_ltime
+    return is_current and state.leave_phase is LeavePhase.STAYING
 
 
 def _broadcast(state: MembershipState, intent: Intent) -> list[Effect]:

@@ -120,6 +120,17 @@ def test_false_leave_intent_about_this_node_is_refuted_with_a_newer_join_intent(
     assert node.status(ME) is Status.ALIVE
 
 
+def test_leave_intent_that_ties_with_this_nodes_join_intent_is_refuted() -> None:
+    """An agent that applied the leave intent first ignores the join intent."""
+    node = b.idle_node(BOB)
+    node.receive(b.serf(LeaveIntent(50, ME)))
+    node.advance(9)
+
+    node.receive(b.serf(LeaveIntent(51, ME)))
+
+    assert set(node.advance(9).sent(UserMessage)) == {b.serf(JoinIntent(52, ME))}
+
+
 def test_forgetting_a_member_gossips_a_prune_intent() -> None:
     node = b.idle_node(BOB, EVE)
     node.receive(NEWER_JOIN_INTENT, dead(BOB))
