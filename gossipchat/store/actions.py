@@ -279,7 +279,7 @@ class ActionTable:
         return (decode_action(epoch, encoded) for epoch, encoded in rows)
 
     def rule_changes(self, room: Conversation) -> Iterator[ChatMessage]:
-        """Yield the changes that moderators have made to a room, and that count."""
+        """Yield a room's rule changes that were made with authority."""
         rows = self._database.execute(
             "SELECT epoch, message FROM actions INDEXED BY rules"
             " WHERE is_rule AND verdict > 0 AND room = ? AND authority IS NOT ?",

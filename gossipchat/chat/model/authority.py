@@ -77,7 +77,7 @@ class ActionVerdict(IntEnum):
 
     @property
     def counts(self) -> bool:
-        """Whether the action has an effect for now."""
+        """Whether the action currently has an effect."""
         return self > ActionVerdict.VOID
 
 
