@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import sqlite3
 from collections.abc import Iterable
@@ -20,7 +21,7 @@ from gossipchat.errors import (
 from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.store.migrations import FIRST_VERSION, MIGRATIONS, migrate
-from gossipchat.system.platforms import restrict_to_owner, sync_directory
+from gossipchat.system.platforms import free_bytes, restrict_to_owner, sync_directory
 from gossipchat.types import AuthorKey, Reference
 
 APPLICATION_ID = 0x67636874
@@ -739,6 +740,10 @@ def stat_file(path: Path, suffix: str) -> os.stat_result:
 
 # --- Error messages -------------------------------------------------------------------
 
+MIN_FREE_BYTES = 64 * 1024
+"""Free space below which a disk counts as full. Small writes occasionally succeed on a
+full disk, which would otherwise make health checks flap."""
+
 DELETED_MESSAGE = (
     "{path} was deleted or moved while the node was running, so new messages cannot be"
     " saved: put the file back, or restart the node"
@@ -773,6 +778,8 @@ def to_store_error(exc: Exception, path: Path) -> StoreError:
         return exc
     if isinstance(exc, DecodeError):
         return corruption_error(path, str(exc))
+    if _is_due_to_full_disk(exc, path):
+        return StoreError(ERROR_MESSAGES[sqlite3.SQLITE_FULL].format(path=path))
     if isinstance(exc, OSError):
         reason = exc.strerror or exc
         return StoreError(_UNWRITABLE_MESSAGE.format(path=path, reason=reason))
@@ -783,6 +790,23 @@ def to_store_error(exc: Exception, path: Path) -> StoreError:
         template = ERROR_MESSAGES[code]
         return StoreError(template.format(path=path, reason="permission denied"))
     return StoreError(f"{path}: {exc}")
+
+
+def has_free_space(path: Path) -> bool:
+    """Return whether the disk has ``MIN_FREE_BYTES`` available, or True if unknown."""
+    try:
+        return free_bytes(path.parent, include_reserved=True) >= MIN_FREE_BYTES
+    except OSError:
+        return True
+
+
+def _is_due_to_full_disk(exc: Exception, path: Path) -> bool:
+    if isinstance(exc, OSError):
+        return exc.errno in (errno.ENOSPC, errno.EDQUOT)
+    # SQLite reports these if it cannot create or grow a file other than the database
+    # and the WAL, such as the WAL's index.
+    is_ambiguous = error_code(exc) in (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
+    return is_ambiguous and not has_free_space(path)
 
 
 def corruption_error(path: Path, detail: str) -> StoreCorruptError:

@@ -65,7 +65,6 @@ from gossipchat.store.tables import (
     trim_members,
     write_fact,
 )
-from gossipchat.system.platforms import free_bytes
 from gossipchat.types import AuthorKey
 
 T = TypeVar("T")
@@ -90,10 +89,6 @@ BYTES_PER_FACT = 500
 
 PROBE_INTERVAL = 5.0
 """Seconds between test writes after a failure, if there is nothing else to write."""
-
-MIN_FREE_BYTES = 64 * 1024
-"""Free space that is required before the store recovers from a failure. Small writes
-occasionally succeed on a full disk, which would otherwise make health checks flap."""
 
 IDLE_INDEX_DELAY = 1.0
 """Seconds without a write after which the remaining entries are indexed for search."""
@@ -697,7 +692,7 @@ class Store:
 
         written = self._tables.written_bytes - written_before
         self._bytes_until_checkpoint -= WAL_BYTES_PER_COMMIT + written
-        if self.failure and has_changes and _has_free_space(self.path):
+        if self.failure and has_changes and database.has_free_space(self.path):
             self.failure = ""
         return results
 
@@ -994,14 +989,6 @@ class Store:
         if self._was_deleted():
             return StoreError(database.DELETED_MESSAGE.format(path=self.path))
         return to_store_error(exc, self.path)
-
-
-def _has_free_space(path: Path) -> bool:
-    """Return whether the disk has ``MIN_FREE_BYTES`` available, or True if unknown."""
-    try:
-        return free_bytes(path.parent, include_reserved=True) >= MIN_FREE_BYTES
-    except OSError:
-        return True
 
 
 def _jittered(amount: int) -> int:

@@ -167,3 +167,20 @@ def test_node_refuses_to_start_on_a_read_only_disk(lab: Lab, disk: Path) -> None
     subprocess.run(["mount", "-o", "remount,bind,rw", disk], check=True)
     sick.restart()
     assert sick.ids() == [first_id]
+
+
+def test_node_that_cannot_start_on_a_full_disk_says_that_it_is_full(
+    lab: Lab, disk: Path
+) -> None:
+    sick = lab.start("sick")
+    first_id = sick.say("before")
+    sick.stop()
+    filler = fill(disk)
+
+    result = lab.run(*sick.command())
+
+    assert result.returncode == 1
+    assert "is full: free some space" in result.last_line
+    filler.unlink()
+    sick.restart()
+    assert sick.ids() == [first_id]
