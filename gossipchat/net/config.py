@@ -119,6 +119,14 @@ class ProxyConfig:
         except UsageError:
             return None
 
+    @classmethod
+    def is_environment_unusable(cls, environment: Mapping[str, str]) -> bool:
+        """
+        Return whether ``HTTPS_PROXY`` is set, but ``from_environment`` ignores it.
+        """
+        is_set = bool(_get_variable(environment, "https_proxy"))
+        return is_set and cls.from_environment(environment) is None
+
     def excludes(self, host: str) -> bool:
         """Return whether ``NO_PROXY`` covers a host name or an IP address."""
         return any(_matches(host.lower(), entry) for entry in self.exclusions)

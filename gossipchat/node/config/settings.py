@@ -50,6 +50,9 @@ TABLES = ("membership", "replication", "chat", "store", "files", "net")
 Users can set the fields of that package's config class that declare a minimum value.
 The other fields exist for tests and benchmarks."""
 
+CHAT_TABLES = ("chat", "store", "files")
+"""The tables that a node without chat does not read."""
+
 EVENT_TYPES = (
     "member-join",
     "member-leave",
@@ -562,6 +565,29 @@ class NodeSettings:
         is_team = self.data_dir and is_in_team(self.data_dir)
         has_key = self.keyring_file or self.initial_key or is_team
         return not (self.open or is_loopback(self.listen[0]) or has_key)
+
+    def ignored_settings(self) -> list[str]:
+        """Return a warning for each setting that another one makes ineffective."""
+        irc = {"--irc-guests": self.irc_guests, "[irc]": self.irc_config}
+        web = {"--web-url": self.web_url}
+        chat = {
+            "--nick": self.nick,
+            "--irc": self.irc not in (None, "none"),
+            "--web": self.web not in (None, "none"),
+            **{f"[{table}]": self.overrides.get(table) for table in CHAT_TABLES},
+        }
+        rules: list[tuple[str, bool, Mapping[str, object]]] = [
+            ("with --no-chat", self.no_chat, {**chat, **irc, **web}),
+            ("with --irc none", self.irc == "none", irc),
+            ("with --web none", self.web == "none", web),
+            ("without --rpc-addr", not self.rpc_addr, {"--rpc-auth": self.rpc_auth}),
+        ]
+        return [
+            f"{name} has no effect {condition}"
+            for condition, applies, values in rules
+            for name, value in values.items()
+            if applies and value
+        ]
 
     def require_key(self) -> None:
         """Raise ``RefusedError`` if the node must not start without a key."""

@@ -7,6 +7,7 @@ database and sockets only in ``startService``.
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, replace
@@ -19,6 +20,7 @@ from twisted.logger import ILogObserver, Logger
 
 from gossipchat.errors import AddressUnavailableError, GossipChatError, UsageError
 from gossipchat.net.addresses import resolve_local_addresses
+from gossipchat.net.config import ProxyConfig
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.config.settings import (
     ALL_INTERFACES,
@@ -144,7 +146,7 @@ class MemberService(Service):
         is_team = is_in_team(configured.data)
         if not is_team:
             self._save_initial_key()
-        self._warn_of_unsupported_keys(configured)
+        self._warn_of_ignored_settings(configured)
         has_cluster = is_team or configured.open or configured.keyring_file is not None
         is_waiting = self._process.awaits_team and not has_cluster
         if is_waiting:
@@ -187,7 +189,14 @@ class MemberService(Service):
                 " file to use encrypt_key instead"
             )
 
-    def _warn_of_unsupported_keys(self, settings: NodeSettings) -> None:
+    def _warn_of_ignored_settings(self, settings: NodeSettings) -> None:
+        for text in settings.ignored_settings():
+            self._warn_at_startup(text)
+        if settings.proxy is None and ProxyConfig.is_environment_unusable(os.environ):
+            self._warn_at_startup(
+                "HTTPS_PROXY has no effect, because it is not of the form"
+                " http://[USER:PASSWORD@]HOST:PORT"
+            )
         if settings.unsupported_keys:
             self._warn_at_startup(
                 "these keys of the Serf configuration are not supported, and have no"
