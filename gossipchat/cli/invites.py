@@ -6,6 +6,7 @@ Creating, joining or leaving a team restarts the node.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -15,6 +16,7 @@ import click
 from msgspec.structs import replace
 
 from gossipchat.api import schema
+from gossipchat.cli.parameters import clean_text
 from gossipchat.client.connection import Client, connect
 from gossipchat.client.formatting import escape_controls, format_time
 from gossipchat.errors import (
@@ -40,9 +42,15 @@ Move that file to a safe place off this computer, such as a password manager. Yo
 it if this computer is lost or stolen, and anyone who has it can take over the team.
 """
 
+SERVER_ADVICE = """\
+The team needs no server while everyone is on the same network. Add one when someone
+works elsewhere, or wants to use a phone while their computer is off: run
+`gossipchat server run` on a host with a public address.
+"""
+
 LOCAL_CODE = (
-    "The code works only on this network, because no member with a public address is"
-    " online. To invite someone elsewhere, see docs/how-to/connect-remote-members.md."
+    "The code works only on this network. To invite someone elsewhere, add a server"
+    " (`gossipchat server run`), or check that yours is online."
 )
 
 LEAVE_TEAM = (
@@ -71,13 +79,17 @@ def create_invite(
     with _connect_or_start(data_dir, node_options, stop_when_idle=False) as (client, _):
         with suppress(NoTeamError):
             invite = client.request(request)
+            if team_name:
+                _tell("Warning: --team has no effect, because you already have a team.")
             _print_warnings(client)
             return invite
         if not assume_yes:
             _confirm(CREATE_TEAM, "gossipchat invite --yes")
+            _ask_for_name(client, has_nick=_has_nick_option(node_options))
         team = client.request(schema.CreateTeamRequest(name=team_name))
         _wait_for_restart(client)
         _tell(RECOVERY_KEY_ADVICE.format(name=team.name, path=team.recovery_key_path))
+        _tell(SERVER_ADVICE)
         return client.request(request)
 
 
@@ -106,7 +118,8 @@ def accept_invite(
     """
     Say what an invite code does, use it, and wait for the node to restart as a member.
 
-    The user is asked to agree only if standard input is a terminal.
+    The user is asked to agree, and for their name, only if standard input is a
+    terminal.
 
     Returns:
         The node that was started for this, or None if one was already running.
@@ -118,6 +131,10 @@ def accept_invite(
         if not assume_yes and sys.stdin.isatty():
             default = not preview.is_for_device
             click.confirm("Continue?", default=default, abort=True, err=True)
+            if not preview.is_for_device:
+                _ask_for_name(client, has_nick=request.nick is not None)
+        if preview.is_for_device and request.nick is not None:
+            _tell("Warning: --nick has no effect, because this code links a device.")
         request = replace(request, expect=preview.text, leave_team=assume_yes)
         try:
             joined = _follow(client, request)
@@ -146,6 +163,41 @@ def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
     return result
 
 
+def _ask_for_name(client: Client, *, has_nick: bool) -> None:
+    """
+    Ask a user who has no display name for one, and offer a nick that matches it.
+
+    Args:
+        client: The connection to the user's node.
+        has_nick: Whether the user has chosen a nick on the command line.
+    """
+    if client.hello.person is None:
+        return  # The node runs without chat.
+    people = list(client.stream(schema.PeopleRequest()))
+    person = next(person for person in people if person.is_self)
+    while not person.name:
+        name = _prompt("What's your name? (Press Enter to skip)", default="")
+        if not name:
+            return
+        words = re.findall(r"[^\s,!@*?~#&:]+", name.lower())
+        nick = None
+        if words and not has_nick and person.handle.lower() not in words:
+            nick = _prompt(f"Your nick, for mentions [{words[0]}]", default=words[0])
+        try:
+            person = client.request(schema.NickRequest(nick=nick, name=name))
+        except UsageError as exc:
+            _tell(f"Error: {exc}")
+
+
+def _has_nick_option(node_options: Sequence[str]) -> bool:
+    return any(option.partition("=")[0] == "--nick" for option in node_options)
+
+
+def _prompt(question: str, *, default: str) -> str:
+    answer = click.prompt(question, default=default, show_default=False, err=True)
+    return (clean_text(None, None, answer) or "").strip()
+
+
 def _warn_founder(client: Client) -> None:
     rooms = client.stream(schema.PrivateRoomsRequest())
     if founded := ", ".join(room.room for room in rooms if room.needs_you):
@@ -160,7 +212,7 @@ def _follow(client: Client, request: schema.AcceptRequest) -> schema.JoinProgres
     """Report the progress of a preview or a join, and return its outcome."""
     for progress in client.stream(request):
         if progress.stage is schema.JoinStage.WAITING:
-            _tell(f"{progress.text} Press Ctrl-C to cancel.")
+            _tell(f"{progress.text}\n(Still trying. Press Ctrl-C to cancel.)")
         elif progress.stage is not schema.JoinStage.CONNECTING:
             return progress
     raise RefusedError(

@@ -28,6 +28,9 @@ VIRTUAL_INTERFACE_PREFIXES = (
 )
 """Name prefixes of the bridges that lead only to this host's containers and VMs."""
 
+ANY_ADDRESS = Address("::", 0)
+"""The wildcard that covers every interface in both IP versions."""
+
 DISCARD_PORT = 9
 """Placeholder port for route lookups, which never send a packet."""
 
@@ -222,6 +225,22 @@ def interfaces_for(bound: str) -> list[NetworkInterface]:
             if is_accepted and is_usable:
                 interfaces.setdefault((interface.index, ip.version), interface)
     return list(interfaces.values())
+
+
+def external_addresses(bound: Address) -> list[Address]:
+    """Return the addresses at which other hosts can reach a listening socket."""
+    return [
+        Address(interface.host, bound.port)
+        for interface in interfaces_for(bound.host)
+        if not interface.name.startswith(VIRTUAL_INTERFACE_PREFIXES)
+    ]
+
+
+def is_ipv6_only() -> bool:
+    """Return whether this host is on a network, but can use only IPv6 there."""
+    ips = [ipaddress.ip_address(each.host) for each in external_addresses(ANY_ADDRESS)]
+    # Some systems assign themselves a link-local address if there is no DHCP server.
+    return {ip.version for ip in ips if not ip.is_link_local} == {6}
 
 
 def _running_interfaces() -> Iterator[NetworkInterface]:

@@ -14,8 +14,13 @@ A node without the key gets no response. Replaying a beacon gains an attacker no
 because members contact the address inside the beacon and not its sender.
 
 In a team, the key for beacons is derived from the team's ID, so it never changes.
+
+A device that has only an invite code uses beacons too, to find an inviter whose address
+has changed. Its beacons have port 0 and a key that is derived from the code, and the
+inviter answers them with a beacon under the same key.
 """
 
+import hmac
 import ipaddress
 import socket
 import struct
@@ -33,7 +38,12 @@ from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from gossipchat.errors import DecodeError
-from gossipchat.net.addresses import NetworkInterface, interfaces_for, udp_socket
+from gossipchat.net.addresses import (
+    ANY_ADDRESS,
+    NetworkInterface,
+    interfaces_for,
+    udp_socket,
+)
 from gossipchat.net.connections import NetContext
 from gossipchat.net.transport import UdpPort
 from gossipchat.system.platforms import IS_WINDOWS
@@ -133,11 +143,14 @@ class Discovery(Struct):
     """Returns the keys of the other live members, with None for each Serf agent."""
     join: Callable[[Address], object]
     """Joins the cluster through the node at an address."""
+    invite_keyring: Callable[[], KeyRing | None] = lambda: None
+    """Returns the key with which invited devices look for this node, if any may."""
     _ports: dict[NetworkInterface, UdpPort | None] = field(default_factory=dict)
     """The multicast port of each interface, or None if it could not be opened."""
     _group_heard_at: dict[NetworkInterface, float] = field(default_factory=dict)
     """When this node or a live member last sent a beacon on each interface."""
     _pending_joins: set[Address] = field(default_factory=set)
+    _pending_answers: set[NetworkInterface] = field(default_factory=set)
     _interval: float = 0.0
     """Seconds between the last beacon and the next, or 0 if the backoff was reset."""
 
@@ -213,19 +226,24 @@ class Discovery(Struct):
 
     def _send_beacons(self, interfaces: list[NetworkInterface]) -> None:
         for interface in interfaces:
-            port = self._ports[interface]
-            if port is None:
-                continue
             self._group_heard_at[interface] = self.net.reactor.seconds()
             address = self.advertise or Address(interface.host, self.bound.port)
-            beacon = Beacon(key=self.net.key, address=address)
-            datagram = beacon.encrypt(self.keyring, self.net.label)
-            try:
-                port.socket.sendto(datagram, group_address(interface))
-            except OSError as exc:  # There is no need to retry, since beacons repeat.
-                self.net.record_send_result(interface.host, exc.errno)
-            else:
-                self.net.record_send_result(interface.host, None)
+            self._send_beacon(interface, address, self.keyring)
+
+    def _send_beacon(
+        self, interface: NetworkInterface, address: Address, keyring: KeyRing
+    ) -> None:
+        port = self._ports.get(interface)
+        if port is None:
+            return
+        beacon = Beacon(key=self.net.key, address=address)
+        datagram = beacon.encrypt(keyring, self.net.label)
+        try:
+            port.socket.sendto(datagram, group_address(interface))
+        except OSError as exc:  # There is no need to retry, since beacons repeat.
+            self.net.record_send_result(interface.host, exc.errno)
+        else:
+            self.net.record_send_result(interface.host, None)
 
     def _handle_beacon(
         self, interface: NetworkInterface, datagram: bytes, source: object
@@ -233,7 +251,8 @@ class Discovery(Struct):
         try:
             beacon = Beacon.decrypt(datagram, self.keyring, self.net.label)
         except DecodeError:
-            return  # This is not an error, since other clusters may share the LAN.
+            self._answer_invited_device(interface, datagram)
+            return
         live_keys = self.live_keys()
         if beacon.key in live_keys:
             self._group_heard_at[interface] = self.net.reactor.seconds()
@@ -250,6 +269,55 @@ class Discovery(Struct):
         self.net.call_later(JOIN_COOLDOWN, self._pending_joins.remove, beacon.address)
         if beacon.key not in self.live_keys():
             self.join(beacon.address)
+
+    def _answer_invited_device(
+        self, interface: NetworkInterface, datagram: bytes
+    ) -> None:
+        keyring = self.invite_keyring()
+        if keyring is None or interface in self._pending_answers:
+            return
+        try:
+            beacon = Beacon.decrypt(datagram, keyring, self.net.label)
+        except DecodeError:
+            return  # This is not an error, since other clusters may share the LAN.
+        if beacon.address.port == ANY_ADDRESS.port:
+            self._pending_answers.add(interface)
+            self.net.call_later(JOIN_COOLDOWN, self._pending_answers.remove, interface)
+            address = Address(interface.host, self.bound.port)
+            self._send_beacon(interface, address, keyring)
+
+
+def invite_keyring(inviter: bytes) -> KeyRing:
+    """Derive the key for the beacons of an invite, from the inviter's fingerprint."""
+    return KeyRing([hmac.digest(inviter, b"gossipchat invite beacon 1", "sha256")])
+
+
+async def search_for_inviter(
+    net: NetContext, inviter: bytes, on_found: Callable[[Address], None]
+) -> None:
+    """
+    Look for an inviter on every LAN of this host, until the coroutine is canceled.
+
+    Args:
+        net: The transport of the invited device.
+        inviter: The fingerprint in the invite code.
+        on_found: Called with the address in each answer, which is not authenticated.
+    """
+
+    def handle_address(address: Address) -> None:
+        # Another invited device may be searching too.
+        if address.port != ANY_ADDRESS.port:
+            on_found(address)
+
+    discovery = Discovery(
+        net=net,
+        keyring=invite_keyring(inviter),
+        bound=ANY_ADDRESS,
+        advertise=None,
+        live_keys=list,
+        join=handle_address,
+    )
+    await discovery.run()
 
 
 def group_address(

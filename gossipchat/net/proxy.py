@@ -271,6 +271,12 @@ class _Tunnel(Protocol, ClientFactory):
 
 def describe_connect_error(reason: Failure) -> str:
     """Return the operating system's description of a failure to connect, if any."""
-    code = getattr(reason.value, "osError", None)
-    # Unlike os.strerror, this also knows the codes of Windows sockets.
-    return formatError(code) if isinstance(code, int) else str(reason.value)
+    exc: Any = reason.value
+    code = getattr(exc, "osError", None)
+    if isinstance(code, int):
+        # Unlike os.strerror, this also knows the codes of Windows sockets.
+        return str(formatError(code))
+    # If an ICMP error ends the attempt, Twisted wraps a Failure that has no details.
+    if any(isinstance(argument, Failure) for argument in exc.args):
+        return "the network rejected the connection"
+    return str(exc)

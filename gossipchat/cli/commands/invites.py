@@ -76,8 +76,9 @@ def invite(
     """
     Print a single-use code that lets someone join your team.
 
-    If you have no team, one is created. If no node is running, one is started with the
-    NODE OPTIONS (see `gossipchat help node`), and runs until `gossipchat stop`.
+    If you have no team, one is created, and you are asked for your name. If no node is
+    running, one is started with the NODE OPTIONS (see `gossipchat help node`), and runs
+    until `gossipchat stop`.
 
     The code contains no cluster key, and works only while this node is running. Only
     the owner and admins can invite people, and only on their primary device. Anyone can
@@ -145,8 +146,9 @@ def accept(
     Join a team with an invite code and start chatting.
 
     The code is read from standard input. The command first says whether it adds you as
-    a new person, or makes this computer someone's device. If the inviter is offline,
-    this waits for them. Next time, you only need to run `gossipchat chat`.
+    a new person, or makes this computer someone's device. On a terminal, it asks for
+    your name. If the inviter is offline, this waits for them. Next time, you only need
+    to run `gossipchat chat`.
 
     The node starts over with a new identity and an empty history, and its earlier data
     is moved to DIR/former. If the command fails, for example because the nick is taken,

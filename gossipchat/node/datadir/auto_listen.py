@@ -22,7 +22,7 @@ from typing import Annotated, Literal
 from msgspec import Meta, Struct
 
 from gossipchat.errors import StoreError, UsageError
-from gossipchat.net.addresses import canonical_ip, resolve_blocking
+from gossipchat.net.addresses import canonical_ip, is_ipv6_only, resolve_blocking
 from gossipchat.node.config.options import HostPort
 from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
 from gossipchat.node.datadir.data_dir import read_json, write_json
@@ -88,6 +88,8 @@ def plan_listen_address(
         host = "::1"
     else:
         host = "127.0.0.1"
+    if host == ALL_INTERFACES and is_ipv6_only():
+        host = "::"
 
     # An advertised port is normally forwarded to the default port, so the node cannot
     # use any other.

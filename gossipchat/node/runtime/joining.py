@@ -49,6 +49,7 @@ class Joining:
 
     Attributes:
         seeds: Starts and retries the joins.
+        discovery: Finds members on the LAN. It is None if that is turned off.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class Joining:
         self._resources = resources
         self._joined = joined
         self._other_seeds = set(settings.seeds)
+        self.discovery: Discovery | None = None
         self.seeds = Seeds(
             reactor=self._reactor,
             resolve=self._resolve_seed,
@@ -115,7 +117,7 @@ class Joining:
                 # been offline may not have the current cluster key.
                 keyring = KeyRing([team_key(team.machine.roster.team.id, b"beacon")])
                 join = partial(self._respond_to_beacon, team)
-            discovery = Discovery(
+            self.discovery = Discovery(
                 net=self._transport,
                 keyring=keyring,
                 bound=self._local.bound,
@@ -125,7 +127,7 @@ class Joining:
                 live_keys=self._peer.membership.live_keys,
                 join=join,
             )
-            self._resources.add_job(discovery.run)
+            self._resources.add_job(self.discovery.run)
         elif self._settings.discover:
             raise RefusedError(
                 "members cannot discover each other without a shared key; create one"

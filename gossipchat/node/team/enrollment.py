@@ -214,7 +214,7 @@ class Enrollment:
         self._require_free_to_join(code, may_leave=True)
         transport = self._node.transport
         key = derive_device_key(transport.identity, code)
-        client = JoinClient(net=transport, code=code, on_waiting=on_waiting)
+        client = self._join_client(code, on_waiting)
         with self._exclusively():
             offer = await client.request(partial(inquire, key), JoinOffer)
         return InviteEffect(
@@ -258,7 +258,7 @@ class Enrollment:
         encryption_key = derive_encryption_key(
             read_encryption_key(self._data_dir), code
         )
-        client = JoinClient(net=transport, code=code, on_waiting=on_waiting)
+        client = self._join_client(code, on_waiting)
 
         with self._exclusively():
             offer = await client.request(partial(inquire, key), JoinOffer)
@@ -324,6 +324,16 @@ class Enrollment:
                 self._write_owner(staging, owner, self._owner_name())
             self._restart(is_alone=True)
         return Departure(needs_removal=needs_removal, former_data=former_data)
+
+    def _join_client(
+        self, code: JoinCode, on_waiting: Callable[[str], None]
+    ) -> JoinClient:
+        return JoinClient(
+            net=self._node.transport,
+            code=code,
+            on_waiting=on_waiting,
+            may_search_lan=self._configured.discover is not False,
+        )
 
     # --- Checks -----------------------------------------------------------------------
 

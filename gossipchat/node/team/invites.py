@@ -8,7 +8,6 @@ told why it no longer works.
 
 import os
 from collections.abc import Callable, Set
-from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
@@ -18,7 +17,6 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.errors import (
-    AddressUnavailableError,
     DecodeError,
     GossipChatError,
     NoReachableMemberError,
@@ -29,8 +27,9 @@ from gossipchat.errors import (
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.membership.events import Status
-from gossipchat.net.addresses import choose_advertise_address
+from gossipchat.net.addresses import external_addresses
 from gossipchat.net.connections import wall_ms
+from gossipchat.net.discovery import invite_keyring
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.config.settings import TEAM_DIRECTORY, is_loopback
 from gossipchat.node.datadir.data_dir import write_json
@@ -58,6 +57,7 @@ from gossipchat.team.join_messages import (
 )
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import MAX_INVITE_REPLY_BYTES
+from gossipchat.wire.keyring import KeyRing
 
 log = Logger()
 
@@ -230,6 +230,12 @@ class InviteManager:
 
     # --- The joiner's requests --------------------------------------------------------
 
+    def beacon_keyring(self) -> KeyRing | None:
+        """Return the key with which invited devices look for us on the LAN, if any."""
+        if not self.open_invites():
+            return None
+        return invite_keyring(fingerprint_of(self._member.key))
+
     async def respond(self, payload: bytes) -> bytes:
         """
         Decide on a request from a device that wants to join, and encrypt the response.
@@ -351,7 +357,7 @@ class InviteManager:
         return Inviter(roster=team.roster, key=key, person=team.person)
 
     def _addresses(self) -> tuple[Address, ...]:
-        """Return the addresses to put in an invite code: ours, then other members'."""
+        """Return the addresses to put in an invite code, most useful first."""
         member = self._member
         # Include loopback addresses only if this node itself listens on loopback.
         allows_loopback = is_loopback(member.bound.host)
@@ -362,13 +368,11 @@ class InviteManager:
             and other.key not in (None, member.key)
             and not other.address.is_relayed
         ]
-        others.sort(key=lambda address: address.is_private or address.is_loopback)
-        # The address of a relayed node still works on its own LAN.
-        candidates = [member.address, *others]
-        if member.settings.advertise is not None:
-            # Many routers do not forward their public port for hosts on their own LAN.
-            with suppress(AddressUnavailableError):
-                candidates.append(choose_advertise_address(member.bound))
+        public = [each for each in others if not (each.is_private or each.is_loopback)]
+        # The advertised address is not enough, even on our own LAN. It may belong to a
+        # VPN, or to a router that does not forward its public port for local hosts.
+        local = external_addresses(member.bound)
+        candidates = [member.address, *public, *local, *others]
         usable = [
             address
             for address in dict.fromkeys(candidates)

@@ -1,17 +1,21 @@
 """Send a joining device's messages to its inviter, and retry until it responds."""
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from msgspec import Struct
-from twisted.internet.defer import Deferred, DeferredList
+from msgspec import Struct, field
+from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 
 from gossipchat.errors import DecodeError, PeerError, RefusedError
+from gossipchat.net.addresses import ANY_ADDRESS, external_addresses
 from gossipchat.net.connections import NetContext
+from gossipchat.net.discovery import search_for_inviter
 from gossipchat.net.joins import send_invite_query
-from gossipchat.team.join_code import JoinCode
+from gossipchat.team.join_code import MAX_CODE_ADDRESSES, JoinCode
 from gossipchat.team.join_messages import (
     DenialReason,
     InviterMessage,
@@ -21,6 +25,8 @@ from gossipchat.team.join_messages import (
 )
 from gossipchat.types import Address
 from gossipchat.wire.frames import InviteDelivery, InviteQuery, InviteReply
+
+log = Logger()
 
 T = TypeVar("T", bound=InviterMessage)
 
@@ -58,23 +64,49 @@ DENIALS = {
     ),
 }
 
-INVITER_OFFLINE = "The inviter is offline. Waiting for their node to come back."
+# Each explanation of a delay has two sentences: the problem, and the next step.
 
-PRIVATE_ADDRESSES = (
-    " The code has only private addresses, so it works only on the inviter's network."
-    " From elsewhere, ask for a new code once a node in the team has a public address."
-    " To make this host that node, join through an SSH tunnel: see"
-    ' "Add a server to an existing team" in docs/how-to/connect-remote-members.md.'
+INVITER_OFFLINE = (
+    "The inviter is offline. Ask them to start gossipchat, and joining will continue."
 )
 
-_PROBLEMS = {
-    InviteDelivery.BUSY: "is getting too many requests",
-    InviteDelivery.UNKNOWN_INVITER: "is not in the inviter's team",
-}
+NO_NETWORK = "This computer is not on a network. Connect it, and joining will continue."
+
+NO_COMMON_IP_VERSION = (
+    "The code has only IPv{theirs} addresses, and this computer cannot use IPv{theirs}."
+    " Switch to another network, or ask for a new code from a node that has an"
+    " IPv{ours} address and runs with --listen [::]:7946."
+)
+
+PRIVATE_ADDRESSES = (
+    "Cannot reach the inviter at {addresses}, so they are offline or on another"
+    " network. Ask them to start gossipchat on your network, or to add a server to the"
+    " team and send you a new code."
+)
+
+PUBLIC_ADDRESSES = (
+    "Cannot reach the team at {addresses}. Ask the inviter to check that gossipchat is"
+    " running there, and that no firewall blocks the port."
+)
+
+PROXY_FAILED = (
+    "Cannot reach the team: {error}. Check your proxy settings (HTTPS_PROXY), and ask"
+    " the inviter whether their server is running."
+)
+
+BUSY = "The team is getting too many requests. Wait, and joining will continue."
+
+WRONG_TEAM = (
+    "The computer at {addresses} is not in the inviter's team. Ask for a new code."
+)
 
 
-class _InviterOfflineError(PeerError):
-    """The contacted team member reports that the inviter's device is offline."""
+class _UndeliveredError(PeerError):
+    """A node has responded, but could not pass the request on to the inviter."""
+
+    def __init__(self, address: Address, delivery: InviteDelivery) -> None:
+        super().__init__(f"{address} responded with {delivery.name}")
+        self.delivery = delivery
 
 
 class JoinClient(Struct):
@@ -89,8 +121,14 @@ class JoinClient(Struct):
     code: JoinCode
     on_waiting: Callable[[str], None]
     """Called with an explanation after each round in which the inviter was silent."""
+    may_search_lan: bool = False
+    """Whether to look for the inviter with beacons, in case its address has changed."""
     working_address: Address | None = None
     """The member through which the inviter last responded."""
+    _found: list[Address] = field(default_factory=list)
+    """The latest addresses at which beacons have claimed that the inviter is."""
+    _errors: dict[Address, Exception] = field(default_factory=dict)
+    """Why each address failed in the latest round."""
 
     async def request(
         self, build: Callable[[bytes], JoinerMessage], expected: type[T]
@@ -109,9 +147,13 @@ class JoinClient(Struct):
         payload = exchange.encrypt(build(exchange.header))
         query = InviteQuery(inviter=self.code.inviter, payload=payload)
         delay = MIN_RETRY_DELAY
-        while (response := await self._ask_all(query, exchange)) is None:
-            await deferLater(self.net.reactor, delay)
-            delay = min(2 * delay, MAX_RETRY_DELAY)
+        with self._searching_lan():
+            while (response := await self._ask_all(query, exchange)) is None:
+                await deferLater(self.net.reactor, delay)
+                delay = min(2 * delay, MAX_RETRY_DELAY)
+                # There is no problem to report while a new address has yet to be tried.
+                if self._errors.keys() >= set(self._found):
+                    self.on_waiting(self._explain())
 
         if isinstance(response, JoinDenial):
             raise RefusedError(DENIALS[response.reason])
@@ -119,20 +161,40 @@ class JoinClient(Struct):
             raise RefusedError("the inviter's node sent an unexpected response")
         return response
 
+    @contextmanager
+    def _searching_lan(self) -> Iterator[None]:
+        is_on_this_host = all(address.is_loopback for address in self.code.addresses)
+        if is_on_this_host or not self.may_search_lan:
+            yield
+            return
+        search = Deferred.fromCoroutine(
+            search_for_inviter(self.net, self.code.inviter, self._handle_found)
+        )
+        search.addErrback(lambda failure: failure.trap(CancelledError))
+        try:
+            yield
+        finally:
+            search.cancel()
+
+    def _handle_found(self, address: Address) -> None:
+        if address not in self._found:
+            self._found = [*self._found, address][-MAX_CODE_ADDRESSES:]
+
     def _ask_all(
         self, query: InviteQuery, exchange: JoinExchange
     ) -> Deferred[InviterMessage | None]:
         """
-        Send a join request to every address in the invite code concurrently.
+        Send a join request to every known address concurrently.
 
         The Deferred fires with the first valid response, or with None if every request
         fails.
         """
+        addresses = list(dict.fromkeys([*self.code.addresses, *self._found]))
         requests = [
             send_invite_query(self.net, address, query, REQUEST_TIMEOUT).addCallback(
                 self._read_reply, address, exchange
             )
-            for address in self.code.addresses
+            for address in addresses
         ]
         race: Any = DeferredList(requests, fireOnOneCallback=True, consumeErrors=True)
         # Canceling a DeferredList does not make it fail, so return a plain one.
@@ -142,13 +204,12 @@ class JoinClient(Struct):
             if result.called:
                 return
             if isinstance(outcome, list):
-                self.on_waiting(
-                    self._explain([failure.value for _, failure in outcome])
-                )
+                errors = [failure.value for _, failure in outcome]
+                self._record_errors(dict(zip(addresses, errors, strict=True)))
                 result.callback(None)
             else:
                 response, index = outcome
-                self.working_address = self.code.addresses[index]
+                self.working_address = addresses[index]
                 result.callback(response)
 
         def close_connections(outcome: Any) -> Any:
@@ -159,25 +220,59 @@ class JoinClient(Struct):
         race.addCallback(finish)
         return result.addBoth(close_connections)
 
+    def _record_errors(self, errors: dict[Address, Exception]) -> None:
+        details = "; ".join(map(str, errors.values()))
+        if details != "; ".join(map(str, self._errors.values())):
+            log.info("cannot reach the inviter: {details}", details=details)
+        self._errors = errors
+
     def _read_reply(
         self, reply: InviteReply, address: Address, exchange: JoinExchange
     ) -> InviterMessage:
-        if reply.delivery is InviteDelivery.OFFLINE:
-            raise _InviterOfflineError
         if reply.delivery is not InviteDelivery.DELIVERED:
-            raise PeerError(f"{address} {_PROBLEMS[reply.delivery]}")
+            raise _UndeliveredError(address, reply.delivery)
         try:
             return exchange.decrypt(reply.payload)
         except DecodeError:
             raise PeerError(f"{address} sent a forged response") from None
 
-    def _explain(self, errors: list[Exception]) -> str:
-        if any(isinstance(error, _InviterOfflineError) for error in errors):
+    def _explain(self) -> str:
+        """Say why the latest round has failed, and what the user can do about it."""
+        deliveries = [
+            error.delivery
+            for error in self._errors.values()
+            if isinstance(error, _UndeliveredError)
+        ]
+        if InviteDelivery.OFFLINE in deliveries:
             return INVITER_OFFLINE
-        text = (
-            "The inviter is offline or cannot be reached"
-            f" ({'; '.join(map(str, errors))}). Still trying."
-        )
-        if all(address.is_private for address in self.code.addresses):
-            text += PRIVATE_ADDRESSES
-        return text
+        if InviteDelivery.BUSY in deliveries:
+            return BUSY
+        if len(deliveries) == len(self._errors):
+            return WRONG_TEAM.format(addresses=_list(self._errors))
+        for address, error in self._errors.items():
+            if self.net.proxy is not None and self.net.proxy.applies_to(address):
+                return PROXY_FAILED.format(error=str(error).rstrip("."))
+        return explain_unreachable(self.code.addresses, external_addresses(ANY_ADDRESS))
+
+
+def explain_unreachable(theirs: Sequence[Address], ours: Sequence[Address]) -> str:
+    """Explain why a host with our addresses gets no response from those in a code."""
+    if not all(address.is_loopback for address in theirs):
+        if not ours:
+            return NO_NETWORK
+        if set(map(_ip_version, theirs)).isdisjoint(map(_ip_version, ours)):
+            return NO_COMMON_IP_VERSION.format(
+                theirs=_ip_version(theirs[0]), ours=_ip_version(ours[0])
+            )
+    public = [each for each in theirs if not (each.is_private or each.is_loopback)]
+    if public:
+        return PUBLIC_ADDRESSES.format(addresses=_list(public))
+    return PRIVATE_ADDRESSES.format(addresses=_list(theirs))
+
+
+def _ip_version(address: Address) -> int:
+    return 6 if ":" in address.host else 4
+
+
+def _list(addresses: Iterable[Address]) -> str:
+    return " or ".join(map(str, addresses))

@@ -47,6 +47,8 @@ class TeamServices:
             self._relay = JoinRelay(member, self.invites.respond)
             member.transport.on_invite_query = self._relay.handle_query
             member.observers.add(self._handle_event)
+            if member.joining.discovery is not None:
+                member.joining.discovery.invite_keyring = self.invites.beacon_keyring
 
     @property
     def is_in_use(self) -> bool:

@@ -1,6 +1,7 @@
 """Tests for creating, joining and leaving teams with real nodes and commands."""
 
 import os
+import re
 import signal
 import stat
 from collections.abc import Iterator
@@ -32,6 +33,11 @@ class Laptop:
     def run(self, *args: str, stdin: str = "") -> CommandResult:
         command = (find_program("gossipchat"), *args, "--data", str(self.data_dir))
         return self.lab.run(*self.lab.command_prefix(self.name), *command, stdin=stdin)
+
+    def terminal(self, *args: str) -> closing[PtyProcess]:
+        command = (find_program("gossipchat"), *args, "--data", str(self.data_dir))
+        prefix = self.lab.command_prefix(self.name)
+        return closing(PtyProcess(self.lab, *prefix, *command))
 
     def output(self, *args: str, stdin: str = "") -> str:
         result = self.run(*args, stdin=stdin)
@@ -84,22 +90,35 @@ def test_two_people_who_each_created_a_team_can_end_up_in_the_same_team(
     assert bert.output("status").startswith("bert has been up")
 
 
-def test_chat_opened_by_the_accept_command_restarts_its_node_after_a_crash(
+def test_commands_on_a_terminal_ask_for_names_and_the_chat_restarts_a_crashed_node(
     wired: NamespaceLab, laptops: list[Laptop]
 ) -> None:
     anna, bert = laptops
-    code = anna.output("invite", "--yes", "--name", "anna", *NO_FRONTENDS).strip()
-    accept = ("accept", "--plain", "--data", str(bert.data_dir), *NO_FRONTENDS)
-    command = (*wired.command_prefix("bert"), find_program("gossipchat"), *accept)
+    with anna.terminal("invite", *NO_FRONTENDS) as terminal:
+        terminal.wait_for("Do this now?")
+        terminal.type("y")
+        terminal.wait_for("What's your name?")
+        terminal.type("Anna Ång")
+        terminal.wait_for("Your nick, for mentions [anna]")
+        terminal.type("")
+        assert terminal.wait_for_exit() == 0
+        assert "Add one when someone" in terminal.text
+        code = terminal.text.split()[-1]
 
-    with closing(PtyProcess(wired, *command)) as terminal:
+    with bert.terminal("accept", "--plain", *NO_FRONTENDS) as terminal:
         terminal.wait_for("Invite code:")
         terminal.type(code)
         terminal.wait_for("as a new person.")
         terminal.wait_for("Continue?")
         terminal.type("y")
+        terminal.wait_for("What's your name?")
+        terminal.type("Bert Berg")
+        terminal.wait_for("Your nick, for mentions [bert]")
+        terminal.type("bb")
         anna.output("say", "lobby", "welcome")
         terminal.wait_for("welcome")
+        everyone = re.compile("anna.*Anna Ång.*bb.*Bert Berg", re.DOTALL)
+        wired.wait_for(lambda: everyone.search(anna.output("people")), "both names")
         (node_pid,) = child_pids(terminal.process.pid)
         os.kill(node_pid, signal.SIGKILL)
 

@@ -19,8 +19,7 @@ import {
 /** @import { InviteCode, InviteInfo } from "../api/schema.js" */
 
 const LOCAL_CODE =
-  "Works only on this network. For codes that work elsewhere, your team needs a computer " +
-  "with a public address or a forwarded port.";
+  "Works only on this network. To invite someone elsewhere, add a server to the team.";
 
 /** The node does not stream its invites, so they are polled while they are on the screen. */
 const POLL_INTERVAL_MS = 1500;

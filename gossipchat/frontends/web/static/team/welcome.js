@@ -136,6 +136,10 @@ function CreateTeam({ onBack }) {
         onValue=${setName}
         error=${error}
       />
+      <${Note}>
+        You don’t need a server while everyone is on the same network. Add one when someone works
+        elsewhere, or wants to use a phone while their computer is off.
+      <//>
       <${Progress} text=${isWorking ? "Setting up your team…" : null} />
       <div class="dialog-actions">
         <${Button} disabled=${isWorking} onClick=${onBack}>Back<//>
