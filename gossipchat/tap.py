@@ -29,6 +29,7 @@ from gossipchat.net.config import ProxyConfig
 from gossipchat.node.config.options import NodeOption, OptionGroup, parse_path
 from gossipchat.node.config.serf_config import parse_serf_config
 from gossipchat.node.config.settings import (
+    ALL_INTERFACES,
     OPTIONS,
     SAVED_OPTIONS_FILE,
     TABLES,
@@ -82,6 +83,18 @@ ALL_TABLES = ("tag", *TABLES)
 
 INVITE_OPTIONS = ("name",)
 """The options that ``gossipchat invite`` and ``accept`` save in the data directory."""
+
+SERVER_OPTIONS = tuple(
+    option.name
+    for option in OPTIONS.values()
+    if not (option.is_secret or option.is_repeatable or option.name == "data")
+)
+"""The options that a server saves in the data directory."""
+
+SERVER_DEFAULTS = {"listen": ALL_INTERFACES, "reachable": "yes", "irc": "none"}
+
+OPPOSITE_OPTIONS = (("no-certificate", "accept-terms"),)
+"""A flag cannot be turned off, so one of a pair makes a server forget the other."""
 
 HELP_EPILOG = (
     "The default PORT is 7946."
@@ -330,7 +343,7 @@ def build_settings(
     Combine all sources of options into a node's settings.
 
     The command line overrides the configuration file, which overrides the options that
-    an invite saved in the data directory. Tags are merged individually.
+    an invite or a server saved in the data directory. Tags are merged individually.
 
     Args:
         command_line: The options from the command line, by name.
@@ -344,7 +357,13 @@ def build_settings(
     data_dir: Any = default_data_dir()
     if "data" in options:
         data_dir = _BY_NAME["data"].convert(options["data"])
-    options |= _read_invite_options(data_dir, overridden=options)
+    saved = _read_saved_options(data_dir, overridden=options)
+    options |= saved
+    server_options = {}
+    if options.get("server") is True:
+        given = {**saved, **command_line}
+        server_options = {name: given[name] for name in SERVER_OPTIONS if name in given}
+        options = SERVER_DEFAULTS | options
 
     is_overridden = bool(os.environ.get(DATA_DIR_ENV_VAR))
     values: dict[str, Any] = {
@@ -360,6 +379,7 @@ def build_settings(
         tags={**config_file.get("tag", {}), **dict(tag_pairs)},
         overrides={name: config_file[name] for name in TABLES if name in config_file},
         irc_config=irc_config,
+        server_options=server_options,
         auto_listen="listen" not in options,
         **values,
     )
@@ -486,20 +506,25 @@ def _split_irc_table(
     return options, irc_config
 
 
-def _read_invite_options(
+def _read_saved_options(
     data_dir: Path, overridden: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """Read and validate the options saved by an invite, skipping overridden ones."""
+    """Read and validate the saved options, skipping overridden ones."""
     path = data_dir / SAVED_OPTIONS_FILE
     saved = read_json(path, dict)
     if saved is None:
         if os.access(path, os.R_OK):
             raise ConfigFileError(f"{path} is corrupt; delete it")
         return {}
+    skipped = set(overridden)
+    for pair in OPPOSITE_OPTIONS:
+        if not skipped.isdisjoint(pair):
+            skipped.update(pair)
+    is_server = "server" in saved or "server" in overridden
     options = {
         name: saved[name]
-        for name in INVITE_OPTIONS
-        if name in saved and name not in overridden
+        for name in (SERVER_OPTIONS if is_server else INVITE_OPTIONS)
+        if name in saved and name not in skipped
     }
     try:
         for name, value in options.items():

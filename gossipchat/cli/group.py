@@ -86,6 +86,9 @@ class CommandGroup(click.Group):
 
 ROOMS = CommandGroup(Section.ROOMS, "rooms", "List and moderate rooms.", default="list")
 TEAM = CommandGroup(Section.TEAM, "team", "Show and manage your team.", default="show")
+SERVER = CommandGroup(
+    Section.TEAM, "server", "Run and manage your team's servers.", default="list"
+)
 CLUSTER = CommandGroup(Section.CLUSTER, "cluster", "Inspect and change the cluster.")
 
 

@@ -23,7 +23,7 @@ def main() -> None:
     """Run the command in ``sys.argv`` and exit the process."""
     try:
         _replace_closed_streams()
-        if sys.argv[1:2] == ["node"]:
+        if _node_options(sys.argv[1:]) is not None:
             catch_signals()
         exit_status = run(sys.argv[1:])
         sys.stdout.flush()
@@ -51,14 +51,25 @@ def run(args: Sequence[str]) -> int:
             reconfigure(errors="backslashreplace")
 
     try:
-        if args and args[0] == "node":
-            return _run_node(args[1:])
+        node_options = _node_options(args)
+        if node_options is not None:
+            return _run_node(node_options)
         return _run_command(args)
     except GossipChatError as exc:
         _print_error(f"gossipchat: {exc}")
         if isinstance(exc, UsageError) and not isinstance(exc, RefusedError):
             return EXIT_USAGE
         return EXIT_FAILURE
+
+
+def _node_options(args: Sequence[str]) -> list[str] | None:
+    """Return the node's options if a command line runs one in the foreground."""
+    match args:
+        case ["node", *options]:
+            return options
+        case ["server", "run", *options] if "--help" not in options:
+            return ["--server", *options]
+    return None
 
 
 def _run_node(args: Sequence[str]) -> int:

@@ -537,7 +537,7 @@ def members_table(members: list[schema.MemberInfo]) -> list[str]:
     """Format a list of cluster members as a table."""
     rows = [
         (
-            escape_invisible(member.name),
+            _member_label(member),
             _status_label(member.status),
             format_location(member),
             "-" if member.rtt_ms is None else f"{member.rtt_ms:.1f} ms",
@@ -550,7 +550,7 @@ def members_table(members: list[schema.MemberInfo]) -> list[str]:
 
 def format_member_change(member: schema.MemberInfo) -> str:
     """Format one update from ``members --follow``."""
-    name = escape_invisible(member.name)
+    name = _member_label(member)
     status = _status_label(member.status)
     location = "(relayed)" if member.relayed else f"at {member.address}"
     time = f"{format_time(member.time)} " if member.time else ""
@@ -575,6 +575,11 @@ def format_location(member: schema.MemberInfo) -> str:
         case "none":
             return f"{address}, no route"
     return address
+
+
+def _member_label(member: schema.MemberInfo) -> str:
+    name = escape_invisible(member.name)
+    return f"{name} (server)" if member.is_server else name
 
 
 def _status_label(status: str) -> str:

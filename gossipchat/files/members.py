@@ -29,6 +29,9 @@ class MemberView(Protocol):
     def is_live(self, key: AuthorKey) -> bool:
         """Return whether a member is alive or suspect."""
 
+    def is_server(self, key: AuthorKey) -> bool:
+        """Return whether a member is one of a team's servers."""
+
     def absence_of(self, key: AuthorKey, now: float) -> float:
         """
         Return the seconds since a member was last live, or infinity if it is unknown.
@@ -50,24 +53,25 @@ def rank_members(members: MemberView, file: FileRef, count: int) -> list[AuthorK
 
     This is rendezvous hashing (Thaler and Ravishankar, 1998). Nodes agree on the order
     without coordinating, and a member that comes or goes does not reorder the others.
-    The uploader and this node are omitted.
+    Servers come first, because they stay online while laptops sleep. The uploader and
+    this node are omitted.
     """
     file_id = file.id
     others = (key for key in members.storing_members() if key != file.uploader)
-    return nlargest(count, others, key=lambda key: _score(file_id, key))
+    return nlargest(count, others, key=lambda key: _score(members, file_id, key))
 
 
 def ranks_within(members: MemberView, file: FileRef, count: int) -> bool:
     """Return whether this node is among a file's top ``count`` replica candidates."""
     file_id = file.id
-    our_score = _score(file_id, members.local)
+    our_score = _score(members, file_id, members.local)
     ahead = (
         key
         for key in members.storing_members()
-        if key != file.uploader and _score(file_id, key) > our_score
+        if key != file.uploader and _score(members, file_id, key) > our_score
     )
     return len(list(islice(ahead, count))) < count
 
 
-def _score(file_id: FileId, key: AuthorKey) -> bytes:
-    return sha256(file_id + key).digest()
+def _score(members: MemberView, file_id: FileId, key: AuthorKey) -> tuple[bool, bytes]:
+    return members.is_server(key), sha256(file_id + key).digest()

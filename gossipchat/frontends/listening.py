@@ -19,6 +19,7 @@ def listen_for_frontend(
     endpoint: str | None,
     default_port: int,
     data_dir: Path,
+    default_interface: str | None = None,
 ) -> Any:
     """
     Start listening for a frontend, on loopback unless the endpoint has ``interface=``.
@@ -33,6 +34,8 @@ def listen_for_frontend(
         endpoint: A Twisted server endpoint such as ``tcp:8080``, or None.
         default_port: The port to try if ``endpoint`` is None.
         data_dir: The directory in which an automatically chosen port is saved.
+        default_interface: The address to listen on if ``endpoint`` is None, instead of
+            loopback. Its default port is tried again at every start.
 
     Returns:
         The listening port.
@@ -44,11 +47,15 @@ def listen_for_frontend(
         return _listen(reactor, factory, endpoint, label=f"--{frontend} {endpoint}")
 
     port_file = data_dir / f"{frontend}-port.json"
-    preferred_port = read_json(port_file, int) or default_port
-    try:
-        return _listen(reactor, factory, f"tcp:{preferred_port}", label=frontend)
-    except RefusedError:
-        port = _listen(reactor, factory, "tcp:0", label=frontend)
+    preferred_ports = [read_json(port_file, int) or default_port]
+    suffix = ""
+    if default_interface is not None:
+        preferred_ports.insert(0, default_port)
+        suffix = ":interface=" + default_interface.replace(":", r"\:")
+    for number in preferred_ports:
+        with suppress(RefusedError):
+            return _listen(reactor, factory, f"tcp:{number}{suffix}", label=frontend)
+    port = _listen(reactor, factory, f"tcp:0{suffix}", label=frontend)
     # If the port cannot be saved, the next start just picks another free one.
     with suppress(StoreError):
         write_json(port_file, port.getHost().port)

@@ -3,7 +3,8 @@ The table of the people that this node knows, online or not.
 
 The table holds everyone who can be addressed, and those who have left most recently.
 The others are *unloaded*: their records are only on disk, and come back with the
-messages that name them (see ``People.recall``).
+messages that name them (see ``People.recall``). A team's servers have records too,
+but no nick and no devices, so nothing can be addressed to them.
 
 See docs/explanation/people.md for the design. The methods that change the table take
 effect immediately and return no effects. The caller collects the changes with
@@ -52,6 +53,7 @@ from gossipchat.identity.statements import (
     NameStatement,
     PersistPeople,
     PersonRecord,
+    ServerProfile,
 )
 from gossipchat.memory import KIB, MemoryUsage
 from gossipchat.types import AuthorKey, BoundedDict, EntryId
@@ -100,6 +102,10 @@ separately to warnings about changed keys."""
 
 MAX_EXAMINED_KEYS = 256
 """Number of changed keys that are considered for a warning, which limits CPU time."""
+
+IS_A_SERVER = (
+    "this node is a server, which has no nick and cannot chat; use your own computer"
+)
 
 _KINDS_THAT_RENAME = (PersonKind.OWNER, PersonKind.ACCOUNT)
 _SAFETY_NUMBER_DOMAIN = b"gossipchat safety number 1\0"
@@ -281,8 +287,33 @@ class People:
             person: The entry's ``person`` field, which is ignored outside a team.
 
         Returns:
-            The sender, or None if the device never belonged to the named person.
+            The sender, or None if the device never belonged to the named person, or is
+            a server that writes as itself.
         """
+        sender = self._writer_of(device, account, person)
+        return None if sender is None or self.is_server(sender) else sender
+
+    def is_server(self, id: PersonId) -> bool:
+        """Return whether an ID is a current or former server's. This is thread-safe."""
+        team = self._team
+        return team is not None and id in team.servers
+
+    def server_profiles(self) -> dict[PersonId, ServerProfile]:
+        """Return what each current or former server has last announced, by its ID."""
+        profiles = {}
+        for id in sorted(self._team.servers if self._team else ()):
+            record = self._records.get(id)
+            profiles[id] = (record and record.statement.server) or ServerProfile()
+        return profiles
+
+    def require_person(self, id: PersonId) -> None:
+        """Raise ``RefusedError`` if an ID is a server's, which cannot chat."""
+        if self.is_server(id):
+            raise RefusedError(IS_A_SERVER)
+
+    def _writer_of(
+        self, device: AuthorKey, account: AccountId, person: PersonId | None
+    ) -> PersonId | None:
         team = self._team
         if team is None:
             return person_id(device, account)
@@ -353,7 +384,7 @@ class People:
 
     def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's devices that are no longer on the team's roster."""
-        if self._team is None:
+        if self._team is None or self.is_server(id):
             return ()
         record = self._records.get(id)
         if record is None or record.statement.account == OWNER:
@@ -552,6 +583,8 @@ class People:
             handle: A valid handle.
             is_default: Whether the handle applies only if the owner has none yet.
         """
+        if self.is_server(self.owner):
+            return
         configured = None if is_default else handle
         record = self._records.get(self.owner)
         if record is not None and record.configured_handle == configured:
@@ -581,7 +614,7 @@ class People:
             RefusedError: This node has too many people, or may not host people of
                 this kind.
         """
-        if kind is PersonKind.OWNER:
+        if kind in (PersonKind.OWNER, PersonKind.SERVER):
             raise RefusedError("cannot add another owner: a node has only one owner")
         self.require_may_host(kind)
         id = person_id(self._local_key, account)
@@ -610,6 +643,7 @@ class People:
             HandleTakenError: Someone else has the handle.
             UnknownPersonError: The person is not on this node.
         """
+        self.require_person(id)
         previous = self._local_statement(id)
         statement = previous
         if name is not None:
@@ -622,6 +656,11 @@ class People:
                 self._chosen_handle = statement.handle
         self._revise(previous, statement)
         return self._people[id]
+
+    def announce(self, profile: ServerProfile) -> None:
+        """As a server, publish a profile unless it is the current one."""
+        statement = self._local_statement(self.owner)
+        self._revise(statement, replace(statement, server=profile))
 
     def remove(self, id: PersonId) -> None:
         """
@@ -669,10 +708,11 @@ class People:
         Apply the name statement in a log entry, unless a later one is already known.
         """
         device = entry.author
-        id = self.sender_of(device, statement.account, statement.person)
+        id = self._writer_of(device, statement.account, statement.person)
         if id is None or (self._team is None and statement.person is not None):
             return
-        if self.is_disqualified(statement, device):
+        has_wrong_kind = self.is_server(id) != (statement.kind is PersonKind.SERVER)
+        if has_wrong_kind or self.is_disqualified(statement, device):
             return
         known = self._records.get(id) or self._recalled.get(id)
         if known is None or self._supersedes(statement, known.statement):
@@ -733,10 +773,14 @@ class People:
         handle = team.admission_handle(id)
         if handle is not None:
             device = team.first_devices.get(id, record.device)
-            statement = NameStatement(number=0, handle=handle)
+            statement = self._roster_statement(id, handle)
             # The handle may have been someone else's, and may still need confirming.
             reset = self._updated_record(record, device, statement)
             self._put(replace(reset, former_handles=()))
+        elif record.statement.kind is PersonKind.SERVER:
+            # Its admission was discarded. There is no claim or nick to release.
+            blank = replace(record.statement, number=0, server=None)
+            self._put(replace(record, statement=blank, entry=None))
         elif id != self.owner:
             self._forget(id)
 
@@ -834,8 +878,9 @@ class People:
 
     def _candidates(self, nick: str) -> list[Person]:
         """Return the people that a nick or ID could mean. There is at least one."""
-        if ID_PATTERN.fullmatch(nick) and nick in self._people:
-            return [self._people[PersonId(nick)]]
+        id = PersonId(nick)
+        if ID_PATTERN.fullmatch(id) and id in self._people and not self.is_server(id):
+            return [self._people[id]]
         exact = self.find(nick)
         if exact is not None:
             return [exact]
@@ -871,9 +916,13 @@ class People:
             return
         if known and (known.statement.number > 0 or known.statement.handle == handle):
             return
-        statement = NameStatement(number=0, handle=handle)
+        statement = self._roster_statement(id, handle)
         record = self._updated_record(known, team.first_devices[id], statement)
         self._put(record if is_news else replace(record, has_changed_key=False))
+
+    def _roster_statement(self, id: PersonId, handle: str) -> NameStatement:
+        kind = PersonKind.SERVER if self.is_server(id) else PersonKind.OWNER
+        return NameStatement(number=0, handle=handle, kind=kind)
 
     def _supersedes(self, statement: NameStatement, known: NameStatement) -> bool:
         # A statement with number 0 holds only a default handle. In a team, the handle
@@ -1020,7 +1069,7 @@ class People:
         lists the person's own former handles, which are exempt.
         """
         statement = record.statement
-        if record.id == self.owner:
+        if record.id == self.owner or statement.kind is PersonKind.SERVER:
             return False
         own_skeletons = {skeleton for handle in own for skeleton in skeletons(handle)}
         for skeleton in skeletons(statement.handle):
@@ -1115,6 +1164,10 @@ class People:
     def _update_claim(self, record: PersonRecord) -> None:
         """Recompute a person's claim to their handle, and whether they have left."""
         id = record.id
+        if record.statement.kind is PersonKind.SERVER:
+            self._people[id] = self._describe_server(record)
+            self._changed[id] = None
+            return
         claim = self._claim_of(record)
         self._offline_guests.pop(id, None)
         self._removed.pop(id, None)
@@ -1189,6 +1242,17 @@ class People:
             is_removed=self._is_removed(record),
             has_changed_key=record.has_changed_key,
             confirmed_by=record.confirmed_by,
+        )
+
+    def _describe_server(self, record: PersonRecord) -> Person:
+        # The name comes from the roster, so that a server cannot pose as another one.
+        name = self._team.admission_handle(record.id) if self._team else None
+        return Person(
+            id=record.id,
+            handle=name or UNKNOWN_HANDLE,
+            nick=name or UNKNOWN_HANDLE,
+            kind=PersonKind.SERVER,
+            is_removed=self._is_removed(record),
         )
 
     def _describe_unloaded(self, record: PersonRecord) -> Person:
@@ -1313,10 +1377,12 @@ def _with_handle(statement: NameStatement, handle: str) -> NameStatement:
 
 def _index_keys(record: PersonRecord) -> Iterator[tuple[bytes, bool]]:
     """
-    Yield the keys under which ``People._known_as`` indexes a record. A guest has none.
+    Yield the keys under which ``People._known_as`` indexes a record.
+
+    Guests and servers have none.
     """
     statement = record.statement
-    if statement.kind is PersonKind.GUEST:
+    if statement.kind in (PersonKind.GUEST, PersonKind.SERVER):
         return
     handles = (*record.former_handles, statement.handle)
     unique = {skeleton: None for handle in handles for skeleton in skeletons(handle)}

@@ -38,6 +38,9 @@ class PersonKind(StrEnum):
     """A program that a node's owner runs under a name of its own."""
     GUEST = "guest"
     """An IRC client that connected without an account."""
+    SERVER = "server"
+    """Not a person, but a team's server. It is never listed among the people, and its
+    name cannot be used as a nick."""
 
 
 class Role(StrEnum):
@@ -91,6 +94,12 @@ class PersonChanged(Struct, frozen=True):
     """
 
     person: Person
+
+
+class ServerChanged(Struct, frozen=True):
+    """A notification that a server has joined, left or announced something new."""
+
+    id: PersonId
 
 
 # Cached because the ID is derived for every message, and few people write at a time.

@@ -31,6 +31,7 @@ class RosterIndex:
         first_devices: For each person who has or had a device, the key that their ID is
             derived from.
         encryption_keys: The public encryption key of each current device.
+        servers: The IDs of the current and former servers.
     """
 
     def __init__(self, roster: TeamRoster) -> None:
@@ -51,6 +52,12 @@ class RosterIndex:
                 self.encryption_keys[proof.device] = proof.consent.key
             if listed.devices:
                 self.first_devices[person] = listed.devices[0].first
+        self.servers = {
+            id
+            for (id, _), former in roster.former_devices.items()
+            if former.proof.is_server and id not in roster.people
+        }
+        self.servers.update(id for id, each in roster.people.items() if each.is_server)
 
     def role_of(self, person: PersonId) -> Role | None:
         """Return a person's role, or None if they are not in the team."""

@@ -27,6 +27,24 @@ MAX_FORMER_DEVICE_NUMBER = MAX_STATEMENT_NUMBER // 2
 removed from the team. A thief's statement can survive the removal, so the higher
 numbers are reserved for the real person to override it."""
 
+MAX_SERVER_WARNINGS = 8
+MAX_SERVER_TEXT_CHARACTERS = 500
+
+_ServerText = Annotated[str, Meta(max_length=MAX_SERVER_TEXT_CHARACTERS)]
+
+
+class ServerProfile(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a server tells its team about itself. The texts have not been validated."""
+
+    address: _ServerText = ""
+    """The ``HOST:PORT`` for cluster traffic, with the server's domain if it has one."""
+    web_url: _ServerText = ""
+    """The public address of its web UI, if it has one."""
+    warnings: Annotated[
+        tuple[_ServerText, ...], Meta(max_length=MAX_SERVER_WARNINGS)
+    ] = ()
+    """Problems for the team's admins to fix."""
+
 
 class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
@@ -47,6 +65,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_removed: bool = False
     encryption_key: SignedEncryptionKey | None = None
     """Outside a team, the encryption key of the signing device."""
+    server: ServerProfile | None = None
+    """For the kind ``SERVER``, which has a profile instead of a name."""
 
     def encode(self) -> bytes:
         """Return the statement as the body of an entry."""
@@ -65,7 +85,7 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
             return None
         # Only the owner's account can be of the kind ``OWNER``. Otherwise, one node
         # could claim any number of handles with an owner's priority.
-        is_owner = statement.kind is PersonKind.OWNER
+        is_owner = statement.kind in (PersonKind.OWNER, PersonKind.SERVER)
         if is_owner != (statement.account == OWNER):
             return None
         return statement if is_normalized else None

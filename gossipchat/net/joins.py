@@ -16,7 +16,6 @@ from gossipchat.errors import DecodeError, PeerError, UnreachableError
 from gossipchat.net.connections import NetContext, TcpConnection
 from gossipchat.types import Address
 from gossipchat.wire.frames import (
-    MAX_FIRST_FRAME_BYTES,
     MAX_FRAME_BYTES,
     InviteQuery,
     InviteReply,
@@ -86,10 +85,12 @@ class IncomingJoin(_JoinConnection):
     """
 
     expected = InviteQuery
-    max_bytes = MAX_FIRST_FRAME_BYTES
 
-    def __init__(self, net: NetContext, source: Address, handler: QueryHandler) -> None:
+    def __init__(
+        self, net: NetContext, source: Address, handler: QueryHandler, max_bytes: int
+    ) -> None:
         super().__init__(net, source)
+        self.max_bytes = max_bytes
         self._handler = handler
         self.outcome.addCallback(self._handle_query)
         self.outcome.addErrback(self.report_failure, "joins.dropped")

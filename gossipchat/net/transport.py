@@ -27,6 +27,7 @@ from gossipchat.net.links import LinkManager
 from gossipchat.net.listening import ResetTolerantPort
 from gossipchat.net.streams import MessageStream
 from gossipchat.types import Address
+from gossipchat.wire.frames import MAX_FIRST_FRAME_BYTES
 from gossipchat.wire.packets import PacketCodec
 
 TLS_HANDSHAKE = 0x16
@@ -74,6 +75,7 @@ class Transport(NetContext, ServerFactory):
         self.links = LinkManager(self)
         self.on_invite_query: QueryHandler | None = None
         """Handles join connections. Without it, they are invalid streams."""
+        self.max_invite_query_bytes = MAX_FIRST_FRAME_BYTES
         self._ports = ExitStack()
 
     def start(self, address: Address) -> Address:
@@ -291,7 +293,12 @@ class ProtocolDetector(TcpConnection):
         if data[0] == TLS_HANDSHAKE:
             protocol = self.net.links.accept(self.address)
         elif data.startswith(JOIN_MARKER) and self.net.on_invite_query is not None:
-            protocol = IncomingJoin(self.net, self.address, self.net.on_invite_query)
+            protocol = IncomingJoin(
+                self.net,
+                self.address,
+                self.net.on_invite_query,
+                self.net.max_invite_query_bytes,
+            )
             data = data.removeprefix(JOIN_MARKER)
         else:
             protocol = MessageStream(self.net, self.address, dialed=False).accept()

@@ -43,6 +43,7 @@ from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
 from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
+from gossipchat.node.team.servers import Servers
 from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.node.web_access import WebAccess
 from gossipchat.replication.events import BatchesErased
@@ -76,6 +77,7 @@ class ChatNode:
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
         revocations: Revokes sessions, passwords and invites, and saves them.
+        servers: The team's servers.
         team_admin: Changes the team's roster. It is None outside a team.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
@@ -177,6 +179,8 @@ class ChatNode:
             member.peer.name_of,
         )
         self.people.watch(PersonChanged, self._person_changed)
+        self.servers = Servers(member, self.people)
+        member.warning_sources.append(self.servers.warnings)
         self.accounts = Accounts(
             data_dir=member.settings.data,
             people=self.people,

@@ -92,6 +92,7 @@ class Routing:
             is_relayed=was_relayed if is_auto else setting is Reachable.NO,
             site=counters.get(reachability.SITE_COUNTER, UNKNOWN_SITE),
             devices=None if roster is None else roster.devices,
+            servers=() if roster is None else roster.servers,
             # Peers must not mistake our packets for copies of those before a restart.
             last_serial=rng.getrandbits(31),
         )

@@ -143,6 +143,7 @@ def handle_roster_changed(
     """
     devices = change.roster.devices
     state.devices = devices
+    state.servers = change.roster.servers
     for key in [key for key in state.seed_addresses if key not in devices]:
         del state.seed_addresses[key]
     return schedule_review(state, now)

@@ -153,6 +153,8 @@ class RoutingState:
     site: int
     devices: Container[AuthorKey] | None = None
     """The devices on the team's roster, or None outside a team."""
+    servers: Container[AuthorKey] = ()
+    """The team's servers."""
 
     members: RouteDirectory = field(default_factory=RouteDirectory)
     links: dict[AuthorKey, OpenLink] = field(default_factory=dict)

@@ -44,6 +44,10 @@ class TransferRoutes:
         member = self._state.members.get(key)
         return member is not None and member.is_live and self.is_member(key)
 
+    def is_server(self, key: AuthorKey) -> bool:
+        """Return whether a member is one of a team's servers."""
+        return key in self._state.servers
+
     def absence_of(self, key: AuthorKey, now: float) -> float:
         """
         Return the seconds since a member was last live, or infinity for a non-member.

@@ -93,6 +93,10 @@ class Inviter(Struct, frozen=True, kw_only=True):
                 "this device has been removed from the team, so it cannot invite anyone"
             )
         person = self.roster.people[self.person]
+        if person.is_server:
+            raise RefusedError(
+                "a server cannot invite anyone; an admin can, on their own computer"
+            )
         if not is_for_device and person.role < TeamRank.ADMIN:
             raise RefusedError(
                 "only the team's owner and admins can invite people; to add a device of"
@@ -173,6 +177,19 @@ class Inviter(Struct, frozen=True, kw_only=True):
         except UsageError:
             return DenialReason.INVALID
 
+    def admit_server(self, application: JoinApplication) -> RosterStatement:
+        """
+        Sign the roster statement that adds a server. Its name need not be unique.
+
+        Raises:
+            UsageError: The application is invalid, or the device cannot be added.
+        """
+        if self._is_known(application.device):
+            raise RefusedError("this server's key is or was on the team's roster")
+        return self._grant(
+            application, validate_handle(application.handle), is_server=True
+        )
+
     def _is_known(self, device: AuthorKey) -> bool:
         roster = self.roster
         return (
@@ -186,16 +203,22 @@ class Inviter(Struct, frozen=True, kw_only=True):
         return is_former and device not in self.roster.devices
 
     def _is_taken(self, handle: str, handles_in_use: Collection[str]) -> bool:
-        admitted = [person.handle for person in self.roster.people.values()]
+        people = self.roster.people.values()
+        admitted = [person.handle for person in people if not person.is_server]
         wanted = set(skeletons(handle))
         return any(
             not wanted.isdisjoint(skeletons(other))
             for other in {*admitted, *handles_in_use}
         )
 
-    def _grant(self, application: JoinApplication, handle: str) -> RosterStatement:
+    def _grant(
+        self, application: JoinApplication, handle: str, *, is_server: bool = False
+    ) -> RosterStatement:
         proof = DeviceProof(
-            first=application.device, endorsements=(), consent=application.consent
+            first=application.device,
+            endorsements=(),
+            consent=application.consent,
+            is_server=is_server,
         )
         return sign_grant(
             self.roster,

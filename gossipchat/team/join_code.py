@@ -1,7 +1,8 @@
 """
 The invite code, with which a new device finds and authenticates its inviter.
 
-A code holds no cluster key. Only the inviter's node can check its secret.
+A code holds no cluster key. Only the inviter's node can check its secret. A *server
+code* has the same format, but a new server prints it, and an admin's node uses it.
 """
 
 import ipaddress
@@ -29,6 +30,9 @@ MAX_CODE_CHARACTERS = 1000
 _DEVICE_FLAG = 0x80
 """Set in the version byte of a code that links a device."""
 
+_SERVER_FLAG = 0x40
+"""Set in the version byte of a server code."""
+
 _PORT_BYTES = 2
 _IP_SIZES = (4, 16)
 
@@ -37,13 +41,14 @@ class JoinCode(Struct, frozen=True, kw_only=True):
     """The contents of an invite code."""
 
     inviter: bytes
-    """The fingerprint of the inviter's device."""
+    """The fingerprint of the inviter's device, or of the server."""
     secret: bytes
     addresses: tuple[Address, ...]
     """Addresses of members that accept connections and forward requests to the
     inviter."""
     is_for_device: bool = False
     """Whether the code links a device to the inviter, instead of adding a person."""
+    is_for_server: bool = False
 
     def __repr__(self) -> str:
         """Describe the code without its secret."""
@@ -52,6 +57,7 @@ class JoinCode(Struct, frozen=True, kw_only=True):
     def format(self) -> str:
         """Return the invite code as text for the inviter to share."""
         flags = _DEVICE_FLAG if self.is_for_device else 0
+        flags |= _SERVER_FLAG if self.is_for_server else 0
         content = bytes([CODE_VERSION | flags]) + self.inviter + self.secret
         for address in self.addresses:
             content += bytes([len(address.packed)]) + address.packed
@@ -61,26 +67,47 @@ class JoinCode(Struct, frozen=True, kw_only=True):
     @classmethod
     def parse(cls, text: str) -> Self:
         """
-        Parse a code that a user has pasted or typed.
+        Parse an invite code that a user has pasted or typed.
 
         Raises:
             RefusedError: The code is invalid. The message does not quote it.
         """
+        code = cls._parse(text, noun="invite code", command="gossipchat invite")
+        if code.is_for_server:
+            raise RefusedError(
+                "this is a server's code, not an invite; an admin of the team can use"
+                ' it with `gossipchat server add`, or "Add a server" in the web UI'
+            )
+        return code
+
+    @classmethod
+    def parse_server_code(cls, text: str) -> Self:
+        """Parse a server code, in the same way as ``parse``."""
+        code = cls._parse(text, noun="server code", command="gossipchat server run")
+        if not code.is_for_server:
+            raise RefusedError(
+                "this is an invite code, not a server's; paste the code that"
+                " `gossipchat server run` printed on the server"
+            )
+        return code
+
+    @classmethod
+    def _parse(cls, text: str, *, noun: str, command: str) -> Self:
         if len(text) > MAX_CODE_CHARACTERS or not has_prefix(CODE_PREFIX, text):
             raise RefusedError(
-                "invalid invite code; paste the whole code that `gossipchat invite`"
-                f" printed, starting with '{CODE_PREFIX}'"
+                f"invalid {noun}; paste the whole code that `{command}` printed,"
+                f" starting with '{CODE_PREFIX}'"
             )
         try:
             return cls._unpack(decode_typed(CODE_PREFIX, text))
         except ValueError:
             raise RefusedError(
-                "this invite code is mistyped or incomplete; copy it again and retry"
+                f"this {noun} is mistyped or incomplete; copy it again and retry"
             ) from None
 
     @classmethod
     def _unpack(cls, content: bytes) -> Self:
-        if not content or content[0] & ~_DEVICE_FLAG != CODE_VERSION:
+        if not content or content[0] & ~(_DEVICE_FLAG | _SERVER_FLAG) != CODE_VERSION:
             raise RefusedError(
                 "this invite code is from another version of gossipchat; run the same"
                 " release on both computers"
@@ -92,6 +119,7 @@ class JoinCode(Struct, frozen=True, kw_only=True):
             secret=content[secret_start:addresses_start],
             addresses=_unpack_addresses(content[addresses_start:]),
             is_for_device=bool(content[0] & _DEVICE_FLAG),
+            is_for_server=bool(content[0] & _SERVER_FLAG),
         )
 
 

@@ -13,6 +13,12 @@ joiner has the code. A response is sealed with HPKE for a one-time key from the 
 and is signed by the device that the code names. Members that forward these messages
 therefore cannot read or alter them, and even someone who has seen the code cannot pose
 as the inviter.
+
+A server cannot connect to an admin's laptop, so it joins in the opposite direction. The
+server issues the code, and the inviter sends the offer and the approval as requests:
+
+1. ``ServerOffer`` and ``JoinApplication``.
+2. ``ServerApproval`` and ``ServerJoined``.
 """
 
 from collections.abc import Callable
@@ -140,9 +146,30 @@ class JoinDenial(_Message, frozen=True, kw_only=True, tag=5):
     reason: DenialReason
 
 
+class ServerOffer(_Message, frozen=True, kw_only=True, tag=6):
+    """An admin's request that a new server apply to join the team. Nothing changes."""
+
+    offer: JoinOffer
+
+
+class ServerApproval(_Message, frozen=True, kw_only=True, tag=7):
+    """An admin's proof that a server is on the roster, which uses up its code."""
+
+    offer: JoinOffer
+    approval: JoinApproval
+
+
+class ServerJoined(_Message, frozen=True, kw_only=True, tag=8):
+    """A server's confirmation that it has stored its team, and is restarting."""
+
+
 JoinerMessage = JoinInquiry | JoinApplication
 InviterMessage = JoinOffer | JoinApproval | JoinDenial
+ServerRequest = ServerOffer | ServerApproval
+ServerResponse = JoinApplication | ServerJoined | JoinDenial
 
+_SERVER_REQUEST_DECODER = msgpack.Decoder(ServerRequest)
+_SERVER_RESPONSE_DECODER = msgpack.Decoder(ServerResponse)
 _REQUEST_DECODER: msgpack.Decoder[JoinerMessage] = msgpack.Decoder(JoinerMessage)
 _RESPONSE_DECODER: msgpack.Decoder[InviterMessage] = msgpack.Decoder(InviterMessage)
 
@@ -204,7 +231,7 @@ class JoinExchange:
         self.header = invite_id(code.secret) + reply_public_key
         self._request = b""
 
-    def encrypt(self, message: JoinerMessage) -> bytes:
+    def encrypt(self, message: JoinerMessage | ServerRequest) -> bytes:
         """Encrypt a message for the inviter, and return the bytes to send."""
         if self._request:
             raise RuntimeError("a join exchange can encrypt only one message")
@@ -220,6 +247,24 @@ class JoinExchange:
         Raises:
             DecodeError: This is not the inviter's response to this request.
         """
+        message: InviterMessage = _decode(_RESPONSE_DECODER, self._open(response))
+        if isinstance(message, JoinOffer):
+            is_for_device = message.person is not None
+            if is_for_device != self._code.is_for_device:
+                raise DecodeError(
+                    "join offer",
+                    message.person,
+                    "the kind of invite (person or device) that the code is for",
+                )
+        return message
+
+    def decrypt_from_server(self, response: bytes) -> ServerResponse:
+        """Decrypt and verify a server's response, in the same way as ``decrypt``."""
+        body = self._open(response)
+        message: ServerResponse = _decode(_SERVER_RESPONSE_DECODER, body)
+        return message
+
+    def _open(self, response: bytes) -> bytes:
         plaintext = unseal(self._reply_key, _response_context(self._request), response)
         if plaintext is None:
             raise DecodeError("join response", len(response), "a valid tag")
@@ -230,16 +275,7 @@ class JoinExchange:
         is_inviter = fingerprint_of(inviter) == self._code.inviter
         if not (is_inviter and is_valid_signature(inviter, signature, claim)):
             raise DecodeError("join response", inviter, "the inviter's signature")
-        message: InviterMessage = _decode(_RESPONSE_DECODER, body)
-        if isinstance(message, JoinOffer):
-            is_for_device = message.person is not None
-            if is_for_device != self._code.is_for_device:
-                raise DecodeError(
-                    "join offer",
-                    message.person,
-                    "the kind of invite (person or device) that the code is for",
-                )
-        return message
+        return body
 
 
 class EncryptedJoinRequest(Struct, frozen=True):
@@ -266,12 +302,22 @@ class EncryptedJoinRequest(Struct, frozen=True):
 
     def decrypt(self, secret: bytes, inviter: AuthorKey) -> JoinerMessage:
         """Decrypt the request with the invite's secret, or raise ``DecodeError``."""
-        cipher = _request_cipher(secret, fingerprint_of(inviter), self.header)
-        plaintext = _decrypt(cipher, self.encoded[len(self.header) :])
-        message: JoinerMessage = _decode(_REQUEST_DECODER, plaintext)
+        message: JoinerMessage = _decode(_REQUEST_DECODER, self._open(secret, inviter))
         return message
 
-    def respond(self, message: InviterMessage, key: Ed25519PrivateKey) -> bytes:
+    def decrypt_as_server(self, secret: bytes, server: AuthorKey) -> ServerRequest:
+        """Decrypt a request to a server, in the same way as ``decrypt``."""
+        plaintext = self._open(secret, server)
+        message: ServerRequest = _decode(_SERVER_REQUEST_DECODER, plaintext)
+        return message
+
+    def _open(self, secret: bytes, receiver: AuthorKey) -> bytes:
+        cipher = _request_cipher(secret, fingerprint_of(receiver), self.header)
+        return _decrypt(cipher, self.encoded[len(self.header) :])
+
+    def respond(
+        self, message: InviterMessage | ServerResponse, key: Ed25519PrivateKey
+    ) -> bytes:
         """
         Sign and encrypt a response.
 

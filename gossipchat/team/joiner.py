@@ -68,6 +68,8 @@ def apply_to_join(
     encryption_key: X25519PrivateKey,
     handle: str,
     header: bytes,
+    *,
+    is_server: bool = False,
 ) -> JoinApplication:
     """
     Build a device's signed request to join the team that an inviter has described.
@@ -75,9 +77,10 @@ def apply_to_join(
     Its signature covers ``header``, the start of the request that will carry it.
     """
     team = Team.from_recovery_key(offer.recovery_public_key)
+    person = _person_for(offer, key)
     return JoinApplication(
         device=public_key_of(key),
-        consent=sign_consent(team, key, encryption_key, _person_for(offer, key)),
+        consent=sign_consent(team, key, encryption_key, person, is_server=is_server),
         handle=handle,
         signature=key.sign(application_claim(team, header, handle)),
     )

@@ -34,7 +34,7 @@ class Device(NamedTuple):
 
     name: str
     owner: schema.PersonInfo | None
-    """The person who runs the device, or None for a node without chat."""
+    """The person who runs the device, or None for a server or a node without chat."""
     member: schema.MemberInfo | None
     """The device's entry in the member list, or None if the node has not seen it."""
 
@@ -51,11 +51,13 @@ class NetworkSummary:
     Args:
         members: The cluster's members.
         people: Everyone who has not been removed.
+        servers: The team's servers.
         is_team: Whether the roster decides which devices exist. The ``members`` stream
             does not report the members that a node forgets, such as removed devices.
 
     Attributes:
-        devices: The devices, including those that are offline.
+        devices: The devices, including those that are offline, but not the servers.
+        servers: The team's servers.
         partitioned: The members behind a partition, in the order they were lost.
     """
 
@@ -63,6 +65,7 @@ class NetworkSummary:
         self,
         members: Iterable[schema.MemberInfo],
         people: Iterable[schema.PersonInfo],
+        servers: Iterable[schema.ServerInfo],
         *,
         is_team: bool,
     ) -> None:
@@ -73,6 +76,10 @@ class NetworkSummary:
             if person.kind is schema.PersonKind.OWNER
             for device in person.devices
         }
+        server_ids = set()
+        for server in servers:
+            server_ids.add(server.device)
+            roster[server.device] = Device(name=server.name, owner=None, member=None)
         devices = dict(roster) if is_team else {}
         for member in members:
             key = member.id or member.name
@@ -82,7 +89,8 @@ class NetworkSummary:
                 continue
             owner = roster[key].owner if key in roster else None
             devices[key] = Device(name=member.name, owner=owner, member=member)
-        self.devices = list(devices.values())
+        self.devices = [each for key, each in devices.items() if key not in server_ids]
+        self.servers = [each for key, each in devices.items() if key in server_ids]
         self.partitioned = _find_partitioned(self.members)
 
     @property
@@ -99,6 +107,16 @@ class NetworkSummary:
     def suspect_names(self) -> list[str]:
         """The sorted names of the members that are suspected of having failed."""
         return sorted(each.name for each in self.members if each.status == SUSPECT)
+
+    def describe_lost_servers(self) -> str | None:
+        """Return the banner text for a team whose servers are all offline, or None."""
+        if not self.servers or any(server.is_connected for server in self.servers):
+            return None
+        names = list_names(sorted(server.name for server in self.servers))
+        return (
+            f"No server is online ({names}). People on other networks get your messages"
+            " when one is back."
+        )
 
     def is_partitioned(self, person: schema.PersonInfo) -> bool:
         """Return whether any of a person's devices is behind a partition."""

@@ -300,12 +300,14 @@ def cluster_status(network: NetworkSummary, missing_count: int, columns: int) ->
         return [("bar unread", _list_suspects(network.suspect_names, columns))]
     if missing_count:
         return [("bar unread", f"Syncing {pluralize(missing_count, 'message')}… ")]
+    servers = sum(server.is_connected for server in network.servers)
+    suffix = f" + {pluralize(servers, 'server')}" if servers else ""
     total = len(network.devices)
     if total <= 1:
-        return [("bar", "Only you ")]
+        return [("bar", f"Only you{suffix} ")]
     if network.connected_count < total:
-        return [("bar", f"{network.connected_count} of {total} online ")]
-    return [("bar", f"{total} online ")]
+        return [("bar", f"{network.connected_count} of {total} online{suffix} ")]
+    return [("bar", f"{total} online{suffix} ")]
 
 
 def banner_rows(banners: Sequence[str], columns: int) -> list[Row]:

@@ -227,6 +227,7 @@ class ChatSession(ABC):
             self._network = NetworkSummary(
                 self._members.values(),
                 self.people.by_id.values(),
+                self._team.servers if self._team else (),
                 is_team=bool(self._team and self._team.id),
             )
         return self._network

@@ -83,7 +83,6 @@ SIGNED_KEY_BYTES = 160
 FINGERPRINT_BYTES = 16
 """Length of the key prefix by which invite codes and envelopes name a device."""
 
-MAX_INVITE_QUERY_BYTES = 1024
 MAX_INVITE_REPLY_BYTES = 1_000_000
 
 MAX_SEGMENT_PARTS = 8
@@ -521,7 +520,9 @@ class InviteQuery(ArrayMessage, frozen=True, tag=60):
     inviter: Annotated[
         bytes, Meta(min_length=FINGERPRINT_BYTES, max_length=FINGERPRINT_BYTES)
     ]
-    payload: Annotated[bytes, Meta(max_length=MAX_INVITE_QUERY_BYTES)]
+    payload: Annotated[bytes, Meta(max_length=MAX_INVITE_REPLY_BYTES)]
+    """The encrypted request. Only a server that is waiting to join accepts a large one
+    from a stranger, because its approval arrives as a request."""
     ticket: _U32 = 0
     """On a link, a number chosen by the sender, which the reply repeats."""
     is_forwarded: bool = False

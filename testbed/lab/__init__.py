@@ -13,6 +13,7 @@ This package exports the most commonly used names. Import the rest from these mo
 - ``nat``: puts those namespaces behind home routers.
 - ``processes``: inspects processes and skews their clocks.
 - ``serf``: runs Serf agents.
+- ``servers``: runs a team's server, and a team behind NAT that uses one.
 - ``terminal``: drives programs through a pty or tmux.
 """
 

@@ -105,6 +105,11 @@ class RosterBuilder:
         proof = self._new_person(name)
         return self._grant(by, name, role, [proof], view=view, handle=name)
 
+    def add_server(self, name: str, *, by: str | None = None) -> RosterStatement:
+        """Admit a server. The default signer is the owner."""
+        proof = self._new_person(name, is_server=True)
+        return self._grant(by, name, TeamRank.MEMBER, [proof], view=None, handle=name)
+
     def link(
         self,
         name: str,
@@ -213,10 +218,10 @@ class RosterBuilder:
     def _new_key(self) -> Ed25519PrivateKey:
         return Ed25519PrivateKey.from_private_bytes(self.rng.randbytes(32))
 
-    def _new_person(self, name: str) -> DeviceProof:
+    def _new_person(self, name: str, *, is_server: bool = False) -> DeviceProof:
         key = self._new_key()
         self.identities[name] = key
-        self.proofs[name] = prove_first_device(self.team, key, encryption_key_for(key))
+        self.proofs[name] = prove_first_device(self.team, key, encryption_key_for(key), is_server=is_server)
         return self.proofs[name]
 
     def _grant(

@@ -15,7 +15,7 @@ from gossipchat.api.protocol import API_VERSION
 from gossipchat.api.requests import cluster as schema
 from gossipchat.api.requests.base import Access, Done
 from gossipchat.api.streams import ItemStream, Listing, no_items
-from gossipchat.errors import UsageError
+from gossipchat.errors import RefusedError, UsageError
 from gossipchat.membership.events import Member, QueryReply, Status
 from gossipchat.node.monitoring.log_events import LogLine
 from gossipchat.node.runtime.changes import UserEvent
@@ -113,6 +113,8 @@ async def _leave(caller: ClusterCaller, request: schema.LeaveRequest) -> Done:
 async def _join_cluster(
     caller: ClusterCaller, request: schema.JoinClusterRequest
 ) -> schema.SeedsJoined:
+    if caller.is_remote:
+        raise RefusedError("only the computer that runs gossipchat can choose seeds")
     if not request.seeds:
         raise UsageError("seeds must contain at least one HOST:PORT")
     return schema.SeedsJoined(joined=await caller.member.join_any(request.seeds))
@@ -242,6 +244,7 @@ def _member_info(node: RunningMember, member: Member) -> schema.MemberInfo:
         tags=dict(member.tags),
         since=iso_time(node.changed_ms(member)),
         cause=cause,
+        is_server=node.is_server(member),
     )
 
 

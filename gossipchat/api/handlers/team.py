@@ -1,15 +1,21 @@
 """Handle the requests that describe the team and change its roster."""
 
+from collections.abc import Callable
+
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.identity.person import Person, Role
+from gossipchat.identity.person import Person, PersonKind, Role, ServerChanged
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.team.add_server import add_server
+from gossipchat.node.team.servers import Server
 from gossipchat.node.team.admission import admission_mode_of
 from gossipchat.node.team.team_admin import DescribedChange, PendingReview, TeamAdmin
+from gossipchat.membership.events import Member
 from gossipchat.node.times import iso_time, parse_iso_time
 
 HANDLERS = Handlers()
@@ -24,7 +30,9 @@ def team_info(caller: Caller) -> schema.TeamInfo:
     node = caller.node
     admin = node.team_admin
     if admin is None:
-        return schema.TeamInfo(mode=admission_mode_of(node.member))
+        return schema.TeamInfo(
+            mode=admission_mode_of(node.member), is_server=node.member.settings.server
+        )
     roster = admin.roster
     entry = roster.people.get(caller.person.id)
     is_owner = caller.access >= schema.Access.OWNER
@@ -40,18 +48,71 @@ def team_info(caller: Caller) -> schema.TeamInfo:
         recovery_key_path=admin.stored_recovery_key() if is_owner else None,
         void_changes=tuple(map(_change_info, admin.void_changes() if is_owner else ())),
         leaving=tuple(admin.leaving()),
+        servers=tuple(_server_info(caller, each) for each in node.servers.all()),
+        is_server=caller.person.kind is PersonKind.SERVER,
     )
 
 
 @HANDLERS.register
 def _team(caller: Caller, request: schema.TeamRequest) -> ItemStream:
-    admin = caller.node.team_admin
-    watch = admin.watch if admin else lambda watcher: lambda: None
+    node = caller.node
+
+    def watch(watcher: Callable[[None], None]) -> Unsubscribe:
+        def handle_member(member: Member) -> None:
+            if node.member.is_server(member):
+                watcher(None)
+
+        if node.team_admin is None:
+            return lambda: None
+        subscriptions = (
+            node.team_admin.watch(watcher),
+            node.people.watch(ServerChanged, lambda _: watcher(None)),
+            node.member.watch_members(handle_member),
+        )
+
+        def unsubscribe() -> None:
+            for end in subscriptions:
+                end()
+
+        return unsubscribe
+
     return Listing(
         lambda: [None],
         lambda _: team_info(caller),
         watch=watch if request.follow else None,
         key=lambda _: None,
+    )
+
+
+@HANDLERS.register
+def _servers(caller: Caller, request: schema.ServersRequest) -> ItemStream:
+    return Listing(caller.node.servers.all, lambda server: _server_info(caller, server))
+
+
+@HANDLERS.register
+async def _add_server(
+    caller: Caller, request: schema.AddServerRequest
+) -> schema.ServerInfo:
+    if caller.is_remote:
+        # The server would outlast the session of a stolen phone.
+        raise RefusedError(
+            "you can add a server only from the computer that runs gossipchat; use the"
+            " web UI there, or run `gossipchat server add`"
+        )
+    id = await add_server(caller.member, request.code)
+    return _server_info(caller, caller.node.servers.find(id))
+
+
+def _server_info(caller: Caller, server: Server) -> schema.ServerInfo:
+    is_admin = caller.person.role in (Role.OWNER, Role.ADMIN)
+    return schema.ServerInfo(
+        id=server.id,
+        name=server.name,
+        device=server.key.hex(),
+        online=server.is_online,
+        address=server.address,
+        web_url=server.web_url,
+        warnings=server.warnings if is_admin else (),
     )
 
 
@@ -68,6 +129,9 @@ async def _remove(caller: Caller, request: schema.RemoveRequest) -> schema.Roste
 
 def _removal(caller: Caller, request: schema.RemoveRequest) -> RosterEdit:
     admin = _admin(caller)
+    if request.server:
+        server = caller.node.servers.find(request.user)
+        return RosterEdit(person=server.id, is_removal=True)
     person = caller.resolve_person(request.user)
     may_be_former = request.since is not None
     has_former_devices = any(id == person.id for id, _ in admin.roster.former_devices)

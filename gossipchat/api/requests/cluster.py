@@ -83,6 +83,8 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     and otherwise ``unresponsive``."""
     time: IsoTime | None = None
     """When the change was seen, or None in the initial list."""
+    is_server: bool = False
+    """Whether the member is one of the team's servers."""
 
 
 class NodeInfo(Result, frozen=True, kw_only=True):
@@ -250,7 +252,7 @@ class JoinClusterRequest(
 ):
     """Make one attempt to join the cluster through each of the given seeds."""
 
-    access = Access.LOCAL
+    access = Access.OWNER
 
     seeds: tuple[str, ...]
 

@@ -51,6 +51,22 @@ class DiscardedInfo(Result, frozen=True, kw_only=True):
     last: IsoTime
 
 
+class ServerInfo(Result, frozen=True, kw_only=True):
+    """One of the team's servers."""
+
+    id: str
+    name: str
+    device: str
+    """The server's ID in the member list."""
+    online: bool
+    address: str
+    """The ``HOST:PORT`` for cluster traffic, or an empty string until it is known."""
+    web_url: str | None
+    """The public address of its web UI, if it has one."""
+    warnings: tuple[str, ...]
+    """The problems that it reports. Only admins see them."""
+
+
 class TeamInfo(Result, frozen=True, kw_only=True):
     """This node's team. Outside a team, only ``mode`` is meaningful."""
 
@@ -71,6 +87,9 @@ class TeamInfo(Result, frozen=True, kw_only=True):
     overruled them."""
     leaving: tuple[PersonId, ...] = ()
     """The people who have asked to be removed, and are still on the roster."""
+    servers: tuple[ServerInfo, ...] = ()
+    is_server: bool = False
+    """Whether this node is a server, or is waiting to be added as one."""
 
 
 class RosterReview(Result, frozen=True, kw_only=True):
@@ -249,11 +268,34 @@ class RevokeInviteRequest(
     invite: str
 
 
+class ServersRequest(
+    StreamRequest[ServerInfo], frozen=True, kw_only=True, tag="servers"
+):
+    """List the team's servers."""
+
+    access = Access.SIGNED_IN
+
+
+class AddServerRequest(
+    SingleRequest[ServerInfo], frozen=True, kw_only=True, tag="add_server"
+):
+    """
+    Add a server to the team, and wait up to 30 seconds for it to come online.
+
+    Only an admin can do this, on their primary device, and not from a phone.
+    """
+
+    access = Access.OWNER
+
+    code: str
+    """The code that ``gossipchat server run`` printed."""
+
+
 class RemoveRequest(
     SingleRequest[RosterReview], frozen=True, kw_only=True, tag="remove"
 ):
     """
-    Remove a person, or one of their devices, from the team.
+    Remove a person, one of their devices, or a server from the team.
 
     A removal can undo earlier roster changes that depend on that person's authority,
     such as their invitations. In that case, the first request removes nobody, and only
@@ -273,6 +315,8 @@ class RemoveRequest(
     They may have been removed before."""
     preview: bool = False
     """Whether to describe the removal in full instead of making it."""
+    server: bool = False
+    """Whether ``user`` is the name or ID of a server."""
 
 
 class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="role"):

@@ -203,6 +203,7 @@ class Drafter:
     def _encode_payload(
         self, request: SendRequest, room: str = "", to: PersonId | None = None
     ) -> bytes:
+        self._people.require_person(request.sender)
         account = self._people.local_account(request.sender)
         if account is None:
             nick = self._people.get(request.sender).nick

@@ -16,7 +16,7 @@ from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.effects import Notify
 from gossipchat.identity.handles import suggest_handle
-from gossipchat.identity.person import PersonChanged, PersonId
+from gossipchat.identity.person import PersonChanged, PersonId, PersonKind, ServerChanged
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.types import BoundedDict, EntryId
@@ -72,7 +72,11 @@ class Names:
             changes = self._people.take_changes()
             if changes.write is not None:
                 effects.append(changes.write)
-            effects += [Notify(PersonChanged(person)) for person in changes.people]
+            for person in changes.people:
+                if person.kind is PersonKind.SERVER:
+                    effects.append(Notify(ServerChanged(person.id)))
+                else:
+                    effects.append(Notify(PersonChanged(person)))
             if changes.statements:
                 effects += self._publish(list(map(self._draft, changes.statements)))
         return effects

@@ -212,6 +212,7 @@ class PresenceTable:
             UsageError: A field is invalid, or the person would be in too many rooms.
             RefusedError: The person is not on this node, or the node is full.
         """
+        self._people.require_person(person)
         account = self._people.local_account(person)
         if account is None:
             nick = self._people.get(person).nick
@@ -407,6 +408,8 @@ class PresenceTable:
     ) -> Presence | None:
         state = profile.state
         if state is None or self._state.now >= node.expires_at:
+            return None
+        if self._people.is_server(person):
             return None
         return Presence(
             person=person,

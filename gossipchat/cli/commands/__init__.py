@@ -20,6 +20,7 @@ from gossipchat.cli.commands import (  # noqa: F401
     reading,
     rooms,
     sending,
+    servers,
     status,
     team,
 )

@@ -165,7 +165,7 @@ def accept(
             "do not pass the invite code as an argument; run the command without it,"
             " and then paste the code"
         )
-    request = schema.AcceptRequest(code=_read_code(), nick=nick)
+    request = schema.AcceptRequest(code=read_code("Invite code"), nick=nick)
     node = accept_invite(
         data_dir, node_options, request, stop_when_idle=not no_open, assume_yes=yes
     )
@@ -200,9 +200,10 @@ def leave_team(session: NodeSession, yes: bool) -> None:
     session.print_result(result, text)
 
 
-def _read_code() -> str:
+def read_code(prompt: str) -> str:
+    """Read a secret code from standard input, with a prompt on a terminal."""
     if sys.stdin.isatty():
-        click.echo("Invite code: ", nl=False, err=True)
+        click.echo(f"{prompt}: ", nl=False, err=True)
     line = sys.stdin.buffer.readline(MAX_CODE_INPUT)
     return line.decode(errors="replace")
 

@@ -165,24 +165,36 @@ def remove(
     other devices from their primary device. To remove someone who has only an account,
     run `gossipchat account remove` on the node that hosts it.
     """
-    options = _ReviewOptions(yes, discard)
     request = schema.RemoveRequest(
         user=nick,
         device=device,
         recovery_key=_read_key(recovery_key) if recovery_key else None,
         since=since,
     )
+    what = nick if device is None else f"{nick}'s device {device}"
+    confirm_and_remove(session, request, what, yes=yes, discard=discard)
+
+
+def confirm_and_remove(
+    session: NodeSession,
+    request: schema.RemoveRequest,
+    what: str,
+    *,
+    yes: bool,
+    discard: tuple[str, ...] = (),
+) -> None:
+    """Describe the removal of ``what``, ask for confirmation, and carry it out."""
+    options = _ReviewOptions(yes, discard)
     preview = session.client.request(replace(request, preview=True))
     keep = _review(preview, options)
     request = replace(request, keep=keep)
     if keep != tuple(change.id for change in preview.changes if change.is_kept):
         preview = session.client.request(replace(request, preview=True))
-    for line in _describe_removal(preview, since):
+    for line in _describe_removal(preview, request.since):
         _say(line)
 
-    what = nick if device is None else f"{nick}'s device {device}"
     if _can_ask(options):
-        if device is None:
+        if request.device is None and not request.server:
             # Forgetting --device must not cost a person their place in the team.
             _say(REMOVE_PERSON)
         click.confirm(f"Remove {what}?", abort=True, err=True)
@@ -385,6 +397,8 @@ def _format_change(change: schema.RosterChangeInfo) -> str:
 
 
 def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
+    if info.is_server and info.mode is not schema.AdmissionMode.TEAM:
+        return ["This server is waiting for an admin to use the code that it printed."]
     if info.mode is schema.AdmissionMode.ALONE:
         return [
             "This node is not in a team. Create one with `gossipchat invite`, or join"
@@ -394,14 +408,9 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
         return ["This node is in a shared-key cluster, which has no roster or roles."]
 
     lines = [f"Team: {info.name or '(unnamed)'} ({info.id})"]
-    if info.is_removed:
-        lines.append(
-            "This device was removed. To rejoin, ask for a new invite and run"
-            " `gossipchat accept`. To start over alone, run `gossipchat team leave`."
-        )
-    else:
-        device = "your primary device" if info.is_primary_device else "a linked device"
-        lines.append(f"Your role: {info.role}. This is {device}.")
+    lines.append(_describe_device(info))
+    if info.servers:
+        lines.append(f"Servers: {', '.join(server.name for server in info.servers)}")
     if info.recovery_key_path is not None:
         lines.append(
             f"The recovery key is still on this device. Move {info.recovery_key_path}"
@@ -415,3 +424,17 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
         lines.append("Undone changes (see --repeat and --dismiss):")
         lines += map(_format_change, info.void_changes)
     return lines
+
+
+def _describe_device(info: schema.TeamInfo) -> str:
+    if info.is_server and info.is_removed:
+        return "This server was removed. For a new code, run `gossipchat team leave`."
+    if info.is_server:
+        return "This node is one of the team's servers."
+    if info.is_removed:
+        return (
+            "This device was removed. To rejoin, ask for a new invite and run"
+            " `gossipchat accept`. To start over alone, run `gossipchat team leave`."
+        )
+    device = "your primary device" if info.is_primary_device else "a linked device"
+    return f"Your role: {info.role}. This is {device}."

@@ -58,6 +58,9 @@ DEFAULT_LAN_PORT = 8443
 
 CERTIFICATE_FILE = "web.pem"
 
+SERVER_PORT = 443
+"""The web UI's default port on a team's server."""
+
 LAN_PORT_FILE = "web-lan-port.json"
 """The file that stores the port which the owner has opened to other devices. It
 contains null if no port is open."""
@@ -127,14 +130,18 @@ class WebFrontend(Service):
                 certificate cannot be loaded.
         """
         super().startService()  # type: ignore[no-untyped-call]
+        member = self._node.member
+        # Behind a reverse proxy, a server needs no public port of its own.
+        is_public = member.settings.server and self._public_url is None
         try:
             self._port = listen_for_frontend(
                 self._reactor,
                 self.factory,
                 frontend="web",
                 endpoint=self._endpoint,
-                default_port=DEFAULT_PORT,
+                default_port=SERVER_PORT if is_public else DEFAULT_PORT,
                 data_dir=self._data_dir,
+                default_interface=member.bound.host if is_public else None,
             )
         except RefusedError as exc:
             if self._endpoint is not None:
@@ -143,11 +150,21 @@ class WebFrontend(Service):
             return
 
         address: Any = self._port.getHost()
+        if is_public and self._endpoint is None and address.port != SERVER_PORT:
+            warning = (
+                f"port {SERVER_PORT} is in use or needs a privilege, so the web UI is on"
+                f" port {address.port}; open that in the firewall, or choose with --web"
+            )
+            log.warn("{text}", text=warning)
+            member.warning_sources.append(lambda: [warning])
         is_tls_only = (self._endpoint or "").startswith("ssl:")
         if not is_tls_only and not is_loopback(address.host):
             self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
 
-        remote_url = _url("https", _address_for_others(address.host), address.port)
+        remote_host = _address_for_others(address.host)
+        if member.settings.server and address.host in WILDCARD_ADDRESSES:
+            remote_host = member.settings.domain or member.address.host
+        remote_url = _url("https", remote_host, address.port)
         if address.host in WILDCARD_ADDRESSES or is_loopback(address.host):
             local_host = WILDCARD_ADDRESSES.get(address.host, address.host)
             scheme = "https" if is_tls_only else "http"

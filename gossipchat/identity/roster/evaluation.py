@@ -63,6 +63,8 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
     was removed by a concurrent change."""
     devices: tuple[DeviceProof, ...]
     """The person's devices, in the order in which they were listed."""
+    is_server: bool = False
+    """Whether this is a server instead of a person. Its handle is then its name."""
 
 
 class VoidReason(Enum):
@@ -97,6 +99,8 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     """The team's name, as signed with the recovery key. It has not been validated."""
     people: Mapping[PersonId, RosterPerson]
     devices: Mapping[AuthorKey, PersonId]
+    servers: Mapping[AuthorKey, PersonId]
+    """The part of ``devices`` that are servers."""
     former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
     """For each person and former device, the last log entries that stay valid. A stolen
     key can be linked to a second person. An entry is therefore valid only for the
@@ -226,6 +230,7 @@ class _Evaluation:
             name=self.name,
             people=people,
             devices=devices,
+            servers={key: id for key, id in devices.items() if people[id].is_server},
             former_devices=self._former_devices(devices),
             label=self._label(),
             counting=self.counting,
@@ -359,6 +364,7 @@ class _Evaluation:
             handle=grant.body.handle,
             primary=primary if self._can_sign(grant) else None,
             devices=devices,
+            is_server=any(proof.is_server for proof in grant.body.devices),
         )
 
     def _role_of(self, person: PersonId) -> int:

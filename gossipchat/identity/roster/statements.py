@@ -56,6 +56,7 @@ _ROOM_DOMAIN = b"gossipchat roster room 1\0"
 _STATEMENT_DOMAIN = b"gossipchat roster statement 1\0"
 _ENDORSEMENT_DOMAIN = b"gossipchat roster endorsement 1\0"
 _CONSENT_DOMAIN = b"gossipchat roster consent 1\0"
+_SERVER_CONSENT_DOMAIN = b"gossipchat roster server consent 1\0"
 
 
 class UnreadableStatementError(DecodeError):
@@ -137,6 +138,9 @@ class DeviceProof(Struct, frozen=True, array_like=True):
         tuple[DeviceEndorsement, ...], Meta(max_length=MAX_ENDORSEMENTS)
     ]
     consent: SignedEncryptionKey
+    is_server: bool = False
+    """Whether the device is a server, whose ID stands for no person. The consent covers
+    this, so an admin cannot turn a person into a server or a server into a person."""
 
     @property
     def person(self) -> PersonId:
@@ -263,6 +267,7 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
             _check_ranks(body)
             _check_admission(team, body)
         _check_devices(team, body)
+        _check_server(body)
         _check_proofs(team, body)
         return statement
 
@@ -329,19 +334,29 @@ def sign_consent(
     key: Ed25519PrivateKey,
     encryption_key: X25519PrivateKey,
     person: PersonId,
+    *,
+    is_server: bool = False,
 ) -> SignedEncryptionKey:
-    """Agree, as a device with an encryption key, to belong to a person in a team."""
-    claim = _claim(_CONSENT_DOMAIN, team.id, person, public_key_of(key))
+    """Agree, as a device, to belong to a person in a team, or to be its server."""
+    domain = _SERVER_CONSENT_DOMAIN if is_server else _CONSENT_DOMAIN
+    claim = _claim(domain, team.id, person, public_key_of(key))
     return SignedEncryptionKey.sign(key, encryption_key, context=claim)
 
 
 def prove_first_device(
-    team: Team, key: Ed25519PrivateKey, encryption_key: X25519PrivateKey
+    team: Team,
+    key: Ed25519PrivateKey,
+    encryption_key: X25519PrivateKey,
+    *,
+    is_server: bool = False,
 ) -> DeviceProof:
-    """Return the proof with which a device joins a team as a new person."""
+    """Return the proof with which a device joins a team as a new person or a server."""
     device = public_key_of(key)
-    consent = sign_consent(team, key, encryption_key, person_id(device, OWNER))
-    return DeviceProof(first=device, endorsements=(), consent=consent)
+    person = person_id(device, OWNER)
+    consent = sign_consent(team, key, encryption_key, person, is_server=is_server)
+    return DeviceProof(
+        first=device, endorsements=(), consent=consent, is_server=is_server
+    )
 
 
 def endorse_device(
@@ -422,6 +437,15 @@ def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:
         raise DecodeError("statement.devices", body.person, "distinct devices")
 
 
+def _check_server(body: RosterGrant | DeviceList) -> None:
+    if not any(proof.is_server for proof in body.devices):
+        return
+    if len(body.devices) > 1 or body.devices[0].endorsements:
+        raise DecodeError("statement.devices", body.person, "a server's one device")
+    if isinstance(body, RosterGrant) and body.role is not TeamRank.MEMBER:
+        raise DecodeError("grant.role", body.role, "the lowest role for a server")
+
+
 def _check_proofs(team: Team, body: RosterGrant | DeviceList) -> None:
     proofs = [*body.devices, *(former.proof for former in body.former)]
     # Only a grant can list other people's devices, and only as former devices.
@@ -442,5 +466,6 @@ def _is_valid_proof(team_id: bytes, proof: DeviceProof) -> bool:
         if not is_valid_signature(endorser, endorsement.signature, claim):
             return False
         endorser = endorsement.device
-    claim = _claim(_CONSENT_DOMAIN, team_id, proof.person, proof.device)
+    domain = _SERVER_CONSENT_DOMAIN if proof.is_server else _CONSENT_DOMAIN
+    claim = _claim(domain, team_id, proof.person, proof.device)
     return proof.consent.is_signed_by(proof.device, context=claim)

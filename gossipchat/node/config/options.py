@@ -31,6 +31,7 @@ class OptionGroup(Enum):
     ENCRYPTION = "Encryption"
     IDENTITY = "Identity and storage"
     CLIENTS = "Connecting clients"
+    SERVER = "Running a team's server"
     SERF = "Using the node like a Serf agent"
     MONITORING = "Logging and monitoring"
     GENERAL = "General"

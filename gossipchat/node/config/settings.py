@@ -40,7 +40,8 @@ ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
 
 SAVED_OPTIONS_FILE = "options.json"
-"""The file in the data directory where creating or joining a team saves options."""
+"""The file in the data directory where a server, or creating or joining a team, saves
+options."""
 
 TEAM_DIRECTORY = "team"
 """The directory in the data directory whose presence makes a node part of a team."""
@@ -346,6 +347,37 @@ class NodeSettings:
             argument="GROUP",
         ).as_metadata(),
     )
+    server: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "server",
+            OptionGroup.SERVER,
+            help="Run as a team's [server](../how-to/add-a-server.md), as `gossipchat"
+            " server run` does. A server remembers its command-line options.",
+            details="It does not remember `--data`, `--config`, secrets and options"
+            " that can be repeated. To forget the others, delete `options.json` in the"
+            " data directory. The defaults change to `--listen 0.0.0.0:7946 --reachable"
+            " yes --irc none`, and the web UI is served on port 443, or on a free port"
+            " if that one cannot be used.",
+        ).as_metadata(),
+    )
+    domain: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "domain",
+            OptionGroup.SERVER,
+            help="The server's DNS name.",
+            argument="NAME",
+        ).as_metadata(),
+    )
+    no_certificate: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "no-certificate",
+            OptionGroup.SERVER,
+            help="Do not request a certificate.",
+        ).as_metadata(),
+    )
     no_chat: bool = field(
         default=False,
         metadata=NodeOption(
@@ -457,6 +489,8 @@ class NodeSettings:
     auto_listen: bool = field(default=False, compare=False)
     """Whether ``listen`` is only the default, which the service may replace. See
     ``gossipchat.node.datadir.auto_listen``."""
+    server_options: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    """The options that a server saves for its next start, as they were written."""
     initial_key: bytes | None = field(default=None, repr=False)
     """A Serf agent's ``encrypt_key``, from which a missing keyring is created."""
     is_main_node: bool = False
@@ -474,6 +508,7 @@ class NodeSettings:
         if self.name is not None:
             _check_name(self.name)
         _check_label(self.label)
+        self._check_server()
         if IS_WINDOWS:
             self._check_windows_support()
         if self.nick is not None:
@@ -486,6 +521,14 @@ class NodeSettings:
                 )
         for table in self.overrides:
             self.config_for(table)
+
+    def _check_server(self) -> None:
+        conflicts = (self.no_chat, self.open, self.keyring, self.initial_key, self.nick)
+        if self.server and any(conflicts):
+            raise UsageError(
+                "a server stores a team's chat, uses the team's keys and has no nick,"
+                " so it cannot have --no-chat, --open, --keyring or --nick"
+            )
 
     def _check_windows_support(self) -> None:
         if self.event_handlers:
@@ -563,7 +606,7 @@ class NodeSettings:
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
         is_team = self.data_dir and is_in_team(self.data_dir)
-        has_key = self.keyring_file or self.initial_key or is_team
+        has_key = self.keyring_file or self.initial_key or is_team or self.server
         return not (self.open or is_loopback(self.listen[0]) or has_key)
 
     def ignored_settings(self) -> list[str]:

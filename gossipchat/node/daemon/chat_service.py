@@ -1,11 +1,13 @@
 """The Twisted service that runs a node with chat."""
 
+from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.runtime.storage import MemberStorage
 from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.team.enrollment import OwnerServices
+from gossipchat.node.team.new_server import NewServer
 from gossipchat.node.team.services import TeamServices
 
 
@@ -18,6 +20,7 @@ class ChatService(MemberService):
     """
 
     node: ChatNode
+    _new_server: NewServer | None = None
 
     def _make_storage(self, settings: NodeSettings) -> MemberStorage:
         self._storage = ChatStorage(settings)
@@ -37,14 +40,31 @@ class ChatService(MemberService):
         node.enrollment = team.enrollment
         self.node = node
         self._team_services = team
+        member = self.member
+        if member.peer.team is not None:
+            seeds = member.joining.seeds
+            member.resources.add_job(seeds.keep_trying_any, node.servers.addresses_to_try)
+            if member.key in member.team.roster.servers:
+                member.resources.add_job(node.servers.keep_announcing, self._public_url)
+        elif member.settings.server:
+            self._new_server = NewServer(member, self._restart)
+
+    def _public_url(self) -> str | None:
+        access = self.node.web_access
+        return self.node.web_url if access is not None and access.is_open else None
 
     def _start_services(self) -> None:
         self.node.start()
         self.node.enrollment.restore_owner_name()
 
-    def _show_sign_in_link(self) -> None:
+    def _show_next_step(self) -> None:
         node = self.node
-        if node.web_url is not None and self._process.prints_to_terminal:
+        if self._new_server is not None:
+            for line in self._new_server.instructions():
+                self._process.show(line)
+        elif node.people.get(node.people.owner).kind is PersonKind.SERVER:
+            return
+        elif node.web_url is not None and self._process.prints_to_terminal:
             secret = node.accounts.create_sign_in_link(node.people.owner)
             link = f"{self.member.frontends['web']}#{secret}"
             self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")

@@ -7,7 +7,7 @@ from the signal on SIGTERM. A node makes simpler promises to users and scripts:
 - If it cannot start, it prints one line and exits with status 1, even as a daemon.
 - Once it is ready, it prints one line that begins with ``gossipchat up:``. A daemon
   also prints its startup warnings, since the user does not see its log. If the output
-  is a terminal, a sign-in link for the web UI follows.
+  is a terminal, a sign-in link for the web UI follows. A new server prints its code.
 - On the first signal it leaves the cluster and exits with status 0. On the second
   signal it exits immediately. See ``gossipchat.system.signals``.
 """
@@ -144,8 +144,11 @@ class ProcessControl:
 
     def show_on_terminal(self, line: str) -> None:
         """Show a line that contains a secret, unless it could end up in a log."""
-        if not self.prints_to_terminal:
-            return
+        if self.prints_to_terminal:
+            self.show(line)
+
+    def show(self, line: str) -> None:
+        """Show a line after the startup message, wherever that goes."""
         if self.is_daemon:
             self._terminal_lines.append(line)
         else:

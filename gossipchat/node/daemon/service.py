@@ -144,11 +144,13 @@ class MemberService(Service):
         member.lock_data_dir()
         finish_switch(configured.data)
         is_team = is_in_team(configured.data)
-        if not is_team:
+        if configured.server:
+            self._prepare_server()
+        elif not is_team:
             self._save_initial_key()
         self._warn_of_ignored_settings(configured)
         has_cluster = is_team or configured.open or configured.keyring_file is not None
-        is_waiting = self._process.awaits_team and not has_cluster
+        is_waiting = self._process.awaits_team and not (has_cluster or configured.server)
         if is_waiting:
             member.settings = _without_network(configured)
         settings = member.settings
@@ -170,6 +172,12 @@ class MemberService(Service):
         self._warn_if_advertise_is_missing(configured)
         self._open_services()
         member.left.wait().addCallback(self._exit_soon)
+
+    def _prepare_server(self) -> None:
+        # Only a server or the device of a team needs the code for rosters.
+        from gossipchat.node.daemon.server_mode import prepare_server
+
+        self.member.keyring = prepare_server(self.member.settings)
 
     def _save_initial_key(self) -> None:
         """
@@ -333,15 +341,15 @@ class MemberService(Service):
             f" web={member.frontends['web']}"
         )
         self._process.ready(f"{member.name} {member.address}", endpoints)
-        self._show_sign_in_link()
+        self._show_next_step()
         if self._process.is_daemon:
             self._report_to_parent()
 
     def _start_services(self) -> None:
         self.member.start()
 
-    def _show_sign_in_link(self) -> None:
-        """Print a link to the web UI, if the node has one."""
+    def _show_next_step(self) -> None:
+        """Print a link to the web UI or a new server's code, if the node has one."""
 
     @deferred
     async def _report_to_parent(self) -> None:

@@ -34,6 +34,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.errors import RefusedError, StoreError, UsageError
+from gossipchat.identity.people import IS_A_SERVER
 from gossipchat.identity.person import AccountId, Person, PersonId, PersonKind
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.datadir.data_dir import write_json
@@ -520,7 +521,7 @@ class Accounts:
     def _can_sign_in(self, person: PersonId) -> bool:
         if person == self._people.owner:
             # A removed owner still has to sign in to see the removal and to leave.
-            return True
+            return self._people.get(person).kind is not PersonKind.SERVER
         described = self._people.get(person)
         return (
             self._people.local_account(person) is not None
@@ -530,6 +531,8 @@ class Accounts:
 
     def _require_can_sign_in(self, person: PersonId) -> None:
         if not self._can_sign_in(person):
+            if self._people.get(person).kind is PersonKind.SERVER:
+                raise RefusedError(IS_A_SERVER)
             nick = self._people.get(person).nick
             raise RefusedError(
                 f"{nick} has no account on this node; `gossipchat account add`"

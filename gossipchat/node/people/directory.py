@@ -24,7 +24,9 @@ from gossipchat.identity.person import (
     PersonChanged,
     PersonId,
     PersonKind,
+    ServerChanged,
 )
+from gossipchat.identity.statements import ServerProfile
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import AuthorKey, NodeName, RoomName
@@ -32,7 +34,7 @@ from gossipchat.types import AuthorKey, NodeName, RoomName
 if TYPE_CHECKING:
     from gossipchat.chat.machine import Chat
 
-Watchable = TypeVar("Watchable", PersonChanged, Presence, Kicked)
+Watchable = TypeVar("Watchable", PersonChanged, ServerChanged, Presence, Kicked)
 
 ACCOUNT_ID_BYTES = 8
 
@@ -75,7 +77,8 @@ class PeopleService:
         self.owner = chat.people.owner
         self._sessions: dict[PersonId, list[OnlineSession]] = {}
         self._watchers: dict[type, Watchers[Any]] = {
-            kind: Watchers() for kind in (PersonChanged, Presence, Kicked)
+            kind: Watchers()
+            for kind in (PersonChanged, ServerChanged, Presence, Kicked)
         }
 
     # --- Reading ----------------------------------------------------------------------
@@ -148,6 +151,10 @@ class PeopleService:
     def local_account(self, id: PersonId) -> AccountId | None:
         """Return a person's account on this node, or None if remote or removed."""
         return self._people.local_account(id)
+
+    def server_profiles(self) -> dict[PersonId, ServerProfile]:
+        """Return what each current or former server has last announced, by its ID."""
+        return self._people.server_profiles()
 
     def safety_number(self, id: PersonId) -> str:
         """Return a person's safety number."""
@@ -247,6 +254,12 @@ class PeopleService:
             self._rename_limiters[id] = limiter
         self._feed(PeopleEdited())
         return person
+
+    def announce(self, profile: ServerProfile) -> None:
+        """As a server, publish a profile unless it is the current one."""
+        self._people.announce(profile)
+        if self._people.has_changes:
+            self._feed(PeopleEdited())
 
     def remove(self, id: PersonId) -> None:
         """Remove an account, bot or guest, end its sessions, and release its handle."""

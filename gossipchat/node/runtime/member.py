@@ -311,6 +311,11 @@ class RunningMember:
         """Call a watcher with each member whose status, address or tags change."""
         return self._member_watchers.add(watcher)
 
+    def is_server(self, member: Member) -> bool:
+        """Return whether a member is one of the team's servers."""
+        team = self.peer.team
+        return team is not None and member.key in team.roster.servers
+
     def route_to(self, member: Member) -> Route:
         """Describe how this member's packets reach another one."""
         return self.peer.routing.route_to(member, self.reactor.seconds())

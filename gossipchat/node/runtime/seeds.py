@@ -126,6 +126,22 @@ class Seeds(Struct):
                     self.join(address)
             await deferLater(self.reactor, delay)
 
+    async def keep_trying_any(
+        self, candidates: Callable[[], Sequence[tuple[str, int]]]
+    ) -> None:
+        """
+        Retry joining through a changing list of hosts and ports, without any warnings.
+
+        This coroutine runs until it is canceled.
+        """
+        for delay in self._retry_delays():
+            for host, port in candidates():
+                with suppress(GossipChatError):  # The name may resolve again later.
+                    for address in self._without_own(await self.resolve(host, port)):
+                        if not self.is_live_at(address):
+                            self.join(address)
+            await deferLater(self.reactor, delay)
+
     async def try_remembered(self, addresses: Sequence[Address]) -> None:
         """
         Try the addresses of members from the previous run until a join succeeds.

@@ -143,7 +143,12 @@ def describe_consequences(
     nick = text.nick(subject)
 
     own = [text.device_name(key) for key in departing if roster.devices[key] == subject]
-    if own and subject in after:
+    if subject in roster.servers.values():
+        yield (
+            f"The team loses {nick}. Unless it has another, people on different"
+            " networks can no longer reach each other."
+        )
+    elif own and subject in after:
         yield f"{nick} stays in the team, but loses {_join(own)}."
     elif own:
         noun = "device" if len(own) == 1 else "devices"

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from gossipchat.errors import UsageError, short_repr
 from gossipchat.identity.handles import validate_handle
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
@@ -142,6 +142,8 @@ class RosterText:
     def nick(self, person: PersonId, given_handle: str = "") -> str:
         """Return a person's nick, even if they were never on this node's roster."""
         known = self._people.get(person)
+        if known.kind is PersonKind.SERVER:
+            return f"the server {known.nick}"
         if known.devices or known.is_removed:
             return known.nick
         try:
@@ -178,6 +180,8 @@ class RosterText:
         if body.role is None:
             return f"removed {nick}"
         role = _ROLE_NAMES[body.role]
+        if not body.replaces and body.devices[0].is_server:
+            return f"added {self._devices([body.devices[0].device])} as a server"
         if not body.replaces:
             return f"invited {nick} as {role}"
         if body.role is self._previous_role(body):

@@ -671,7 +671,7 @@ class TeamAdmin:
         before they all arrive would discard the person's latest messages.
         """
         tips_of = self._member.peer.replication.cutoff_tips
-        devices = self._people.devices_of(person)
+        devices = [key for key, owner in self.roster.devices.items() if owner == person]
         # The order leaves the highest sequence number of each feed.
         stored = {
             tip.epoch: tip.seq for device in devices for tip in sorted(tips_of(device))

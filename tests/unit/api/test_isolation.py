@@ -180,6 +180,8 @@ PROBES: dict[str, list[JsonObject]] = {
     "irc_settings": NO_FIELDS,
     "team": FOLLOW,
     "remove": [{"user": "vera"}],
+    "servers": NO_FIELDS,
+    "add_server": [{"code": "x"}],
     "role": [{"user": "vera", "role": "admin"}],
     "primary_device": [{"user": "vera", "device": "alice"}],
     "owner": [{"user": "vera", "recovery_key": ""}],

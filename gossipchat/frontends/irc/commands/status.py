@@ -47,7 +47,11 @@ async def handle_status_query(call: Call, text: str) -> None:
             is_owner = call.view.id == call.people.owner
             lines = await _describe_node(call.node, is_owner=is_owner)
         case "members":
-            lines = _describe_some(call.node.member.members(), _describe_member)
+            local = call.node.member
+            lines = _describe_some(
+                local.members(),
+                lambda each: _describe_member(each, is_server=local.is_server(each)),
+            )
         case "users":
             lines = _describe_some(call.directory.users.values(), _describe_user)
         case "mute" if argument:
@@ -114,10 +118,11 @@ async def _describe_node(node: ChatNode, *, is_owner: bool) -> list[str]:
     return lines
 
 
-def _describe_member(member: Member) -> str:
+def _describe_member(member: Member, *, is_server: bool) -> str:
     is_suspect = member.status is Status.SUSPECT
     status = "not responding" if is_suspect else member.status.value
-    description = f"{member.name}: {status}"
+    name = f"{member.name} (server)" if is_server else member.name
+    description = f"{name}: {status}"
     if member.rtt is not None:
         description += f", RTT {member.rtt * 1000:.1f} ms"
     return description

@@ -22,5 +22,6 @@ export { openPerson, openVerification } from "./team/person.js";
 export { PhoneDialog } from "./team/phone.js";
 export { openRoomSettings } from "./team/room-settings.js";
 export { removePerson, repeatChange } from "./team/roster-changes.js";
+export { AddServerDialog, ServersDialog } from "./team/servers.js";
 export { Welcome } from "./team/welcome.js";
 export { default as emoji } from "./vendor/emoji.js";

@@ -1,6 +1,6 @@
 /** Combine the cluster's members and the team's people into one list of devices. */
 
-/** @import { MemberInfo, PersonInfo } from "../api/schema.js" */
+/** @import { MemberInfo, PersonInfo, ServerInfo } from "../api/schema.js" */
 
 /**
  * @typedef {"online" | "slow" | "offline" | "unreachable"} DeviceState
@@ -8,7 +8,8 @@
  * @typedef {object} Device
  * @property {string} key The device's ID, or the name of a Serf agent.
  * @property {string} name
- * @property {PersonInfo | undefined} person Undefined for a Serf agent or a library's node.
+ * @property {PersonInfo | undefined} person Undefined for a server, a Serf agent or a library's node.
+ * @property {boolean} [isServer]
  * @property {MemberInfo | undefined} member Undefined if the node has not seen the device.
  * @property {boolean} isLocal Whether this is the node that serves the web UI.
  * @property {DeviceState} state
@@ -30,11 +31,12 @@ export const DEVICE_STATE_LABELS = {
  * @param {object} cluster
  * @param {MemberInfo[]} cluster.members
  * @param {PersonInfo[]} cluster.people
+ * @param {ServerInfo[]} [cluster.servers]
  * @param {string | undefined} cluster.localId
  * @param {boolean} cluster.isTeam In a team, the roster decides which devices exist.
  * @returns {Device[]}
  */
-export function listDevices({ members, people, localId, isTeam }) {
+export function listDevices({ members, people, servers = [], localId, isTeam }) {
   /** @type {Map<string, Device>} */
   const roster = new Map();
   for (const person of people) {
@@ -51,6 +53,11 @@ export function listDevices({ members, people, localId, isTeam }) {
       });
     }
   }
+  for (const { device: key, name } of servers) {
+    const isLocal = key === localId;
+    const state = "offline";
+    roster.set(key, { key, name, person: undefined, isServer: true, member: undefined, isLocal, state });
+  }
 
   const devices = new Map(isTeam ? roster : []);
   const admitted = members.filter(({ id }) => !isTeam || id === localId || roster.has(id ?? ""));
@@ -64,6 +71,7 @@ export function listDevices({ members, people, localId, isTeam }) {
       key,
       name: member.name,
       person: roster.get(key)?.person,
+      isServer: roster.get(key)?.isServer,
       member,
       isLocal: key === localId,
       state: partitioned.has(member) ? "unreachable" : stateOf(member),

@@ -169,7 +169,8 @@ function summarize() {
  *
  * @param {Device} device
  */
-function describeLost({ person, name }) {
+function describeLost({ person, name, isServer }) {
+  if (isServer) return `the server ${safeName(name)}`;
   if (!person) return safeName(name);
   const nick = safeName(person.nick);
   return presenceOf(person) === "unreachable" ? nick : `${nick}’s ${safeName(name)}`;

@@ -3,7 +3,7 @@
 import { follow, greeting, onConnect } from "../api/client.js";
 import { LiveMap } from "../state/live-map.js";
 import { people } from "../state/people.js";
-import { isTeam } from "../state/team.js";
+import { isTeam, team } from "../state/team.js";
 import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
 import { isConnected, listDevices } from "./devices.js";
@@ -23,6 +23,7 @@ export const devices = computed(() =>
   listDevices({
     members: members.values(),
     people: people.values(),
+    servers: team.value?.servers,
     localId: greeting.value?.id,
     isTeam: isTeam.value,
   }),

@@ -23,6 +23,8 @@ export function TeamMenu() {
     }
     <${MenuItem} icon="people" onSelect=${openPeople}>People<//>
     ${runsNode.value && dialogItem("phone", "Accounts on this computer", "AccountsDialog")}
+    ${canInvite.value && dialogItem("plus", "Add a server", "AddServerDialog")}
+    ${Boolean(team.value?.servers.length) && dialogItem("server", "Servers", "ServersDialog")}
     ${team.value?.recovery_key_path && dialogItem("key", "Recovery key", "RecoveryKeyDialog")}
     ${canSwitch && dialogItem("ticket", "Join another team", "JoinDialog")}
     ${canLeave && html`<hr /><${MenuItem} icon="leave" isDanger onSelect=${leaveTeam}>Leave team<//>`}

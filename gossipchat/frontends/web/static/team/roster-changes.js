@@ -11,7 +11,7 @@ import { showError } from "../ui/toast.js";
 import { html, useId, useRef, useState } from "../vendor/preact.js";
 import { ErrorMessage, Note, useAction } from "./controls.js";
 
-/** @import { DeviceInfo, DiscardedInfo, PersonInfo, RosterChangeInfo, RosterReview } from "../api/schema.js" */
+/** @import { DeviceInfo, DiscardedInfo, PersonInfo, RosterChangeInfo, RosterReview, ServerInfo } from "../api/schema.js" */
 
 const HOUR_MS = 3600_000;
 
@@ -39,6 +39,19 @@ export function removePerson(person) {
     isDanger: true,
     discards: "optional",
     send: (answers) => request("remove", { user: person.id, ...answers }),
+  });
+}
+
+/** @param {ServerInfo} server */
+export function removeServer(server) {
+  propose({
+    title: html`Remove the server <bdi>${safeName(server.name)}</bdi>?`,
+    explanation: `It will stop relaying and getting new messages. To replace a server that still
+      works, add the new one first.`,
+    action: "Remove",
+    isDanger: true,
+    discards: "optional",
+    send: (answers) => request("remove", { user: server.id, server: true, ...answers }),
   });
 }
 

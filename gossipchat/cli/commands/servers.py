@@ -1,0 +1,112 @@
+"""Commands that run a server, and add, list and remove the team's servers."""
+
+from __future__ import annotations
+
+import click
+
+from gossipchat.api import schema
+from gossipchat.cli.commands.invites import read_code
+from gossipchat.cli.commands.launch import node_options_argument
+from gossipchat.cli.commands.team import confirm_and_remove
+from gossipchat.cli.completion import NodeOptionsCommand
+from gossipchat.cli.group import SERVER, command
+from gossipchat.cli.parameters import clean_text, past_time
+from gossipchat.cli.session import NodeSession, pass_session
+from gossipchat.client.formatting import escape_controls, format_table
+
+
+@command(
+    SERVER,
+    "run",
+    example="gossipchat server run --domain chat.example.com",
+    cls=NodeOptionsCommand,
+)
+@node_options_argument
+def run_server(node_options: tuple[str, ...]) -> None:
+    """
+    Run a server for a team, in the foreground.
+
+    A server relays for people behind NAT, and holds messages and files while their
+    computers are off. It is not a person: it has no nick and no role, and cannot read
+    direct messages or private rooms. Open port 7946 for TCP and UDP in its firewall.
+
+    Until it has joined a team, the server prints a code that works once. An admin
+    pastes it into `gossipchat server add`, or into "Add a server" in the web UI.
+
+    The server remembers its NODE OPTIONS (see `gossipchat help node`), so later starts
+    need none.
+    """
+    from gossipchat.cli.node import run_node
+
+    run_node(["--server", *node_options])
+
+
+@command(SERVER, "add", example="gossipchat server add")
+@pass_session
+def add_server(session: NodeSession) -> None:
+    """
+    Add a server to your team, with the code that it printed.
+
+    The code is read from standard input. This node connects to the server, so it can be
+    behind NAT. From then on, new invite codes work from anywhere. Only the owner and
+    admins can add a server, and only on their primary device.
+    """
+    request = schema.AddServerRequest(code=read_code("Server code"))
+    server = session.client.request(request)
+    text = f"Added the server {server.name}. New invite codes work from anywhere."
+    if not server.online:
+        text = (
+            f"Added the server {server.name}, but it has not come online. Check its log,"
+            " and then run `gossipchat join` with its address."
+        )
+    session.print_result(server, escape_controls(text))
+
+
+@command(SERVER, "list", example="gossipchat server list")
+@pass_session
+def list_servers(session: NodeSession) -> None:
+    """List your team's servers. Admins also see their warnings."""
+    session.print_table(schema.ServersRequest(), _servers_table)
+
+
+@command(SERVER, "remove", example="gossipchat server remove hub")
+@click.argument("name", callback=clean_text)
+@click.option(
+    "--since",
+    metavar="TIME",
+    callback=past_time,
+    help="Also discard what it sent after this time, such as 2h or 14:30.",
+)
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@pass_session
+def remove_server(
+    session: NodeSession, name: str, since: str | None, yes: bool
+) -> None:
+    """
+    Remove a server from your team.
+
+    Every node closes its links to the server, and switches to a new cluster key. To
+    replace a server that still works, add the new one first.
+    """
+    request = schema.RemoveRequest(user=name, server=True, since=since)
+    confirm_and_remove(session, request, f"the server {name}", yes=yes)
+
+
+def _servers_table(servers: list[schema.ServerInfo]) -> list[str]:
+    if not servers:
+        return ["This team has no server. See `gossipchat server run --help`."]
+    rows = [
+        (
+            server.name,
+            "online" if server.online else "offline",
+            server.address or "-",
+            server.web_url or "-",
+        )
+        for server in servers
+    ]
+    warnings = [
+        escape_controls(f"Warning ({server.name}): {text}")
+        for server in servers
+        for text in server.warnings
+    ]
+    return format_table(("NAME", "STATUS", "ADDRESS", "WEB"), rows) + warnings

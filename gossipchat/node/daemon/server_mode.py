@@ -1,0 +1,56 @@
+"""Prepare the data directory of a node that runs as a team's server."""
+
+import os
+
+from gossipchat.errors import DecodeError, RefusedError
+from gossipchat.identity.roster.statements import RosterStatement, Team
+from gossipchat.node.config.settings import SAVED_OPTIONS_FILE, NodeSettings
+from gossipchat.node.datadir.data_dir import read_json, write_json
+from gossipchat.node.datadir.team_files import corrupt_team_error, read_team
+from gossipchat.team.stored import StoredTeam
+from gossipchat.wire.keyring import KeyRing
+
+KEY_BYTES = 32
+
+
+def prepare_server(settings: NodeSettings) -> KeyRing | None:
+    """
+    Check that a data directory can belong to a server, and save the server's options.
+
+    The caller must hold the directory's lock.
+
+    Returns:
+        If the server has no team yet, a key that nobody else has. It keeps strangers
+        from joining the node while it listens for an admin.
+
+    Raises:
+        RefusedError: The directory belongs to a person or to a shared-key cluster.
+        StoreError: A file cannot be read or written.
+    """
+    stored = read_team(settings.data)
+    try:
+        is_persons = stored is not None and not _is_server(stored)
+    except DecodeError:
+        raise corrupt_team_error(settings.data) from None
+    if is_persons or (stored is None and settings.keyring_file is not None):
+        user = "a person's device" if is_persons else "a shared-key cluster"
+        raise RefusedError(
+            f"{settings.data} belongs to {user}; give the server a directory of its own",
+            option="data",
+        )
+    path = settings.data / SAVED_OPTIONS_FILE
+    # A server has to start on a full disk too, if nothing has changed.
+    if read_json(path, dict) != settings.server_options:
+        write_json(path, settings.server_options, sync=True)
+    return KeyRing([os.urandom(KEY_BYTES)]) if stored is None else None
+
+
+def _is_server(stored: StoredTeam) -> bool:
+    team = Team.from_recovery_key(stored.recovery_public_key)
+    bodies = (RosterStatement.load(team, item).body for item in stored.statements)
+    proofs = (
+        proof
+        for body in bodies
+        for proof in (*body.devices, *(former.proof for former in body.former))
+    )
+    return any(proof.is_server and proof.person == stored.person for proof in proofs)

@@ -1,0 +1,168 @@
+"""Add, use, lose and replace a team's server, with real processes."""
+
+from pathlib import Path
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.client.files import upload_file
+from gossipchat.team.join_code import JoinCode
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.invites import found_team
+from testbed.lab.nat import NatLab
+from testbed.lab.remote_team import deliver, wait_for_message
+from testbed.lab.servers import (
+    DOMAIN,
+    ServerProcess,
+    TeamWithServer,
+    add_server,
+    join_behind,
+    paste_server_code,
+    start_server,
+    wait_for_server,
+)
+from testbed.team_builder import TeamBuilder
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.mark.promise("nat")
+def test_team_behind_nat_adds_a_server_and_survives_its_loss(internet: NatLab) -> None:
+    team = TeamWithServer.start(internet)
+    anna = team.anna
+    cleo = team.cleo
+
+    check_server_is_not_a_person(team)
+    restart_without_options(team.server)
+    exchange_without_meeting(anna, cleo, team.server)
+
+    # The server is destroyed, and the office keeps chatting.
+    cleo.start()
+    bert = join_behind(internet, team.office, "bert", inviter=anna)
+    internet.wait_for_all_alive([anna, bert, cleo])
+    team.server.destroy()
+    anna.wait_for_status("hub", "dead")
+    in_the_office = deliver(anna, [bert])
+    at_home = cleo.say("is anybody there?")
+
+    # Cleo finds a replacement that has the same domain, but another address.
+    second = start_server(internet, "hub2", f"--domain={DOMAIN}", "--no-certificate")
+    add_server(anna, second)
+    anna.run_json("server", "remove", "hub")
+    team.names.point(DOMAIN, "hub2")
+    wait_for_message([cleo], in_the_office)
+    wait_for_message([anna, bert], at_home)
+    wait_for_server(cleo, second)
+    assert [row["name"] for row in cleo.run_json("server", "list")] == ["hub2"]
+
+    # For a replacement without a domain, she needs its address.
+    second.destroy()
+    third = start_server(internet, "hub3")
+    add_server(anna, third)
+    missed = anna.say("the new address is on the wiki")
+    cleo.run_json("join", internet.host_of("hub3"))
+    wait_for_message([cleo], missed)
+    deliver(cleo, [anna, bert])
+
+
+def check_server_is_not_a_person(team: TeamWithServer) -> None:
+    cleo = team.cleo
+    (listed,) = cleo.run_json("server", "list")
+    assert listed["address"] == f"{DOMAIN}:7946"
+    assert listed["web_url"] == f"https://{DOMAIN}/"
+    assert "hub (server)" in cleo.run_in_process("members").stdout
+    for node in (cleo, team.server):
+        nicks = [row["nick"] for row in node.run_json("people")]
+        assert nicks == ["anna", "cleo"]
+    assert "no user named hub" in cleo.run_in_process("say", "@hub", "hi").stderr
+    assert "is a server" in team.server.run_in_process("say", "lobby", "hi").stderr
+
+    recovery_key = (team.anna.data_dir / "recovery-key.txt").read_bytes().split()[-1]
+    files = filter(Path.is_file, team.server.data_dir.rglob("*"))
+    assert not any(recovery_key in path.read_bytes() for path in files)
+
+
+def restart_without_options(server: ServerProcess) -> None:
+    before = server.stream("servers")
+    assert server.stop() == 0
+    server.options = ()
+    server.start()
+    assert server.status()["name"] == "hub"
+    assert server.status()["frontends"]["web"].endswith(":443/")
+    assert server.stream("servers") == before
+    assert "gossipchat:" not in server.output()
+
+
+def exchange_without_meeting(
+    anna: NodeProcess, cleo: NodeProcess, server: NodeProcess
+) -> None:
+    """Take turns at being online. Cleo's laptop is off afterward."""
+    lab = anna.lab
+    contents = Random(1).randbytes(300_000)
+    upload = lab.home / "plan.bin"
+    upload.write_bytes(contents)
+
+    cleo.stop()
+    anna.say("just between us", room="@cleo")
+    with anna.connect() as client:
+        file_id = upload_file(client.typed, "lobby", upload).id
+    wait_for_message([server], file_id)
+    lab.wait_for(
+        lambda: server.status()["files"]["bytes"] >= len(contents),
+        "the server has the file",
+    )
+    anna.stop()
+
+    cleo.start()
+    wait_for_message([cleo], file_id)
+    assert cleo.texts("@anna") == ["just between us"]
+    download = lab.home / "download.bin"
+    cleo.run_json("download", file_id, "--output", str(download))
+    assert download.read_bytes() == contents
+    reply = deliver(cleo, [server])
+    cleo.stop()
+
+    anna.start()
+    wait_for_message([anna], reply)
+
+
+def test_bad_server_codes_are_explained_and_change_nothing(lab: Lab) -> None:
+    anna, bert = lab.start_team(TeamBuilder.of("anna", "bert"))
+    zoe = found_team(lab, "zoe")
+    server = start_server(lab, "hub")
+    code = server.code()
+    parsed = JoinCode.parse_server_code(code)
+    unused_port = parsed.addresses[0]._replace(port=1)
+
+    def assert_refused(node: NodeProcess, text: str, reason: str) -> None:
+        roster = node.status()["team"]["roster"]
+        with pytest.raises(AssertionError, match=reason):
+            node.request("add_server", code=text)
+        assert node.status()["team"]["roster"] == roster
+
+    assert_refused(anna, code[:-3], "mistyped or incomplete")
+    assert_refused(anna, anna.request("invite")["code"], "is an invite code")
+    assert_refused(anna, replace(parsed, secret=bytes(16)).format(), "no longer valid")
+    assert_refused(anna, replace(parsed, inviter=bytes(16)).format(), "is not the one")
+    assert_refused(anna, replace(parsed, addresses=(unused_port,)).format(), "firewall")
+    assert_refused(bert, code, "only the team's owner and admins")
+
+    with server.restarting():
+        added = paste_server_code(anna, code)
+    assert added.stdout.startswith("Added the server hub. New invite codes"), added
+    assert_refused(anna, code, "already been used")
+    assert_refused(zoe, code, "no longer valid")
+
+    # A removed server has to start over.
+    anna.run_json("server", "remove", "hub")
+    assert anna.run_json("server", "list") == []
+    assert_refused(anna, code, "has been removed")
+    with server.restarting():
+        server.request("leave_team")
+    add_server(zoe, server)
+
+    anna.stop()
+    misplaced = lab.run("gossipchat", "server", "run", f"--data={anna.data_dir}")
+    assert misplaced.returncode == 1
+    assert "belongs to a person's device" in misplaced.stderr
