@@ -1,7 +1,7 @@
-# An image that runs one node. See compose.yaml for a cluster of three.
+# An image that runs a team's server, or any other node. See docs/how-to/add-a-server.md,
+# and compose.yaml for a shared-key cluster of three.
 #
 #   docker build -t gossipchat -f deploy/Dockerfile .
-#   docker run --rm -v chat:/data gossipchat keygen --write
 #   docker run -d -v chat:/data --network host gossipchat
 
 FROM docker.io/library/python:3.13-slim AS build
@@ -20,7 +20,7 @@ RUN python3 -m compileall -q /usr/local/lib \
     && install -d -o gossipchat -g gossipchat -m 700 /data
 USER 7946
 VOLUME /data
-EXPOSE 7946/tcp 7946/udp
+EXPOSE 7946/tcp 7946/udp 80/tcp 443/tcp
 HEALTHCHECK CMD ["gossipchat", "status"]
 ENTRYPOINT ["gossipchat"]
-CMD ["node", "--listen", "0.0.0.0:7946"]
+CMD ["server", "run"]

@@ -252,7 +252,10 @@ class ChatSession(ABC):
         # A node warns about itself when nobody responds. That happens whenever the last
         # colleague closes their laptop, and the status bar already shows it.
         is_alone = self.network.connected_count <= 1 < len(self.network.devices)
-        return self._describe_leave_requests() + [
+        warnings = self._describe_leave_requests()
+        if lost_servers := self.network.describe_lost_servers():
+            warnings.append(lost_servers)
+        return warnings + [
             describe_warning(warning)
             for warning in status.warnings
             if not (is_alone and warning.member == status.name)

@@ -88,7 +88,9 @@ class HostNames:
 
     def point(self, domain: str, name: str) -> None:
         """Make a domain resolve to the named host, and forget any other domain."""
-        self._path.write_text(f"127.0.0.1 localhost\n{self._lab.host_of(name)} {domain}\n")
+        self._path.write_text(
+            f"127.0.0.1 localhost\n{self._lab.host_of(name)} {domain}\n"
+        )
 
 
 @dataclass

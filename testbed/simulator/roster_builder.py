@@ -221,7 +221,9 @@ class RosterBuilder:
     def _new_person(self, name: str, *, is_server: bool = False) -> DeviceProof:
         key = self._new_key()
         self.identities[name] = key
-        self.proofs[name] = prove_first_device(self.team, key, encryption_key_for(key), is_server=is_server)
+        self.proofs[name] = prove_first_device(
+            self.team, key, encryption_key_for(key), is_server=is_server
+        )
         return self.proofs[name]
 
     def _grant(

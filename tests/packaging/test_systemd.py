@@ -15,6 +15,7 @@ pytestmark = pytest.mark.full
 
 UNIT_DIR = Path(__file__).parents[2] / "deploy" / "systemd"
 UNIT_NAME = "gossipchat.service"
+SERVER_UNIT_NAME = "gossipchat-server.service"
 
 
 def run_systemd_analyze(home: Path, *args: str | Path) -> str:
@@ -32,27 +33,34 @@ def run_systemd_analyze(home: Path, *args: str | Path) -> str:
 
 
 @pytest.mark.parametrize(
-    ("scope", "install_dir"),
-    [("system", "/opt/gossipchat/bin"), ("user", "%h/.local/bin")],
+    ("scope", "name", "install_dir"),
+    [
+        ("system", UNIT_NAME, "/opt/gossipchat/bin"),
+        ("system", SERVER_UNIT_NAME, "/opt/gossipchat/bin"),
+        ("user", UNIT_NAME, "%h/.local/bin"),
+    ],
 )
 def test_unit_file_passes_systemd_verification_without_warnings(
-    tmp_path: Path, scope: str, install_dir: str
+    tmp_path: Path, scope: str, name: str, install_dir: str
 ) -> None:
     # systemd checks that the executables exist, so point the unit at the ones we have.
     bin_dir = tmp_path / "bin"
     bin_dir.symlink_to(BIN)
-    unit_text = (UNIT_DIR / scope / UNIT_NAME).read_text()
-    unit = tmp_path / UNIT_NAME
+    unit_text = (UNIT_DIR / scope / name).read_text()
+    unit = tmp_path / name
     unit.write_text(unit_text.replace(install_dir, str(bin_dir)))
 
     output = run_systemd_analyze(tmp_path, f"--{scope}", "verify", unit)
 
-    assert UNIT_NAME not in output
+    assert name not in output
 
 
-def test_system_unit_has_a_security_exposure_score_of_at_most_2(tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", [UNIT_NAME, SERVER_UNIT_NAME])
+def test_system_unit_has_a_security_exposure_score_of_at_most_2(
+    tmp_path: Path, name: str
+) -> None:
     """Scores range from 0 (safest) to 10, and the threshold is given in tenths."""
-    unit = UNIT_DIR / "system" / UNIT_NAME
+    unit = UNIT_DIR / "system" / name
     run_systemd_analyze(tmp_path, "security", "--offline=yes", "--threshold=20", unit)
 
 

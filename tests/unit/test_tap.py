@@ -1,5 +1,6 @@
 """Tests for turning the command line and the configuration file into settings."""
 
+import json
 import shlex
 from dataclasses import replace
 from pathlib import Path
@@ -120,6 +121,18 @@ def test_error_names_the_saved_options_file_if_it_is_invalid(content: str) -> No
 
     with pytest.raises(RefusedError, match=r"options\.json(: name = 5| is corrupt)"):
         parse("--data .")
+
+
+def test_server_remembers_its_options_but_not_its_secrets() -> None:
+    first = parse("--data . --server --listen 10.0.0.1:443 --name hub --rpc-auth abc")
+    Path("options.json").write_text(json.dumps(first.server_options))
+
+    later = parse("--data . --name other")
+
+    assert later.server
+    assert later.listen == ("10.0.0.1", 443)
+    assert later.rpc_auth is None
+    assert later.server_options == {**first.server_options, "name": "other"}
 
 
 def test_command_line_overrides_the_file_and_tags_are_merged() -> None:

@@ -10,12 +10,12 @@ from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonKind, Role, ServerChanged
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.membership.events import Member
 from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.team.add_server import add_server
-from gossipchat.node.team.servers import Server
 from gossipchat.node.team.admission import admission_mode_of
+from gossipchat.node.team.servers import Server
 from gossipchat.node.team.team_admin import DescribedChange, PendingReview, TeamAdmin
-from gossipchat.membership.events import Member
 from gossipchat.node.times import iso_time, parse_iso_time
 
 HANDLERS = Handlers()

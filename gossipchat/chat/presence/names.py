@@ -16,7 +16,12 @@ from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.effects import Notify
 from gossipchat.identity.handles import suggest_handle
-from gossipchat.identity.person import PersonChanged, PersonId, PersonKind, ServerChanged
+from gossipchat.identity.person import (
+    PersonChanged,
+    PersonId,
+    PersonKind,
+    ServerChanged,
+)
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.types import BoundedDict, EntryId

@@ -56,8 +56,8 @@ def add_server(session: NodeSession) -> None:
     text = f"Added the server {server.name}. New invite codes work from anywhere."
     if not server.online:
         text = (
-            f"Added the server {server.name}, but it has not come online. Check its log,"
-            " and then run `gossipchat join` with its address."
+            f"Added the server {server.name}, but it has not come online. Check its"
+            " log, and then run `gossipchat join` with its address."
         )
     session.print_result(server, escape_controls(text))
 

@@ -152,8 +152,8 @@ class WebFrontend(Service):
         address: Any = self._port.getHost()
         if is_public and self._endpoint is None and address.port != SERVER_PORT:
             warning = (
-                f"port {SERVER_PORT} is in use or needs a privilege, so the web UI is on"
-                f" port {address.port}; open that in the firewall, or choose with --web"
+                f"port {SERVER_PORT} is in use or needs a privilege, so the web UI is"
+                f" on port {address.port}; open that port, or choose one with --web"
             )
             log.warn("{text}", text=warning)
             member.warning_sources.append(lambda: [warning])

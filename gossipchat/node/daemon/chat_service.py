@@ -43,7 +43,9 @@ class ChatService(MemberService):
         member = self.member
         if member.peer.team is not None:
             seeds = member.joining.seeds
-            member.resources.add_job(seeds.keep_trying_any, node.servers.addresses_to_try)
+            member.resources.add_job(
+                seeds.keep_trying_any, node.servers.addresses_to_try
+            )
             if member.key in member.team.roster.servers:
                 member.resources.add_job(node.servers.keep_announcing, self._public_url)
         elif member.settings.server:

@@ -35,7 +35,7 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
     if is_persons or (stored is None and settings.keyring_file is not None):
         user = "a person's device" if is_persons else "a shared-key cluster"
         raise RefusedError(
-            f"{settings.data} belongs to {user}; give the server a directory of its own",
+            f"{settings.data} belongs to {user}; give the server its own directory",
             option="data",
         )
     path = settings.data / SAVED_OPTIONS_FILE

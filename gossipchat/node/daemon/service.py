@@ -150,7 +150,9 @@ class MemberService(Service):
             self._save_initial_key()
         self._warn_of_ignored_settings(configured)
         has_cluster = is_team or configured.open or configured.keyring_file is not None
-        is_waiting = self._process.awaits_team and not (has_cluster or configured.server)
+        is_waiting = self._process.awaits_team and not (
+            has_cluster or configured.server
+        )
         if is_waiting:
             member.settings = _without_network(configured)
         settings = member.settings

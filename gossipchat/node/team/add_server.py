@@ -129,7 +129,9 @@ class _Addition:
         statements = self._member.team.evidence_for(application.device)
         approval = JoinApproval(statements=statements, handle="", addresses=())
         try:
-            response = await self._request(ServerApproval(offer=offer, approval=approval))
+            response = await self._request(
+                ServerApproval(offer=offer, approval=approval)
+            )
         except PeerError as exc:
             problem = str(exc)
         else:
@@ -153,7 +155,9 @@ class _Addition:
     async def _request(self, message: ServerRequest) -> ServerResponse:
         """Return the server's verified response, or raise ``PeerError``."""
         exchange = JoinExchange(self._code, os.urandom)
-        query = InviteQuery(inviter=self._code.inviter, payload=exchange.encrypt(message))
+        query = InviteQuery(
+            inviter=self._code.inviter, payload=exchange.encrypt(message)
+        )
         reply = await send_invite_query(
             self._member.transport, self._address, query, REQUEST_TIMEOUT
         )

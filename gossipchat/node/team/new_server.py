@@ -7,6 +7,8 @@ so every start until the server has joined prints a new one.
 
 import os
 
+from twisted.logger import Logger
+
 from gossipchat.errors import DecodeError, StoreError
 from gossipchat.identity.handles import suggest_handle
 from gossipchat.node.async_utils import deferred
@@ -32,7 +34,6 @@ from gossipchat.wire.frames import (
     InviteQuery,
     InviteReply,
 )
-from twisted.logger import Logger
 
 log = Logger()
 

@@ -7,6 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.client.files import upload_file
+from gossipchat.errors import RefusedError
 from gossipchat.team.join_code import JoinCode
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import found_team
@@ -109,7 +110,7 @@ def exchange_without_meeting(
         file_id = upload_file(client.typed, "lobby", upload).id
     wait_for_message([server], file_id)
     lab.wait_for(
-        lambda: server.status()["files"]["bytes"] >= len(contents),
+        lambda: anna.request("fetch_file", target=file_id)["copies"] == 1,
         "the server has the file",
     )
     anna.stop()
@@ -137,7 +138,7 @@ def test_bad_server_codes_are_explained_and_change_nothing(lab: Lab) -> None:
 
     def assert_refused(node: NodeProcess, text: str, reason: str) -> None:
         roster = node.status()["team"]["roster"]
-        with pytest.raises(AssertionError, match=reason):
+        with pytest.raises(RefusedError, match=reason):
             node.request("add_server", code=text)
         assert node.status()["team"]["roster"] == roster
 

@@ -33,6 +33,7 @@ DIALOGS = {
     "Sessions": ["Profile menu", "Sessions"],
     "IRC settings": ["Profile menu", "IRC settings"],
     "Accounts on this computer": ["Lab", "Accounts on this computer"],
+    "Add a server": ["Lab", "Add a server"],
     "Put your recovery key away": ["Lab", "Recovery key"],
     "Leave Lab?": ["Lab", "Leave team"],
     "People": ["People"],

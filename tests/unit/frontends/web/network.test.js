@@ -42,6 +42,21 @@ test("devices that were last seen before this node started are offline", () => {
   assert.deepEqual(states, ["online", "offline", "offline"]);
 });
 
+test("a server is listed after the people's devices, even if it has not been seen", () => {
+  const devices = listDevices({
+    members: [alive("hub"), alive("laptop")],
+    people: [person("zoe", ["laptop"])],
+    servers: ["hub", "spare"].map((name) => ({ name, device: name })),
+    localId: "laptop",
+    isTeam: true,
+  });
+
+  assert.deepEqual(
+    devices.map(({ name, isServer, state }) => `${name} ${Boolean(isServer)} ${state}`),
+    ["laptop false online", "hub true online", "spare true offline"],
+  );
+});
+
 test("a team lists exactly its roster's devices, each under the person who runs it", () => {
   const devices = listDevices({
     members: [alive("removed"), alive("desk"), alive("laptop")],

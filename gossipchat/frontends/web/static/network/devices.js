@@ -56,7 +56,15 @@ export function listDevices({ members, people, servers = [], localId, isTeam }) 
   for (const { device: key, name } of servers) {
     const isLocal = key === localId;
     const state = "offline";
-    roster.set(key, { key, name, person: undefined, isServer: true, member: undefined, isLocal, state });
+    roster.set(key, {
+      key,
+      name,
+      person: undefined,
+      isServer: true,
+      member: undefined,
+      isLocal,
+      state,
+    });
   }
 
   const devices = new Map(isTeam ? roster : []);

@@ -21,7 +21,7 @@ import * as changes from "./roster-changes.js";
 
 /** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
 
-const KIND_LABELS = { owner: "", account: "Account", bot: "Bot", guest: "Guest" };
+const KIND_LABELS = { owner: "", account: "Account", bot: "Bot", guest: "Guest", server: "" };
 
 /** A safety number changes when a device is linked or removed, so it must not go stale. */
 const SAFETY_NUMBER_POLL_INTERVAL_MS = 3000;

@@ -1,0 +1,54 @@
+"""Add and remove a server in the web UI."""
+
+import socket
+
+import pytest
+
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.controls import activate, click, close_dialogs, fill
+from testbed.lab.servers import start_server
+from testbed.team_builder import TeamBuilder
+
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+
+def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
+    (anna,) = lab.start_team(TeamBuilder.of("anna"), options=WEB_UI_OPTIONS)
+    with occupy_https_port(lab), open_browsers(anna) as (ui,):
+        server = start_server(lab, "hub", "--no-certificate")
+        click(ui, "Lab", "Add a server")
+        fill(ui, "Server code", server.code()[:-1])
+        click(ui, "Add server")
+        ui.wait_for_text("mistyped or incomplete", "dialog .error")
+        ui.assert_accessible()
+        fill(ui, "Server code", server.code())
+        click(ui, "Add server")
+        ui.wait_for_text("Added the server hub")
+
+        activate(ui, "Connected 2 of 2 devices")
+        ui.wait_for_text("server", ".device-table .owner + .dim")
+        click(ui, "Lab", "Servers")
+        ui.wait_for_text(f"Online · {server.address}", "dialog")
+        ui.wait_for_text("hub: port 443 is in use", "dialog")
+        warnings = [warning["text"] for warning in anna.status()["warnings"]]
+        assert any("the server hub reports: port 443" in text for text in warnings)
+        close_dialogs(ui)
+
+        server.kill()
+        click(ui, "Lab", "Servers")
+        ui.wait_for_text("Address of a new server", "dialog")
+        ui.assert_accessible()
+        click(ui, "Remove hub", "Continue")
+        ui.wait_for_text("The team loses the server hub", "dialog.roster-change")
+        click(ui, "Confirm and remove")
+        ui.wait_for_text("Your team has no server", "dialog")
+        assert not ui.console_errors()
+
+
+def occupy_https_port(lab: Lab) -> socket.socket:
+    """Keep a server from port 443. If this user cannot bind it, neither can a node."""
+    try:
+        return socket.create_server((lab.host, 443))
+    except PermissionError:
+        return socket.socket()
