@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Iterable
+from contextlib import suppress
+from functools import partial
 from itertools import combinations, count
 from random import Random
 from typing import Any
@@ -19,6 +21,7 @@ from gossipchat import effects
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -85,6 +88,10 @@ class TeamNode(FakeNode):
 
     def end(self, link: int, reason: str) -> None:
         self.closed_links.append(reason)
+
+    def _start(self) -> None:
+        self.host_requests.deliver = partial(self._inline_team.deliver, self.name)
+        super()._start()
 
     def _next_epoch(self) -> int:
         return next(self._inline_team.epochs)
@@ -234,6 +241,19 @@ class InlineTeam:
         thief.next_seq = original.next_seq
         thief.tip = original.tip
         return thief
+
+    async def deliver(
+        self, sender: str, host: AuthorKey, payload: bytes
+    ) -> bytes | None:
+        """Take a host request to a device that the sender is linked to."""
+        for name, node in self.nodes.items():
+            if (
+                node.key == host
+                and tuple(sorted((sender, name))) in self._links.values()
+            ):
+                with suppress(DecodeError):
+                    return await node.host_requests.respond(payload)
+        return None
 
     def transmit(self, sender: str, link: int, frames: Iterable[Frame]) -> None:
         for frame in frames:

@@ -42,6 +42,7 @@ from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
 from gossipchat.node.team.enrollment import Enrollment
+from gossipchat.node.team.host_requests import HostRequests
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.node.team.servers import Servers
 from gossipchat.node.team.team_admin import TeamAdmin
@@ -78,6 +79,7 @@ class ChatNode:
         accounts: The passwords and sessions with which those people sign in.
         revocations: Revokes sessions, passwords and invites, and saves them.
         servers: The team's servers.
+        host_requests: Asks other nodes of the team to do something, and answers them.
         team_admin: Changes the team's roster. It is None outside a team.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
@@ -181,6 +183,7 @@ class ChatNode:
         self.people.watch(PersonChanged, self._person_changed)
         self.servers = Servers(member, self.people)
         member.warning_sources.append(self.servers.warnings)
+        self.host_requests = HostRequests(member)
         self.accounts = Accounts(
             data_dir=member.settings.data,
             people=self.people,

@@ -21,6 +21,7 @@ from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.team.admission import admission_mode_of
+from gossipchat.node.team.host_requests import Asker
 from gossipchat.node.team.join_relay import JoinRelay, RequestLimiter
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode
@@ -40,6 +41,7 @@ from tests.integration.nodes import (
     wait_until_all_alive,
 )
 from tests.integration.support import wait_until
+from tests.unit.node.test_host_requests import Echo, Echoed
 
 
 def join(
@@ -276,6 +278,24 @@ class InviteTests(NodeTestCase):
         )
 
         self.assertEqual(await join(bert.team_services(), code), "Joined Lab as bert.")
+
+    async def test_host_request_reaches_a_node_that_accepts_no_connections(
+        self,
+    ) -> None:
+        team = TeamBuilder.of("hub", "anna", "cleo")
+        hub = await self.start_device_without_chat(team, "hub", "--reachable=yes")
+        hidden = ("--reachable=no", f"--seed={hub.member.address}")
+        anna = await self.start_device(team, "anna", *hidden)
+        cleo = await self.start_device(team, "cleo", *hidden)
+        await wait_until_all_alive(hub, anna, cleo)
+
+        async def echo(asker: Asker, request: Echo) -> Echoed:
+            return Echoed(f"{request.text} from {asker.person}")
+
+        cleo.node.host_requests.register(Echo, echo)
+        echoed = await anna.node.host_requests.ask(cleo.member.key, Echo(text="hi"))
+
+        self.assertEqual(echoed.text, f"hi from {team.person('anna')}")
 
     @pytest.mark.promise("strangers")
     async def test_forged_requests_are_rate_limited_and_do_not_use_up_the_invite(

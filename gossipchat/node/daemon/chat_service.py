@@ -33,6 +33,7 @@ class ChatService(MemberService):
             accounts=node.accounts,
             revocations=node.revocations,
             team_admin=node.team_admin,
+            host_requests=node.host_requests,
             prepare_newcomer=node.prepare_newcomer,
         )
         team = TeamServices(self.member, owner, self._configured, self._restart)

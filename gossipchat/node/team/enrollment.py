@@ -79,6 +79,7 @@ if TYPE_CHECKING:
     # A node without chat can join a team too, and does not load these.
     from gossipchat.node.people.accounts import Accounts
     from gossipchat.node.people.directory import PeopleService
+    from gossipchat.node.team.host_requests import HostRequests
     from gossipchat.node.team.team_admin import TeamAdmin
 
 SHARED_KEY_CLUSTER = (
@@ -103,6 +104,7 @@ class OwnerServices(NamedTuple):
     accounts: Accounts
     revocations: Revocations
     team_admin: TeamAdmin | None
+    host_requests: HostRequests
     prepare_newcomer: Callable[[Path, PersonId, int], None]
 
 

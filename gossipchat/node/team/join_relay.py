@@ -7,6 +7,8 @@ request on once, to the inviter's address or to its relays.
 
 A forwarding member cannot tell a real request from a made-up one, so every request is
 subject to rate limits. Together with the timeout, they bound the pending requests.
+
+The requests of ``node.team.host_requests`` take the same route.
 """
 
 from collections.abc import Awaitable, Callable, Hashable, Sequence
@@ -101,6 +103,12 @@ class JoinRelay:
             if fingerprint_of(device) == query.inviter:
                 return await self._forward(device, query)
         return InviteReply(delivery=InviteDelivery.UNKNOWN_INVITER)
+
+    async def deliver(self, device: AuthorKey, payload: bytes) -> bytes | None:
+        """Take a request of our own to another device, and return any response."""
+        query = InviteQuery(inviter=fingerprint_of(device), payload=payload)
+        reply = await self._forward(device, query)
+        return reply.payload if reply.delivery is InviteDelivery.DELIVERED else None
 
     def handle_frame(self, received: InviteFrameReceived) -> None:
         """Handle a join request or response that another member has forwarded to us."""

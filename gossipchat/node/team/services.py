@@ -34,6 +34,7 @@ class TeamServices:
         configured: NodeSettings,
         restart: Restart,
     ) -> None:
+        self._chat = chat
         if chat is None:
             revocations = Revocations(RevocationFeed(), member.reactor)
             self.invites = InviteManager(member, revocations, known_people=list)
@@ -44,7 +45,9 @@ class TeamServices:
             self.invites = InviteManager(member, chat.revocations, chat.people.all)
         self.enrollment = Enrollment(member, chat, configured, restart)
         if member.team_device is not None:
-            self._relay = JoinRelay(member, self.invites.respond)
+            self._relay = JoinRelay(member, self._respond)
+            if chat is not None:
+                chat.host_requests.deliver = self._relay.deliver
             member.transport.on_invite_query = self._relay.handle_query
             member.observers.add(self._handle_event)
             if member.joining.discovery is not None:
@@ -54,6 +57,11 @@ class TeamServices:
     def is_in_use(self) -> bool:
         """Whether an invite is open, or the node is joining or leaving a team."""
         return self.enrollment.is_busy or bool(self.invites.open_invites())
+
+    async def _respond(self, payload: bytes) -> bytes:
+        if self._chat is not None and self._chat.host_requests.is_request(payload):
+            return await self._chat.host_requests.respond(payload)
+        return await self.invites.respond(payload)
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, InviteFrameReceived):
