@@ -84,7 +84,9 @@ class InlineStore(Store):
         pass
 
     def _queue(self, queue: SimpleQueue[Any], job: Any) -> None:
-        if queue is self._write_queue:
+        if not self._is_open:
+            super()._queue(queue, job)  # This reports the error.
+        elif queue is self._write_queue:
             self._write([job])
         elif self.pending_reads is None:
             self._run_read(job)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable
 from concurrent.futures import Executor
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, TypeVar, get_args
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
+from twisted.python.failure import Failure
 
 from gossipchat.chat.core import events
 from gossipchat.chat.model.conversation import (
@@ -20,6 +22,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import RosterChanged
+from gossipchat.errors import StoreError
 from gossipchat.files import events as files
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
 from gossipchat.net.connections import wall_ms
@@ -48,6 +51,7 @@ from gossipchat.node.team.servers import Servers
 from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.node.web_access import WebAccess
 from gossipchat.replication.events import BatchesErased
+from gossipchat.store.read_sets import forget_guests, forget_person
 from gossipchat.store.reader import Reader
 
 T = TypeVar("T")
@@ -192,7 +196,7 @@ class ChatNode:
             wall_ms=wall_ms,
         )
         self.message_service = MessageService(
-            member, self._reactor, self._read_messages
+            member, self._reactor, self._read_messages, storage.write
         )
         self.room_service = RoomService(member, self.message_service, self._reactor)
         self.file_service = FileService(member, self._reactor, storage, new_file_worker)
@@ -206,7 +210,6 @@ class ChatNode:
         self._preferences = PreferenceFiles(
             self._reactor,
             member.settings.data,
-            stored.last_n,
             rooms=self.member.peer.chat.private_rooms,
             order_key=lambda: self.member.peer.chat.handovers.order_key,
         )
@@ -241,6 +244,7 @@ class ChatNode:
         self.member.resources.add_job(self.revocations.run)
         self.file_service.start()
         self.partitions.start()
+        self._clean_up(forget_guests)
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
@@ -311,6 +315,7 @@ class ChatNode:
             self._reactor,
             feed=self.member.driver.feed,
             read=self.storage.read,
+            write=self.storage.write,
             on_applied=self._preference_applied,
         )
         self._shared_preferences = shared
@@ -323,8 +328,6 @@ class ChatNode:
         if is_group(room):
             # Another room of the same people may have become a duplicate.
             self._refreshes.mark_all_changed()
-        if self._shared_preferences is not None:
-            self._shared_preferences.mark_changed(room)
 
     def _preference_applied(self, target: Target | None) -> None:
         if isinstance(target, Conversation):
@@ -349,11 +352,16 @@ class ChatNode:
         person = change.person.id
         if not Access(person, self.people, self.room_service).is_active:
             self._views.pop(person, None)
-            self._preferences.delete(person)
+            if self._preferences.delete(person):
+                self._clean_up(partial(forget_person, person=person))
         # A direct conversation is named after the other person.
         for viewer, view in self._views.items():
             if view.conversation_list.is_watched:
                 self._refreshes.mark_changed(DirectConversation.between(viewer, person))
+
+    def _clean_up(self, change: Callable[[sqlite3.Connection], None]) -> None:
+        # The status reports a failing disk, and nobody can read what stays behind.
+        self.storage.write(change).addErrback(Failure.trap, StoreError)
 
     def _conversation_lists(self) -> list[ConversationList]:
         return [view.conversation_list for view in self._views.values()]

@@ -13,6 +13,7 @@ from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.feed import Segment
+from gossipchat.store.read_sets import FORGET_SKIPPABLE
 
 
 class _BatchRow(NamedTuple):
@@ -72,6 +73,9 @@ def move_entries(
             names,
         )
     _move_floor(database, old_row, new_row, part)
+    if moved.rowcount:
+        # What the person has read may have been on the other branch.
+        database.execute(FORGET_SKIPPABLE)
     # An author can make a node create any number of provisional branches in turn.
     database.execute(
         "DELETE FROM feeds WHERE id = :old AND signed != epoch AND floor = 0"

@@ -10,6 +10,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Any
 
+from gossipchat.chat.core.shared_items import AUTHOR_PREFIX_BYTES
 from gossipchat.chat.model.bodies import MessageKind, WithText, kinds_of
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.errors import (
@@ -121,6 +122,18 @@ def _follow_first_message(condition: str) -> str:
     """
 
 
+def _follow_edits(condition: str) -> str:
+    """Build the statement that adds the followers whom a first message's edits name."""
+    return f"""
+        INSERT OR IGNORE INTO followers SELECT value, conversation, thread FROM (
+            SELECT threads.conversation, threads.id AS thread, mentions
+            FROM threads JOIN entries ON target = first_message
+            WHERE entries.conversation + 0 = threads.conversation
+                AND mentions IS NOT NULL AND {condition}
+        ), {_words_in("mentions")} WHERE {_IS_PERSON};
+    """
+
+
 EVERYONE = "*"
 """Stands for ``@here`` in ``entries.mentions``, and for everyone in ``followers``."""
 
@@ -130,6 +143,7 @@ _IS_PERSON = f"value != '{EVERYONE}' AND value NOT LIKE '>%'"
 REBUILD_FOLLOWERS = (
     "DELETE FROM followers WHERE thread = :thread",
     _follow_first_message("thread = :thread"),
+    _follow_edits("threads.id = :thread"),
     f"""
     INSERT OR IGNORE INTO followers SELECT value, conversation, :thread FROM (
         SELECT DISTINCT conversation, sender || coalesce(' ' || mentions, '') words
@@ -311,11 +325,16 @@ SCHEMA = f"""
         epoch INTEGER NOT NULL,
         seq INTEGER NOT NULL,
         newest INTEGER NOT NULL,  -- the highest arrival number of a reply
+        changed INTEGER NOT NULL,  -- that of any entry that can add a follower or reply
+        key INTEGER NOT NULL,  -- see threads.thread_key
+        first_message BLOB NOT NULL,  -- see pack_reference
         UNIQUE (order_key, conversation, author, seq)
     ) STRICT;
     CREATE INDEX threads_by_id ON threads (author, seq);
     CREATE INDEX threads_by_activity ON threads (newest);
-    CREATE INDEX replies ON entries (conversation) WHERE thread IS NOT NULL;
+    CREATE INDEX threads_by_change ON threads (conversation, changed);
+    CREATE INDEX threads_by_key ON threads (key);
+    CREATE INDEX threads_by_first_message ON threads (first_message);
     CREATE INDEX thread_by_arrival ON entries (thread, conversation)
         WHERE thread IS NOT NULL;
     CREATE INDEX thread_by_order ON entries (thread, conversation, order_key)
@@ -334,12 +353,22 @@ SCHEMA = f"""
     CREATE INDEX followers_by_thread ON followers (thread, person);
     CREATE TRIGGER thread_added AFTER INSERT ON threads BEGIN
         {_follow_first_message("thread = new.id")}
+        {_follow_edits("threads.id = new.id")}
         INSERT INTO followers SELECT '{EVERYONE}', id, new.id FROM conversations
         WHERE id = new.conversation AND first_person IS NOT NULL;
     END;
     CREATE TRIGGER first_message_added AFTER INSERT ON entries
         WHEN EXISTS (SELECT 1 FROM threads WHERE order_key = new.order_key)
-        BEGIN {_follow_first_message("order_key = new.order_key")} END;
+        BEGIN {_follow_first_message("order_key = new.order_key")}
+        UPDATE threads SET changed = max(changed, new.n)
+        WHERE order_key = new.order_key AND conversation = new.conversation;
+    END;
+    CREATE TRIGGER first_message_edited AFTER INSERT ON entries
+        WHEN new.target IS NOT NULL AND new.mentions IS NOT NULL BEGIN
+        {_follow_edits("n = new.n")}
+        UPDATE threads SET changed = max(changed, new.n)
+        WHERE first_message = new.target;
+    END;
     CREATE TRIGGER reply_added AFTER INSERT ON entries WHEN new.thread IS NOT NULL BEGIN
         INSERT OR IGNORE INTO followers SELECT value, new.conversation, new.thread
         FROM {_words_in("new.sender || coalesce(' ' || new.mentions, '')")}
@@ -350,6 +379,46 @@ SCHEMA = f"""
         DELETE FROM followers WHERE thread = old.thread;
         DELETE FROM threads WHERE id = old.thread;
     END;
+
+    -- What the local people have read. For these four tables, see read_sets.
+    CREATE TABLE readers (
+        person TEXT PRIMARY KEY,
+        is_guest INTEGER NOT NULL,
+        devices BLOB NOT NULL  -- the person's other devices, which is_shared refers to
+    ) STRICT, WITHOUT ROWID;
+    CREATE TABLE bookmarks (
+        id INTEGER PRIMARY KEY,
+        person TEXT NOT NULL,
+        subject TEXT NOT NULL,
+        until_ms INTEGER,
+        closed_at INTEGER,
+        closed_order_key INTEGER,
+        generation INTEGER NOT NULL DEFAULT 0,
+        skippable BLOB,  -- as MessagePack
+        UNIQUE (person, subject)
+    ) STRICT;
+    CREATE TABLE read_ranges (
+        author BLOB, bookmark INTEGER, thread INTEGER, epoch INTEGER, last INTEGER,
+        first INTEGER NOT NULL,
+        order_key INTEGER NOT NULL,
+        is_shared INTEGER NOT NULL,
+        PRIMARY KEY (author, bookmark, thread, epoch, last)
+    ) STRICT, WITHOUT ROWID;
+    CREATE INDEX unshared_read_ranges ON read_ranges (bookmark) WHERE NOT is_shared;
+    CREATE TRIGGER floor_raised AFTER UPDATE OF floor ON feeds BEGIN
+        DELETE FROM read_ranges
+        WHERE author = substr(new.author, 1, {AUTHOR_PREFIX_BYTES})
+            AND epoch = new.epoch AND last <= new.floor;
+    END;
+    CREATE TABLE follows (
+        person TEXT, thread INTEGER,  -- a value of threads.key
+        bookmark INTEGER NOT NULL,
+        order_key INTEGER NOT NULL,
+        is_followed INTEGER NOT NULL,
+        is_shared INTEGER NOT NULL,
+        PRIMARY KEY (person, thread)
+    ) STRICT, WITHOUT ROWID;
+    CREATE INDEX unshared_follows ON follows (bookmark) WHERE NOT is_shared;
 
     -- Each shard's words are in a table named words_ID, which search creates.
     CREATE TABLE shards (

@@ -11,7 +11,7 @@ write must be called inside a transaction.
 
 import json
 import sqlite3
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
 
@@ -21,7 +21,6 @@ from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.core.events import (
     FindUnsharedKeys,
     OpenMessages,
-    PositionSource,
     StoredBatch,
     UnsharedKeysFound,
 )
@@ -34,6 +33,7 @@ from gossipchat.chat.core.shared_items import (
     message_id_in,
     message_key_item,
     message_key_name,
+    page_in,
 )
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
@@ -47,6 +47,7 @@ from gossipchat.store.database import (
     unpack_devices,
 )
 from gossipchat.store.feeds import read_batch
+from gossipchat.store.read_sets import merge_page
 from gossipchat.types import AuthorKey, EntryId
 
 MAX_SCANNED_ROWS = 50_000
@@ -70,7 +71,8 @@ class SharedItemTables:
     Store the keys and preferences that are shared among the owner's devices.
 
     Keys of direct messages are in the ``message_keys`` table, and the other items are
-    in ``shared_items``, except for choices, which the node keeps in a file.
+    in ``shared_items``, except for choices, which the node keeps in a file, and the
+    pages of read sets.
 
     Args:
         database: The writer's connection.
@@ -84,7 +86,7 @@ class SharedItemTables:
             fetch_value(database, "SELECT 1 FROM message_keys LIMIT 1")
         )
 
-    def add(self, stored: StoredBatch, n: int, *, is_local: bool) -> bool:
+    def add(self, stored: StoredBatch, n: int, now_ms: int, *, is_local: bool) -> bool:
         """
         Store the keys and preferences that a batch shares among the owner's devices.
 
@@ -100,6 +102,8 @@ class SharedItemTables:
                 has_new_keys = not is_local
             elif held.item.kind in MAX_ITEMS:
                 self._add_item(held)
+            elif page := page_in(held.item):
+                merge_page(self._database, page, held.holders, now_ms)
         for kind in {held.item.kind for held in stored.shared} & MAX_ITEMS.keys():
             self._database.execute(
                 "DELETE FROM shared_items WHERE rowid IN ("
@@ -308,50 +312,15 @@ class SharedItemTables:
         ).fetchall()
 
 
-class StoredPositions(PositionSource):
-    """
-    The queries for read positions.
-
-    A position that cannot be read counts as missing. That only makes messages unread,
-    and the failing disk is reported by the queries for those messages.
-    """
-
-    def __init__(self, database: sqlite3.Connection) -> None:
-        self._database = database
-
-    def starting_with(self, prefix: bytes) -> list[HeldItem]:
-        """Return the pages whose names have a prefix."""
-        return self._select("name BETWEEN ? AND ?", prefix, prefix + b"\xff")
-
-    def lacked_by(self, devices: Collection[AuthorKey]) -> list[SharedItem]:
-        """Return the pages that at least one of some devices has not been sent."""
-        is_lacked = " OR ".join("NOT instr(holders, ?)" for _ in devices)
-        return [held.item for held in self._select(is_lacked, *devices)]
-
-    def _select(self, condition: str, *parameters: bytes) -> list[HeldItem]:
-        is_position = f"kind = '{ItemKind.READ_POSITION}'"
-        try:
-            return _read(self._database, f"{is_position} AND ({condition})", parameters)
-        except sqlite3.Error:
-            return []
-
-
 def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
     """Return the deletion secrets and completion markers, oldest first."""
     kinds = (ItemKind.DELETION_SECRET.value, ItemKind.COMPLETION.value)
-    return tuple(_read(database, "kind IN (?, ?)", kinds))
-
-
-def _read(
-    database: sqlite3.Connection, condition: str, parameters: Sequence[object]
-) -> list[HeldItem]:
-    """Read some items, oldest first. Corrupt rows are skipped."""
     rows = database.execute(
-        f"SELECT item, holders FROM shared_items WHERE {condition} ORDER BY +rowid",
-        parameters,
+        "SELECT item, holders FROM shared_items WHERE kind IN (?, ?) ORDER BY +rowid",
+        kinds,
     )
     decoded = (_held_item(item, holders) for item, holders in rows.fetchall())
-    return [held for held in decoded if held is not None]
+    return tuple(held for held in decoded if held is not None)
 
 
 def _held_item(encoded: bytes, holders: bytes) -> HeldItem | None:

@@ -543,18 +543,6 @@ class Reader:
         matches = self.resolve(amendment.target, amendment.conversation)
         return self.apply_amendments(matches)[0] if len(matches) == 1 else None
 
-    def by_level(self, numbers: Iterable[int]) -> dict[Level, list[int]]:
-        """Divide the arrival numbers of stored messages by their level."""
-        rows = self.database.execute(
-            f"SELECT n, {Level.TOP} FROM entries"
-            " WHERE n IN (SELECT value FROM json_each(?))",
-            (json.dumps(list(numbers)),),
-        )
-        divided: dict[Level, list[int]] = {}
-        for n, is_top in rows:
-            divided.setdefault(Level.TOP if is_top else Level.REPLIES, []).append(n)
-        return divided
-
     def find_by_token(self, sender: PersonId, token: str) -> EntryId | None:
         """Return the ID of a local person's first message with an idempotency token."""
         where = "token = :token AND sender = :sender ORDER BY n"

@@ -51,12 +51,7 @@ class ConversationType(StrEnum):
 
 
 class Level(StrEnum):
-    """
-    The two parts of a conversation, as SQL conditions on ``entries``.
-
-    People read them independently, so each has a read set of its own. With one set, a
-    thread that is left unread would split it at every reply.
-    """
+    """The two parts of a conversation, as SQL conditions on ``entries``."""
 
     TOP = "thread IS NULL"
     """The conversation's timeline, including the first messages of threads."""

@@ -26,7 +26,7 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.discarding import read_restricted_devices
 from gossipchat.store.feeds import read_feeds
-from gossipchat.store.handovers import StoredPositions, read_shared_items
+from gossipchat.store.handovers import read_shared_items
 from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
@@ -109,7 +109,6 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),
         shared=read_shared_items(database),
-        position_source=StoredPositions(database),
         has_due_room_messages=has_due_messages(database),
     )
 

@@ -51,7 +51,6 @@ from gossipchat.store.database import (
     stat_file,
     to_store_error,
 )
-from gossipchat.store.handovers import StoredPositions
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
 from gossipchat.store.room_records import RoomRecords
@@ -270,8 +269,7 @@ class Store:
         self._start_thread("store-reader", self._run_reader)
         self._start_thread("store-checkpointer", self._run_checkpointer)
         rooms = RoomRecords(self._chat_connection, self._diagnose_read_error)
-        positions = StoredPositions(self._chat_connection)
-        return replace(state, room_source=rooms, position_source=positions)
+        return replace(state, room_source=rooms)
 
     def close(self) -> None:
         """Finish all queued jobs, stop the threads and checkpoint. This blocks."""
@@ -550,6 +548,13 @@ class Store:
                 ``UsageError`` that it raised, or a ``StoreError``.
         """
         self._queue(self._read_queue, _Job(work=lambda: query(self.reader), done=done))
+
+    def write(
+        self, change: Callable[[sqlite3.Connection], T], done: Callback[T]
+    ) -> None:
+        """Run a small change in a transaction on the writer thread, without a sync."""
+        job = _Job(work=lambda: change(self._connection), done=done, is_optional=True)
+        self._queue(self._write_queue, job)
 
     def _queue_write(self, work: Callable[[], T], done: Callback[T] = _ignore) -> None:
         self._queue(self._write_queue, _Job(work=work, done=done))

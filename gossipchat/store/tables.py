@@ -248,7 +248,7 @@ class LogTables:
                 self._record_new_batch(feed, stored, request, cost)
                 new_batches.append(NewBatch(stored, self.next_n))
                 has_new_keys |= self._shared.add(
-                    stored, self.next_n, is_local=request.is_local
+                    stored, self.next_n, request.arrived_ms, is_local=request.is_local
                 )
                 for table, row in self._rows_for_batch(
                     feed, stored, cost, request.arrived_ms

@@ -3,18 +3,27 @@ Find threads, and the ones that a person follows.
 
 A thread is identified by the reference to its first message that every reply carries.
 Nothing here needs that message, which may be late, expired or unreadable. Triggers keep
-the ``followers`` table current, in whichever order the messages arrive.
+the ``followers`` table current, in whichever order the messages arrive. A person's own
+choice, in ``follows``, overrides that table.
 """
 
 from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterator
+from hashlib import sha256
 
 from gossipchat.chat.model.bodies import Written
-from gossipchat.chat.model.conversation import Conversation, is_group
+from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.database import EVERYONE, fetch_value, to_signed, to_unsigned
+from gossipchat.identity.person import PersonId
+from gossipchat.store.database import (
+    EVERYONE,
+    fetch_value,
+    pack_reference,
+    to_signed,
+    to_unsigned,
+)
 from gossipchat.store.reader import (
     ConversationScope,
     Readable,
@@ -28,8 +37,27 @@ from gossipchat.types import EntryId, Reference
 MAX_EXAMINED_THREADS = 1000
 """Number of the most recently active threads that are checked for a first message."""
 
-IS_FOLLOWER = f"person IN (:person, '{EVERYONE}')"
-"""An SQL condition on ``followers`` for the rows that apply to ``:person``."""
+_IS_FOLLOWER = f"person IN (:person, '{EVERYONE}')"
+
+HAS_CHOSEN = "FROM follows WHERE person = :person AND follows.thread = threads.key"
+"""The SQL clauses that select the choice of ``:person`` about a row of ``threads``."""
+
+IS_FOLLOWED = f"""coalesce(
+    (
+        SELECT is_followed OR EXISTS (
+            SELECT 1 FROM entries AS later
+            WHERE later.thread = threads.id
+                AND later.conversation = threads.conversation
+                AND later.order_key > follows.order_key
+                AND (later.sender = :person OR instr(later.mentions, :person))
+        ) {HAS_CHOSEN}
+    ),
+    EXISTS (
+        SELECT 1 FROM followers WHERE followers.thread = threads.id AND {_IS_FOLLOWER}
+    )
+)"""
+"""An SQL condition on ``threads`` for those that ``:person`` follows. Someone who has
+unfollowed a thread follows it again once they write or are mentioned in it."""
 
 _SELECT_THREADS = """
     SELECT threads.id, name, author, epoch, seq, order_key FROM threads
@@ -46,15 +74,21 @@ def register_thread(
     (author, epoch, seq), order_key = message.thread
     row: int = fetch_value(
         database,
-        "INSERT INTO threads (conversation, order_key, author, epoch, seq, newest)"
-        " VALUES (?, ?, ?, ?, ?, ?)"
-        " ON CONFLICT DO UPDATE SET newest = max(newest, excluded.newest) RETURNING id",
+        """
+        INSERT INTO threads VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?)
+        ON CONFLICT DO UPDATE
+        SET newest = max(newest, excluded.newest), changed = excluded.changed
+        RETURNING id
+        """,
         conversation_row,
         to_signed(order_key or 0),
         author,
         to_signed(epoch),
         seq,
         n if isinstance(message.body, Written) else 0,
+        n,
+        thread_key(message.thread),
+        pack_reference(message.thread),
     )
     if is_group(message.conversation):
         # As in a direct conversation, which a trigger can recognize.
@@ -63,6 +97,31 @@ def register_thread(
             (EVERYONE, conversation_row, row),
         )
     return row
+
+
+def thread_key(first: Reference) -> int:
+    """Return the positive number that stands for a thread on every node."""
+    # The epoch is left out, because a fork changes it.
+    (author, _, seq), order_key = first
+    digest = sha256(author + seq.to_bytes(8) + (order_key or 0).to_bytes(8)).digest()
+    return int.from_bytes(digest[:8]) >> 1 | 1
+
+
+def is_followed(reader: Reader, thread: Thread, person: PersonId) -> bool:
+    """Return whether a person follows a thread, or will once it has a reply."""
+    parameters = {"person": person, "key": thread_key(thread.first), "id": thread.row}
+    if thread.row is None:
+        query = f"""
+            SELECT (SELECT is_followed {HAS_CHOSEN}) FROM (SELECT :key AS key) threads
+        """
+    else:
+        query = f"SELECT max({IS_FOLLOWED}) FROM threads WHERE id = :id"
+    (answer,) = reader.database.execute(query, parameters).fetchone()
+    if answer is not None:
+        return bool(answer)
+    query = "SELECT sender = ?1 OR instr(mentions, ?1) FROM entries WHERE n = ?2"
+    is_named = fetch_value(reader.database, query, person, thread.first_n)
+    return is_direct(thread.conversation) or bool(is_named)
 
 
 def find_thread(
@@ -112,12 +171,11 @@ def recent_threads(reader: Reader, readable: Readable, limit: int) -> list[Threa
     """
     is_readable, parameters = conversations_in(readable)
     where = f"""
-        threads.id IN (
-            SELECT thread FROM followers WHERE {IS_FOLLOWER}
-            UNION ALL SELECT id FROM (
+        ({IS_FOLLOWED} OR threads.id IN (
+            SELECT id FROM (
                 SELECT id FROM threads ORDER BY newest DESC LIMIT {MAX_EXAMINED_THREADS}
             ) WHERE NOT EXISTS (SELECT 1 FROM first_messages WHERE thread = id)
-        ) AND {is_readable} ORDER BY newest DESC LIMIT :limit
+        )) AND {is_readable} ORDER BY newest DESC LIMIT :limit
     """
     parameters.update(person=readable.person, limit=limit)
     return list(select_threads(reader, readable, where, parameters))

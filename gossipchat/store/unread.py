@@ -1,14 +1,11 @@
 """
 Find a person's unread messages and mentions in a conversation.
 
-What a person has read is a *set* of messages, not a place in the conversation: they can
-skip to the end, and a late message can sort among those that they have read. The set is
-kept as ranges of arrival numbers, and the unread messages are in the gaps between them.
-
-Counts are derived from the stored messages each time, instead of being incremented as
-messages arrive. They are therefore right however edits, deletions, mutes and backfilled
-messages interleave. Two things keep that cheap: counting stops at ``MAX_COUNT``, and a
-count can resume from the previous one.
+A message is unread unless it is in the person's read set (see ``read_sets``). Counts
+are derived from the stored messages each time, instead of being incremented as messages
+arrive. They are therefore right however edits, deletions, mutes and backfilled messages
+interleave. Two things keep that cheap: counting stops at ``MAX_COUNT``, and it
+remembers the long stretches in which it found nothing, as ``Skippable``.
 """
 
 from __future__ import annotations
@@ -18,7 +15,7 @@ import json
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from itertools import chain, groupby, islice
-from operator import itemgetter
+from typing import Literal
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -30,14 +27,20 @@ from gossipchat.chat.model.bodies import (
     MessageKind,
     Written,
 )
-from gossipchat.chat.model.conversation import Conversation, is_direct
+from gossipchat.chat.model.conversation import Conversation, PublicRoom, is_direct
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
-from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.database import EVERYONE, kind_in, to_signed
-from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE, MAX_GAPS, RANGE_BOUNDS
+from gossipchat.store.database import EVERYONE, fetch_value, kind_in, to_signed
+from gossipchat.store.read_sets import (
+    IS_READ,
+    Bookmark,
+    BookmarkKey,
+    Skippable,
+    read_bookmark,
+)
 from gossipchat.store.reader import (
     PageLimiter,
     PartialRoom,
@@ -49,7 +52,7 @@ from gossipchat.store.reader import (
     scope_filter,
 )
 from gossipchat.store.rows import ConversationType, Level, reply_marker
-from gossipchat.store.threads import IS_FOLLOWER, select_threads, thread_of
+from gossipchat.store.threads import HAS_CHOSEN, IS_FOLLOWED, select_threads, thread_of
 from gossipchat.types import AuthorKey, EntryId, Reference, SortPosition, batched
 
 MAX_COUNT = 100
@@ -65,23 +68,39 @@ MAX_EDIT_LEAD = 1000
 Backfill can deliver an edit before its message, and the read marker may pass the edit
 before the message arrives."""
 
-RECENT_REPLY_COUNT = 200
-"""Number of a conversation's latest replies that can stay unread although the person
-does not follow their threads. Every unread count may examine that many."""
+MIN_SKIPPED_ROWS = 16
+"""Length from which a stretch without unread messages is worth remembering."""
+
+MAX_SKIPPABLE_RANGES = 256
+"""Number of such stretches that are remembered. The shortest are examined again."""
+
+RANGE_BOUNDS = "json_extract(value, '$[0]') AND json_extract(value, '$[1]')"
+"""The SQL operands of ``BETWEEN`` for a row of ``json_each`` over some ``Ranges``."""
+
+UNREAD_KINDS = kind_in(WRITTEN_KINDS)
 
 _FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignored))"
 
-_UNREAD_KINDS = kind_in(WRITTEN_KINDS)
-
-_IS_IN_GAP = (
-    f"NOT EXISTS (SELECT 1 FROM json_each(:read) WHERE n BETWEEN {RANGE_BOUNDS})"
-)
-
 _IS_LISTED = "n IN (SELECT value FROM json_each(:numbers))"
 
-_IS_FOLLOWED = f"""EXISTS (
-    SELECT 1 FROM followers WHERE followers.thread = entries.thread AND {IS_FOLLOWER}
+_IS_UNSEEN = f"""
+    {UNREAD_KINDS} AND {_FROM_OTHERS} AND +order_key >= :first_order_key
+    AND NOT {IS_READ}
+"""
+
+_UNSEEN_REPLIES = f"""
+    FROM entries INDEXED BY thread_by_arrival CROSS JOIN feeds ON feeds.id = feed
+    WHERE thread = threads.id AND {_IS_UNSEEN}
+"""
+
+# A mention that arrives late counts even if the person has unfollowed the thread since.
+_HAS_COUNT = f"""(
+    {IS_FOLLOWED} OR EXISTS (SELECT 1 {HAS_CHOSEN})
+        AND EXISTS (SELECT 1 {_UNSEEN_REPLIES} AND instr(mentions, :person))
 )"""
+"""An SQL condition on ``threads`` for those whose unread replies count."""
+
+_EVERYTHING = span(1, MAX_SEQ)
 
 
 class UnreadQuery(Struct, frozen=True, kw_only=True):
@@ -89,36 +108,65 @@ class UnreadQuery(Struct, frozen=True, kw_only=True):
 
     person: PersonId
     conversation: Conversation
-    within: Level | Thread = Level.TOP
-    """What to count. Of all the replies, only those in the person's threads count."""
-    read: Ranges = NO_RANGES
-    """The arrival numbers of the messages on that level that the person has read."""
+    within: Level | Thread | None = Level.TOP
+    """What to look at. ``Level.REPLIES`` covers the threads that the person follows,
+    and None covers every message."""
+    bookmark: Bookmark = Bookmark()
+    """See ``with_bookmark``."""
     marked: tuple[Reference, ...] = ()
     """The messages that the person has marked as unread, which overrides the rest."""
-    read_positions: str | None = None
-    """What the person's other devices have read, from ``positions_parameter``."""
+    unread_from: int = 0
+    """The order key before which the messages of a public room are history."""
     muted_people: frozenset[PersonId] = frozenset()
     devices: tuple[AuthorKey, ...] = ()
     """The person's devices, by which the replies to the person are found."""
     part: PartialRoom | None = None
     """The part of the conversation that the person may read, if not all of it."""
 
+    @property
+    def first_order_key(self) -> int:
+        """The order key before which nothing is unread."""
+        if isinstance(self.conversation, PublicRoom):
+            return min(self.unread_from, MAX_ORDER_KEY)
+        return self.part.first_order_key if self.part else 0
+
+    @property
+    def gaps(self) -> Ranges:
+        """The arrival numbers among which unread messages may be."""
+        if self.within is not Level.TOP:
+            return _EVERYTHING
+        return _EVERYTHING.minus(Ranges(self.bookmark.skippable.timeline))
+
 
 class Unread(Struct, frozen=True, kw_only=True):
     """A person's unread messages and mentions, as arrival numbers, newest first."""
 
     query: UnreadQuery
+    """The query, whose bookmark has what the next count can skip."""
     newest: int
     """The arrival number up to which the messages have been examined."""
     messages: tuple[int, ...] = ()
     mentions: tuple[int, ...] = ()
+    threads: dict[EntryId, int] = {}
+    """The number of unread replies in each of the person's threads that has any."""
     read_marker: int = 0
-    """The arrival number up to which every message has been read."""
+    """The arrival number up to which every message in the timeline has been read."""
 
 
-def count_unread(
-    reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None = None
-) -> Unread:
+def with_bookmark(reader: Reader, query: UnreadQuery, key: BookmarkKey) -> UnreadQuery:
+    """Complete a query with the person's stored state in the conversation."""
+    bookmark = read_bookmark(reader.database, key)
+    skippable = bookmark.skippable
+    is_valid = (
+        skippable.muted <= query.muted_people
+        and skippable.first_order_key <= query.first_order_key
+    )
+    if not is_valid:
+        bookmark = replace(bookmark, skippable=Skippable())
+    return replace(query, bookmark=bookmark)
+
+
+def count_unread(reader: Reader, query: UnreadQuery, newest: int) -> Unread:
     """
     Find the unread messages from other people, and those that mention the person.
 
@@ -129,75 +177,151 @@ def count_unread(
         reader: The reader to query.
         query: What to count.
         newest: The arrival number of the conversation's last message.
-        previous: An earlier result. Unless the mutes have changed, the messages that it
-            skipped are not examined again. A muted bot may have sent a million
-            messages.
     """
-    if newest <= query.read.prefix and not query.marked:
-        return Unread(query=query, newest=newest, read_marker=query.read.prefix)
-    if previous is not None and not _can_resume(previous.query, query):
-        previous = None
-    messages = _find_unread(reader, query, newest, previous)
-    if previous is not None and len(messages) < len(previous.messages) == MAX_COUNT:
-        # A deletion may have made room for a message that the last count never reached.
-        messages = _find_unread(reader, query, newest, previous=None)
-
+    survey = Survey(reader, query)
+    oldest = survey.oldest_unread()
+    threads = _count_replies(reader, query, survey.unread_threads(MAX_COUNT))
+    query = survey.query
     marked = marked_messages(reader, query)
-    messages = _newest_first([*messages, *(message.n for message in marked)])
+    if oldest is None and not marked:
+        return Unread(query=query, newest=newest, threads=threads, read_marker=newest)
+
+    found = _find_unread(reader, query, newest)
+    messages = _newest_first([*found, *(message.n for message in marked)])
+    oldest = min([oldest or MAX_SEQ, *(message.n for message in marked)])
     if is_direct(query.conversation) or not messages:
         mentions = messages
     else:
         marked_mentions = [each.n for each in marked if is_mention(each, query.person)]
-        mentions = _newest_first([*_find_mentions(reader, query), *marked_mentions])
+        found = _find_mentions(reader, query, oldest)
+        mentions = _newest_first([*found, *marked_mentions])
+    read_marker, _ = reader.last_arrival(query.conversation, oldest - 1, None)
     return Unread(
         query=query,
         newest=newest,
         messages=messages,
         mentions=mentions,
-        read_marker=min([query.read.prefix, *(message.n - 1 for message in marked)]),
+        threads=threads,
+        read_marker=read_marker,
     )
 
 
-def count_unread_replies(reader: Reader, query: UnreadQuery) -> dict[EntryId, int]:
+class Survey:
     """
-    Count the unread replies in each of a conversation's threads that a person follows.
+    Look for unread messages, and note what need not be examined again.
 
-    Only threads with a reply in a gap of the read ranges are examined, the most recent
-    first, and counting stops at ``MAX_CANDIDATES`` replies in all.
+    Attributes:
+        query: The query, whose bookmark has everything that can be skipped so far.
     """
-    scope = query.part or query.conversation
-    is_counted, parameters = _counted(query)
-    parameters["gaps"] = json.dumps(span(1, MAX_SEQ).minus(query.read))
-    where = f"""
-        threads.id IN ({_followed_threads(query)}) AND newest > {query.read.prefix}
-        AND EXISTS (
-            SELECT 1 FROM json_each(:gaps)
-            CROSS JOIN entries INDEXED BY thread_by_arrival
-            CROSS JOIN feeds ON feeds.id = feed
-            WHERE thread = threads.id AND n BETWEEN {RANGE_BOUNDS} AND {is_counted}
-        ) ORDER BY newest DESC
-    """
-    unread: defaultdict[EntryId, set[int]] = defaultdict(set)
-    for message in marked_messages(reader, query):
-        unread[thread_of(reader, message, scope).first.id].add(message.n)
-    remaining = MAX_CANDIDATES
-    for thread in select_threads(reader, scope, where, parameters):
-        found = _find_unread(reader, replace(query, within=thread), MAX_SEQ, None)
-        unread[thread.first.id].update(found)
-        remaining -= len(found)
-        if remaining <= 0:
-            break
-    return {id: min(len(each), MAX_COUNT) for id, each in unread.items() if each}
 
+    def __init__(self, reader: Reader, query: UnreadQuery) -> None:
+        self.query = query
+        self._reader = reader
+        last_n = fetch_value(reader.database, "SELECT max(n) FROM entries")
+        self._stored = span(1, last_n or 0)
+        self._in_conversation, self._parameters = scope_filter(query.conversation)
+        self._parameters |= _parameters(replace(query, muted_people=frozenset()))
 
-def newest_followed_reply(reader: Reader, query: UnreadQuery) -> int:
-    """Return the last arrival number in the threads that a person follows, or 0."""
-    _, parameters = scope_filter(query.conversation)
-    (newest,) = reader.database.execute(
-        f"SELECT max(newest) FROM threads WHERE id IN ({_followed_threads(query)})",
-        {"person": query.person, **parameters},
-    ).fetchone()
-    return newest or 0
+    def oldest_unread(self, ignored: Ranges = NO_RANGES) -> int | None:
+        """Return the first unread arrival in the timeline outside ``ignored``."""
+        rows = f"""
+            SELECT n, iif({Level.TOP} AND {_IS_UNSEEN}, sender, NULL)
+            FROM entries CROSS JOIN feeds ON feeds.id = feed
+            WHERE {self._in_conversation} AND n BETWEEN :low AND :high ORDER BY n
+        """
+        found = self._scan(rows, "timeline", "ASC", MAX_COUNT, ignored)
+        if len(found) == MAX_COUNT:
+            # Counting starts from the other end.
+            self._scan(rows, "timeline", "DESC", MAX_COUNT, ignored)
+        return min(found, default=None)
+
+    def unread_threads(self, limit: int) -> list[Thread]:
+        """Return the person's threads with unread replies, last changed first."""
+        senders = f"SELECT group_concat(DISTINCT sender) {_UNSEEN_REPLIES}"
+        rows = f"""
+            SELECT changed, CASE WHEN {_HAS_COUNT} THEN ({senders}) END FROM threads
+            WHERE {self._in_conversation} AND changed BETWEEN :low AND :high
+            ORDER BY changed
+        """
+        found = self._scan(rows, "threads", "DESC", limit, NO_RANGES)
+        if not found:
+            return []
+        where = f"""
+            {self._in_conversation} AND changed IN (SELECT value FROM json_each(:found))
+            ORDER BY changed DESC
+        """
+        scope = self.query.part or self.query.conversation
+        parameters = {"found": json.dumps(found), **self._parameters}
+        return list(select_threads(self._reader, scope, where, parameters))
+
+    def _scan(
+        self,
+        rows: str,
+        field: Literal["timeline", "threads"],
+        order: Literal["ASC", "DESC"],
+        limit: int,
+        ignored: Ranges,
+    ) -> list[int]:
+        """
+        Return the first numbers that have something unread.
+
+        Args:
+            rows: A query for each number from ``:low`` to ``:high``, and the senders of
+                whatever is unread there.
+            field: The ranges in ``Skippable`` that the numbers belong to.
+            order: The direction in which to look.
+            limit: The maximum number of results.
+            ignored: Numbers that are not to be examined.
+        """
+        known = self.query.bookmark.skippable
+        skipped = Ranges(getattr(known, field))
+        gaps = self._stored.minus(skipped).minus(ignored)
+        muted = set(known.muted)
+        found: list[int] = []
+        empty: list[tuple[int, int]] = []
+        for low, high in gaps if order == "ASC" else reversed(gaps):
+            if len(found) == limit:
+                break
+            bounds = {"low": low, "high": high, **self._parameters}
+            cursor = self._reader.database.execute(f"{rows} {order}", bounds)
+            previous, end = sorted((low - 1, high + 1), reverse=order == "DESC")
+            stops = self._unread_in(cursor, end, muted)
+            for n, distance in islice(stops, limit - len(found)):
+                if distance >= MIN_SKIPPED_ROWS:
+                    empty += span(min(previous, n) + 1, max(previous, n) - 1)
+                if n != end:
+                    found.append(n)
+                previous = n
+        if empty:
+            ranges = _longest(skipped.union(Ranges(empty)))
+            known = replace(
+                known,
+                muted=frozenset(muted),
+                first_order_key=self.query.first_order_key,
+                **{field: tuple(ranges)},
+            )
+            bookmark = replace(self.query.bookmark, skippable=known)
+            self.query = replace(self.query, bookmark=bookmark)
+        return found
+
+    def _unread_in(
+        self, rows: Iterator[tuple[int, str | None]], end: int, muted: set[PersonId]
+    ) -> Iterator[tuple[int, int]]:
+        """
+        Yield each unread number and then ``end``, with the count of rows before it.
+
+        The people whose messages are passed over are added to ``muted``.
+        """
+        distance = 0
+        for n, listed in rows:
+            senders = set(map(PersonId, listed.split(","))) if listed else set()
+            if senders <= self.query.muted_people:
+                muted |= senders
+                distance += 1
+            else:
+                yield n, distance
+                distance = 0
+        yield end, distance
 
 
 def first_unread(
@@ -210,9 +334,8 @@ def first_unread(
     therefore among the first arrivals and the late messages, and the other unread
     messages are never examined, however many there are.
     """
-    in_gaps = span(1, MAX_SEQ).minus(query.read)
-    is_counted, parameters = _counted(query)
-    in_conversation, _ = scope_filter(query.conversation)
+    in_gaps = query.gaps
+    is_counted, parameters = unread_filter(query)
     first_arrivals = chain.from_iterable(
         reader.select(
             f"{is_counted} AND n BETWEEN :low AND :high ORDER BY n",
@@ -229,8 +352,9 @@ def first_unread(
         rows = reader.database.execute(
             f"""
             SELECT n FROM json_each(:gaps) CROSS JOIN entries INDEXED BY late_entries
-            WHERE late AND {in_conversation} AND n BETWEEN {RANGE_BOUNDS}
-                AND order_key <= :last_key AND {_within(query)}
+            CROSS JOIN feeds ON feeds.id = feed
+            WHERE late AND n BETWEEN {RANGE_BOUNDS} AND order_key <= :last_key
+                AND {is_counted}
             ORDER BY order_key LIMIT {MAX_CANDIDATES}
             """,
             {
@@ -268,81 +392,26 @@ def all_marked_messages(reader: Reader, query: UnreadQuery) -> list[ChatMessage]
     return list(_still_visible(reader, chain.from_iterable(resolved)))
 
 
-def close_gaps(reader: Reader, query: UnreadQuery, newest: int) -> Ranges:
-    """
-    Extend the read ranges up to the messages that are still unread.
-
-    The numbers in between belong to other conversations, to messages that never count,
-    or to messages that were read on another device. Without them, there is one range
-    for each stretch that the person has skipped, and usually just one in all.
-
-    The latest replies in threads that the person does not follow stay unread, because
-    an edit or a late message can yet show that they do.
-
-    Args:
-        reader: The reader to query.
-        query: What has been read.
-        newest: The arrival number up to which gaps are closed.
-    """
-    is_counted, parameters = _counted(query)
-    select = f"""
-        SELECT n FROM entries CROSS JOIN feeds ON feeds.id = feed
-        WHERE {is_counted} AND n BETWEEN :low AND :high ORDER BY n
-    """
-    everything = span(1, max(newest, query.read.highest))
-    gaps = []
-    for low, high in everything.minus(query.read):
-        bounds = {"low": low, "high": high, **parameters}
-        first = reader.database.execute(f"{select} LIMIT 1", bounds).fetchone()
-        if first is None:
-            continue
-        # The last gap stays open, or each of the person's own messages would split it.
-        last = (high,)
-        if high < query.read.highest:
-            last = reader.database.execute(f"{select} DESC LIMIT 1", bounds).fetchone()
-        gaps.append((first[0], last[0]))
-    closed = everything.minus(Ranges(gaps))
-    if query.within is not Level.REPLIES:
-        return closed
-    # With more gaps, linked devices would count replies that were read as unread.
-    spare = MAX_GAPS - len(gaps)
-    recent = _recent_unfollowed(reader, query, everything.minus(query.read))
-    return closed.minus(Ranges(recent[-spare:])) if spare > 0 else closed
-
-
-def stretches_of(reader: Reader, query: UnreadQuery, thread: Thread) -> Ranges:
-    """Return ranges that cover a thread's replies, and no other unread reply."""
-    is_unseen, parameters = _unseen(query)
-    rows = reader.database.execute(
-        f"""
-        SELECT n, {thread.has_reply} FROM entries CROSS JOIN feeds ON feeds.id = feed
-        WHERE {is_unseen} AND {_IS_IN_GAP} AND n > {query.read.prefix} ORDER BY n
-        """,
-        {"read": json.dumps(query.read), **parameters},
-    )
-    stretches = []
-    for is_in_thread, run in groupby(rows, key=itemgetter(1)):
-        numbers = [n for n, _ in run]
-        if is_in_thread:
-            stretches.append((numbers[0], numbers[-1]))
-    marked = marked_messages(reader, replace(query, within=thread))
-    return Ranges(stretches).union(Ranges((each.n, each.n) for each in marked))
-
-
 def unread_filter(query: UnreadQuery) -> ScopeFilter:
-    """Build an SQL condition for the unread messages among a few known ones."""
-    is_counted, parameters = _counted(query)
-    parameters["read"] = json.dumps(query.read)
-    return ScopeFilter(f"{is_counted} AND {_IS_IN_GAP}", parameters)
+    """Build an SQL condition on ``entries`` and ``feeds`` for the unread messages."""
+    in_conversation, parameters = scope_filter(query.conversation)
+    within = query.within
+    conditions = [in_conversation, _IS_UNSEEN]
+    if within is not None:
+        conditions.insert(1, within.has_reply if isinstance(within, Thread) else within)
+    if within is Level.REPLIES:
+        conditions.append(
+            f"EXISTS (SELECT 1 FROM threads WHERE id = entries.thread AND {_HAS_COUNT})"
+        )
+    return ScopeFilter(" AND ".join(conditions), parameters | _parameters(query))
 
 
 def unread_among(
     reader: Reader, query: UnreadQuery, numbers: Collection[int]
 ) -> set[int]:
     """Return the arrival numbers, out of the given ones, of the unread messages."""
-    in_gaps = [n for n in numbers if not query.read.covers(n)]
     unread = chain(
-        _select_by_arrival(reader, query, in_gaps), marked_messages(reader, query)
+        _select_by_arrival(reader, query, numbers), marked_messages(reader, query)
     )
     return {message.n for message in unread}.intersection(numbers)
 
@@ -406,75 +475,51 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
     return person in mentioned_people(spans) or mentions_here(spans)
 
 
-def _counted(query: UnreadQuery) -> ScopeFilter:
-    """Build the SQL condition for the messages that are unread if they are in a gap."""
-    is_unseen, parameters = _unseen(query)
-    if query.within is not Level.REPLIES:
-        return ScopeFilter(is_unseen, parameters)
-    parameters["person"] = query.person
-    return ScopeFilter(f"{is_unseen} AND {_IS_FOLLOWED}", parameters)
+def _parameters(query: UnreadQuery) -> dict[str, object]:
+    """Return the parameters of ``_IS_UNSEEN`` and ``_HAS_COUNT``."""
+    return {
+        "person": query.person,
+        "bookmark": query.bookmark.id,
+        "ignored": json.dumps([query.person, *query.muted_people]),
+        "first_order_key": to_signed(query.first_order_key),
+    }
 
 
-def _unseen(query: UnreadQuery) -> ScopeFilter:
-    """Do the same as ``_counted``, but include the threads that are not followed."""
-    in_conversation, parameters = scope_filter(query.part or query.conversation)
-    parameters["ignored"] = _ignored_senders(query)
-    parameters["read_positions"] = query.read_positions
-    conditions = [in_conversation, _UNREAD_KINDS, _FROM_OTHERS, IS_UNREAD_ELSEWHERE]
-    conditions.append(_within(query))
-    return ScopeFilter(" AND ".join(conditions), parameters)
+def _longest(ranges: Ranges) -> Ranges:
+    by_length = sorted(ranges, key=lambda pair: pair[0] - pair[1])
+    return Ranges(sorted(by_length[:MAX_SKIPPABLE_RANGES]))
 
 
-def _recent_unfollowed(reader: Reader, query: UnreadQuery, gaps: Ranges) -> Ranges:
-    """Narrow some gaps down to the recent replies in threads that are not followed."""
-    is_unseen, parameters = _unseen(query)
-    in_conversation, _ = scope_filter(query.conversation)
-    rows = reader.database.execute(
-        f"""
-        SELECT min(n), max(n) FROM (
-            SELECT n FROM entries INDEXED BY replies
-            WHERE {in_conversation} AND {Level.REPLIES}
-            ORDER BY n DESC LIMIT {RECENT_REPLY_COUNT}
-        ) CROSS JOIN entries USING (n) CROSS JOIN feeds ON feeds.id = feed
-        CROSS JOIN json_each(:gaps) AS gap
-        WHERE {is_unseen} AND NOT {_IS_FOLLOWED} AND n BETWEEN {RANGE_BOUNDS}
-        GROUP BY gap.key ORDER BY gap.key
-        """,
-        {"gaps": json.dumps(gaps), "person": query.person, **parameters},
-    )
-    return Ranges(rows)
+def _count_replies(
+    reader: Reader, query: UnreadQuery, threads: list[Thread]
+) -> dict[EntryId, int]:
+    """Count the unread replies in threads, and stop at ``MAX_CANDIDATES`` in all."""
+    scope = query.part or query.conversation
+    unread: defaultdict[EntryId, set[int]] = defaultdict(set)
+    for message in marked_messages(reader, replace(query, within=Level.REPLIES)):
+        unread[thread_of(reader, message, scope).first.id].add(message.n)
+    remaining = MAX_CANDIDATES
+    for thread in threads:
+        found = _find_unread(reader, replace(query, within=thread), MAX_SEQ)
+        unread[thread.first.id].update(found)
+        remaining -= len(found)
+        if remaining <= 0:
+            break
+    return {id: min(len(each), MAX_COUNT) for id, each in unread.items() if each}
 
 
-def _within(query: UnreadQuery) -> str:
-    return query.within.has_reply if isinstance(query.within, Thread) else query.within
-
-
-def _followed_threads(query: UnreadQuery) -> str:
-    """Build an SQL query for the IDs of a person's threads in one conversation."""
-    in_conversation, _ = scope_filter(query.conversation)
-    return f"SELECT thread FROM followers WHERE {IS_FOLLOWER} AND {in_conversation}"
-
-
-def _is_within(message: ChatMessage, within: Level | Thread) -> bool:
-    if isinstance(within, Level):
-        return Level.of(message) is within
-    return message.thread == within.first
+def _is_within(message: ChatMessage, within: Level | Thread | None) -> bool:
+    if isinstance(within, Thread):
+        return message.thread == within.first
+    return within in (None, Level.of(message))
 
 
 def _newest_first(numbers: Collection[int]) -> tuple[int, ...]:
     return tuple(sorted(set(numbers), reverse=True)[:MAX_COUNT])
 
 
-def _can_resume(previous: UnreadQuery, query: UnreadQuery) -> bool:
-    advanced = replace(previous, read=query.read, read_positions=query.read_positions)
-    return advanced == query and not previous.read.minus(query.read)
-
-
-def _find_unread(
-    reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None
-) -> tuple[int, ...]:
-    is_counted, parameters = _counted(query)
-    unexamined = span(previous.newest + 1 if previous else 1, newest)
+def _find_unread(reader: Reader, query: UnreadQuery, newest: int) -> tuple[int, ...]:
+    is_counted, parameters = unread_filter(query)
     arrivals = chain.from_iterable(
         reader.select(
             f"{is_counted} AND n BETWEEN :low AND :high ORDER BY n DESC",
@@ -483,44 +528,35 @@ def _find_unread(
             high=high,
             **parameters,
         )
-        for low, high in reversed(unexamined.minus(query.read))
+        for low, high in reversed(query.gaps.within(1, newest))
     )
-    found = list(islice(_still_visible(reader, arrivals), MAX_COUNT))
-    if previous is not None:
-        still_unread = [n for n in previous.messages if not query.read.covers(n)]
-        known = _select_by_arrival(reader, query, still_unread)
-        found += islice(_still_visible(reader, known), MAX_COUNT - len(found))
+    found = islice(_still_visible(reader, arrivals), MAX_COUNT)
     return tuple(message.n for message in found)
 
 
-def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
+def _find_mentions(reader: Reader, query: UnreadQuery, oldest: int) -> tuple[int, ...]:
+    """Find the unread mentions in the timeline, where nothing before ``oldest`` is."""
     in_conversation, parameters = scope_filter(query.part or query.conversation)
     candidates = _select_mentioning(
         reader,
         _mention_words(query.person, query.devices),
-        f"{in_conversation} AND n > :after - {MAX_EDIT_LEAD}"
-        f" AND ({_IS_IN_GAP} OR kind = '{MessageKind.EDIT}')"
-        f" AND {_within(query)} AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE}",
-        {
-            "after": query.read.prefix,
-            "read": json.dumps(query.read),
-            "ignored": _ignored_senders(query),
-            "read_positions": query.read_positions,
-            **parameters,
-        },
+        f"{in_conversation} AND n >= :oldest - {MAX_EDIT_LEAD} AND {Level.TOP}"
+        f" AND (kind = '{MessageKind.EDIT}' AND {_FROM_OTHERS} OR {_IS_UNSEEN})",
+        {"oldest": oldest, **parameters, **_parameters(query)},
     )
     found: set[int] = set()
     targets = _edits_as_targets(reader, query.part, candidates)
-    for message in _still_visible(reader, targets):
-        if not query.read.covers(message.n) and is_mention(message, query.person):
+    # The message to which an edit has added a mention may have been read.
+    unread = chain.from_iterable(
+        _select_by_arrival(reader, query, [each.n for each in step])
+        for step in batched(targets, MAX_COUNT)
+    )
+    for message in _still_visible(reader, unread):
+        if is_mention(message, query.person):
             found.add(message.n)
         if len(found) == MAX_COUNT:
             break
-    if found and query.read_positions is not None:
-        # If an edit added the mention, the edited message may have been read on another
-        # device.
-        found = {each.n for each in _select_by_arrival(reader, query, tuple(found))}
-    return tuple(sorted(found, reverse=True))
+    return tuple(found)
 
 
 def _mention_words(person: PersonId, devices: tuple[AuthorKey, ...]) -> list[str]:
@@ -568,7 +604,7 @@ def _select_by_arrival(
     reader: Reader, query: UnreadQuery, numbers: Collection[int]
 ) -> Iterator[ChatMessage]:
     """Yield the messages with these arrival numbers that can count as unread."""
-    is_counted, parameters = _counted(query)
+    is_counted, parameters = unread_filter(query)
     return reader.select(
         f"{_IS_LISTED} AND {is_counted} ORDER BY n DESC",
         len(numbers),
@@ -585,7 +621,3 @@ def _still_visible(
         for message in reader.apply_amendments(step):
             if not message.redacted:
                 yield message
-
-
-def _ignored_senders(query: UnreadQuery) -> str:
-    return json.dumps([query.person, *query.muted_people])

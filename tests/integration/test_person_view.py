@@ -165,7 +165,7 @@ class CountTests(ViewTestCase):
         self.assertEqual((await state_of(cara, LOBBY)).unread, 4)
         await cara.reading.mark_read_until(LOBBY, last.wall_ms + 60_000)
         self.assertEqual((await state_of(cara, LOBBY)).unread, 0)
-        self.assertEqual(cara.reading.read_until_ms(LOBBY), last.wall_ms + 60_000)
+        self.assertEqual(await cara.reading.read_until_ms(LOBBY), last.wall_ms + 60_000)
 
     async def test_closed_conversation_reopens_only_for_a_new_mention(self) -> None:
         node = await self.start_node()

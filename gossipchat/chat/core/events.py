@@ -16,7 +16,12 @@ from msgspec import Struct, field, msgpack
 from gossipchat import effects
 from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
 from gossipchat.chat.core.room_roster import Standing
-from gossipchat.chat.core.shared_items import HeldItem, SharedItem, SharedRoomKeys
+from gossipchat.chat.core.shared_items import (
+    HeldItem,
+    ReadPage,
+    SharedItem,
+    SharedRoomKeys,
+)
 from gossipchat.chat.model.bodies import SendableBody
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind
@@ -64,12 +69,10 @@ class PrivateRoomChanged(Struct, frozen=True):
 
 
 class PreferencesChanged(Struct, frozen=True):
-    """A notification that the owner's read positions or devices have changed."""
+    """A notification that the owner's read sets or devices have changed."""
 
-    names: tuple[bytes, ...] | None = None
-    """
-    The read positions that are new on disk, or None if the devices changed.
-    """
+    pages: tuple[ReadPage, ...] | None = None
+    """The pages that have been merged on disk, or None if the devices changed."""
 
 
 class ChoicesShared(Struct, frozen=True):
@@ -291,23 +294,6 @@ class RoomSource:
         return False
 
 
-class PositionSource:
-    """
-    Chat's read-only view of the read positions that the owner's devices have shared.
-
-    This class stands for a node that has none. ``store.handovers`` has the real
-    queries.
-    """
-
-    def starting_with(self, prefix: bytes) -> Sequence[HeldItem]:
-        """Return the pages whose names have a prefix."""
-        return ()
-
-    def lacked_by(self, devices: Collection[AuthorKey]) -> Sequence[SharedItem]:
-        """Return the pages that at least one of some devices has not been sent."""
-        return ()
-
-
 class StoredChat(Struct, frozen=True, kw_only=True):
     """The state that chat loads from disk at startup."""
 
@@ -327,7 +313,6 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     room_names: tuple[RememberRoom, ...] = ()
     shared: tuple[HeldItem, ...] = ()
     """The deletion secrets and completion markers of the owner's devices."""
-    position_source: PositionSource = field(default_factory=PositionSource)
     has_due_room_messages: bool = False
     """Whether stored messages are waiting for a ``Reread``."""
     has_due_actions: bool = False
@@ -366,8 +351,11 @@ class SendRequest(Struct, frozen=True):
 class SharePreferences(Struct, frozen=True):
     """A request to send changed preferences to the owner's other devices."""
 
-    read_positions: Mapping[bytes, bytes]
+    pages: Sequence[ReadPage] = ()
+    """What is still unshared. These replace any earlier pages that are not sent yet."""
     choices: tuple[SharedItem, ...] = ()
+    is_backlog: bool = False
+    """Whether more pages will follow, as after a link, so that none should wait."""
 
 
 class LocalTyping(Struct, frozen=True):

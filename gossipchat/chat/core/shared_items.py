@@ -1,7 +1,7 @@
 """
 The keys and preferences that a person's devices share, and their encoding in the log.
 
-An *item* is a small named value, such as the key of a direct message or a read marker.
+An *item* is a small named value, such as the key of a direct message or a mute.
 It never contains the text of a message, so deleting a message leaves no second copy.
 Items travel in *handovers*, log entries that only the person's devices can decrypt. The
 ``handovers`` module decides when to send an item.
@@ -19,6 +19,7 @@ from hashlib import sha256
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Raw, Struct, msgpack
+from msgspec.structs import replace
 
 from gossipchat.chat.core.encryption import KEY_BYTES, Envelope, NodeCipher, RoomId
 from gossipchat.chat.model.entries import (
@@ -30,13 +31,19 @@ from gossipchat.chat.model.entries import (
 )
 from gossipchat.identity.encryption_keys import Readers
 from gossipchat.identity.people import People
-from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.identity.person import PersonId
+from gossipchat.log.entry import MAX_SEQ, MAX_WALL_MS, Entry
 from gossipchat.types import AuthorKey, EntryId
 
 MAX_ITEMS_PER_ENTRY = 256
 MAX_ROOM_KEYS_PER_ENTRY = 256
 MAX_NAME_BYTES = 256
 MAX_VALUE_BYTES = 2048
+
+RECORDS_PER_PAGE = 28
+"""Number of ranges and choices in a ``ReadPage`` that always fit into a value."""
+
+AUTHOR_PREFIX_BYTES = 8
 
 _CONTEXT = b"handover 1\0"
 _ROOM_HISTORY_CONTEXT = b"room history"
@@ -57,7 +64,7 @@ class ItemKind(StrEnum):
     CHOICE = "choice"
     """A mute or another choice of the person."""
     READ_POSITION = "read"
-    """A page of what one device has read in a conversation."""
+    """A ``ReadPage``."""
     COMPLETION = "complete"
     """A marker that says a newly linked device has been sent all earlier keys."""
 
@@ -67,12 +74,12 @@ PREFERENCES = (ItemKind.CHOICE, ItemKind.READ_POSITION)
 
 MAX_ITEMS = {
     ItemKind.DELETION_SECRET: 1024,
-    ItemKind.READ_POSITION: 40_000,
     ItemKind.COMPLETION: 64,
 }
 """The number of items of each kind that a node retains. The
 least recently changed item is evicted. Message keys are only on disk, and are deleted
-with the batch that carried them. Choices are saved outside the database."""
+with the batch that carried them. Choices are saved outside the database, and pages are
+merged into the person's read sets."""
 
 
 class SharedItem(Struct, frozen=True, array_like=True):
@@ -115,6 +122,57 @@ class HeldItem(NamedTuple):
         if known.item == self.item:
             return HeldItem(self.item, known.holders | self.holders)
         return known
+
+
+_ThreadKey = Annotated[int, Meta(ge=0, le=2**63 - 1)]
+_Seq = Annotated[int, Meta(ge=1, le=MAX_SEQ)]
+
+
+class ReadRange(Struct, frozen=True, array_like=True):
+    """Consecutive entries of a feed whose messages in a timeline or thread are read."""
+
+    thread: _ThreadKey
+    """The ``thread_key``, or 0 for the conversation's timeline."""
+    author: Annotated[bytes, Meta(max_length=AUTHOR_PREFIX_BYTES)]
+    epoch: Unsigned
+    first: _Seq
+    last: _Seq
+    order_key: Unsigned
+    """The order key of the last message. No message with a higher one is covered. As in
+    a ``Reference``, it also tells the branches of a fork apart."""
+
+
+class Following(Struct, frozen=True, array_like=True):
+    """A person's choice to follow a thread or not. The higher order key wins."""
+
+    thread: _ThreadKey
+    is_followed: bool
+    order_key: Unsigned
+
+
+class ReadPage(Struct, frozen=True, array_like=True):
+    """A part of what a person has read in one conversation. See ``store.read_sets``."""
+
+    person: PersonId
+    subject: str
+    until_ms: Annotated[int, Meta(ge=0, le=MAX_WALL_MS)] | None = None
+    ranges: tuple[ReadRange, ...] = ()
+    follows: tuple[Following, ...] = ()
+
+    def capped(self, order_key: int) -> ReadPage:
+        """Return a copy that has no effect on messages with a higher order key."""
+        return replace(
+            self,
+            ranges=tuple(
+                replace(each, order_key=min(each.order_key, order_key))
+                for each in self.ranges
+                if each.first <= each.last
+            ),
+            follows=tuple(
+                replace(each, order_key=min(each.order_key, order_key))
+                for each in self.follows
+            ),
+        )
 
 
 class SharedRoomKeys(Struct, frozen=True, omit_defaults=True):
@@ -169,6 +227,15 @@ def deletion_secret_item(device: AuthorKey, secret: bytes) -> SharedItem:
     return SharedItem(ItemKind.DELETION_SECRET, name, secret)
 
 
+def page_in(item: SharedItem) -> ReadPage | None:
+    """Decode an item's ``ReadPage``, or return None if it has none."""
+    if item.kind is not ItemKind.READ_POSITION:
+        return None
+    page = try_decode(item.value, ReadPage)
+    # A device can have read only the messages that its order key has passed.
+    return None if page is None else page.capped(item.version)
+
+
 def write_handover(
     people: People, cipher: NodeCipher, items: Sequence[SharedItem]
 ) -> EntryDraft:
@@ -211,7 +278,15 @@ def read_handover(
         # Its preferences, however, may be a thief's.
         items = [item for item in items if item.kind not in PREFERENCES]
     holders = envelope.readers_among(current)
-    return [HeldItem(item, holders) for item in items if _is_valid(item, ceiling)]
+    return [
+        HeldItem(item, holders)
+        for item in items
+        if _is_valid(item, ceiling)
+        and (
+            item.kind is not ItemKind.READ_POSITION
+            or _is_own_page(item, people.owner, entry)
+        )
+    ]
 
 
 def decode_items(plaintext: bytes) -> list[SharedItem]:
@@ -258,6 +333,18 @@ def _context(people: People) -> bytes:
     roster = people.roster
     team = b"" if roster is None else roster.team.id
     return _CONTEXT + team + people.owner.encode()
+
+
+def _is_own_page(item: SharedItem, person: PersonId, entry: Entry) -> bool:
+    """
+    Return whether an item has a page about a person, and is no newer than its entry.
+
+    Nodes adopt the entry's order key, so the page cannot cover what they write later.
+    """
+    page = page_in(item)
+    if page is None or item.version > entry.order_key:
+        return False
+    return page.person == person
 
 
 def _is_valid(item: SharedItem, ceiling: int) -> bool:

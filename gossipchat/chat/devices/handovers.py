@@ -12,6 +12,7 @@ contains the item was encrypted for that device. The store records the holders i
 transaction that writes the entry, so nothing is lost or repeated after a restart. Only
 one entry is written at a time, which paces a large transfer. The person's *choices*,
 such as mutes, only pass through here: the node keeps them and their holders in a file.
+So do the pages of their read sets, which the store merges and marks as shared.
 
 The keys of direct messages do not fit in memory. The store therefore searches for the
 keys that such a device lacks (``FindUnsharedKeys``), and decrypts messages with the
@@ -23,6 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.core import events
@@ -41,6 +43,7 @@ from gossipchat.chat.core.shared_items import (
     ItemKind,
     SharedItem,
     deletion_secret_item,
+    page_in,
     read_handover,
     write_handover,
 )
@@ -118,7 +121,6 @@ class Handovers:
             ItemKind.COMPLETION: {},
         }
         """The items on disk, by kind and name, of the kinds that have only a few."""
-        self.positions = stored.position_source
         self._unsent: dict[_ItemId, SharedItem] = {}
         self._changed_preferences: dict[_ItemId, SharedItem] = {}
         """The preferences that have changed on this device, and that the rate limit has
@@ -155,11 +157,6 @@ class Handovers:
     def order_key(self) -> int:
         """The order key that this node has reached."""
         return self._state.clock.value
-
-    def read_position(self, name: bytes) -> bytes | None:
-        """Return the latest value of a page, even if it is not on disk yet."""
-        latest = self._latest_position(name)
-        return None if latest is None else latest.value
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
         """
@@ -224,8 +221,6 @@ class Handovers:
                 for held in table.values():
                     if not self.other_devices <= held.holders:
                         self._queue(held.item)
-            for item in self.positions.lacked_by(self.other_devices):
-                self._queue(item)
         return self.advance()
 
     def _share_own_secrets(self) -> None:
@@ -263,17 +258,21 @@ class Handovers:
         """
         Queue changed preferences to be sent to the owner's other devices.
 
-        A read position gets a version that is higher than any this device has seen for
-        it, so that it replaces the older values. A choice already has a version.
+        A page gets the current order key as its version. A choice already has one.
         """
         items = list(changed.choices)
-        for name, value in changed.read_positions.items():
-            latest = self._latest_position(name)
-            if latest is None or latest.value != value:
-                version = self._state.clock.tick(above=latest.version if latest else 0)
-                items.append(SharedItem(ItemKind.READ_POSITION, name, value, version))
+        for index, page in enumerate(changed.pages):
+            item = SharedItem(
+                kind=ItemKind.READ_POSITION,
+                name=f"{page.person} {index}".encode(),
+                value=msgpack.encode(page),
+                version=self._state.clock.tick(),
+            )
+            items.append(item)
         for item in items:
             self._changed_preferences[item.kind, item.name] = item
+        if changed.is_backlog:
+            return self._queue_preferences()
         return self._release_preferences()
 
     def advance(self) -> list[Effect]:
@@ -297,22 +296,6 @@ class Handovers:
         local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
 
-    def _on_disk(self, kind: ItemKind, name: bytes) -> HeldItem | None:
-        if kind is not ItemKind.READ_POSITION:
-            return self._held.get(kind, {}).get(name)
-        pages = self.positions.starting_with(name)
-        return next((held for held in pages if held.item.name == name), None)
-
-    def _latest_position(self, name: bytes) -> SharedItem | None:
-        held = self._on_disk(ItemKind.READ_POSITION, name)
-        candidates = [
-            held.item if held else None,
-            self._unsent.get((ItemKind.READ_POSITION, name)),
-            self._changed_preferences.get((ItemKind.READ_POSITION, name)),
-        ]
-        known = (item for item in candidates if item is not None)
-        return max(known, key=lambda item: (item.version, item.value), default=None)
-
     def _release_preferences(self) -> list[Effect]:
         if not self._changed_preferences:
             return []
@@ -321,6 +304,9 @@ class Handovers:
         if wait:
             return self._state.call_later(wait, self._release_preferences)
         self._preference_limiter.spend(now)
+        return self._queue_preferences()
+
+    def _queue_preferences(self) -> list[Effect]:
         for item in self._changed_preferences.values():
             self._queue(item)
         self._changed_preferences.clear()
@@ -338,7 +324,7 @@ class Handovers:
         The result is False if a newer value is on disk, or if all of the owner's
         devices already have this one.
         """
-        held = self._on_disk(item.kind, item.name)
+        held = self._held.get(item.kind, {}).get(item.name)
         if held is None or item.supersedes(held.item):
             return True
         return item == held.item and not self.other_devices <= held.holders
@@ -387,22 +373,21 @@ class Handovers:
         """
         result: list[Effect] = []
         arrived = [held for stored in write.batches for held in stored.shared]
-        pages = [item for item, _ in arrived if item.kind is ItemKind.READ_POSITION]
+        pages = tuple(filter(None, (page_in(item) for item, _ in arrived)))
         new = [held.item for held in arrived if self._hold(held)]
         if write.is_local and _has_handover(write.batches):
             self._finish_sending()
             result += report_choices(write.batches)
         elif not write.is_local:
             # The sender may not have known of our newest device.
-            for item in chain(new, pages):
+            for item in new:
                 self._queue(item)
 
         if arrived and self._generation() != self._shared_generation:
             self._share_own_secrets()
 
         if pages:
-            names = tuple(item.name for item in pages)
-            result.append(Notify(events.PreferencesChanged(names)))
+            result.append(Notify(events.PreferencesChanged(pages)))
         if any(item.kind is ItemKind.COMPLETION for item in new):
             self._needs_scan = True
         self._needs_opening |= done.has_new_keys

@@ -9,6 +9,7 @@ little later, and only for the people who have a client watching.
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from operator import attrgetter
@@ -18,6 +19,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -30,8 +32,9 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.errors import GossipChatError
+from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.person import PersonId
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.messages import MessageService
@@ -43,28 +46,25 @@ from gossipchat.node.people.choices import (
     OpenState,
     Target,
 )
-from gossipchat.node.people.preferences import Bookmark, Preferences, latest_time
-from gossipchat.node.people.read_elsewhere import ReadElsewhere
+from gossipchat.node.people.preferences import Preferences
 from gossipchat.node.times import iso_time
-from gossipchat.store.handovers import StoredPositions
-from gossipchat.store.read_positions import (
-    ReadPosition,
-    arrival_of,
-    first_arrival_after,
-    positions_parameter,
+from gossipchat.store.closing import arrival_of, first_arrival_after
+from gossipchat.store.read_sets import (
+    Bookmark,
+    BookmarkKey,
+    read_bookmark,
+    save_skippable,
+    usable_time,
 )
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
-from gossipchat.store.rows import Level
 from gossipchat.store.unread import (
     Unread,
     UnreadQuery,
-    close_gaps,
     count_unread,
-    count_unread_replies,
     marked_references,
-    newest_followed_reply,
+    with_bookmark,
 )
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey
 
 log = Logger()
 
@@ -98,10 +98,8 @@ class _Counted(Struct, frozen=True, kw_only=True):
 
     summary: ConversationSummary
     unread: Unread
-    replies_query: UnreadQuery
-    unread_threads: dict[EntryId, int]
-    until_ms: int | None
-    """The time up to which the person has read it on their other devices."""
+    has_skipped_more: bool
+    """Whether the count has added to the bookmark's ``skippable``."""
     closed_at: int | None
     """The arrival number of the last message before the conversation was closed."""
 
@@ -111,13 +109,12 @@ class _Inputs(Struct, frozen=True, kw_only=True):
 
     readable: Readable
     devices: tuple[AuthorKey, ...]
-    bookmarks: Mapping[Conversation, Bookmark]
+    bookmark_key: Callable[[Conversation], BookmarkKey]
     open_states: Mapping[Target, OpenState]
     marked: Mapping[Target, tuple[str, ...]]
-    read_elsewhere: ReadElsewhere
+    unread_from: int
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
-    previous: Mapping[Conversation, Unread]
 
 
 class ConversationList:
@@ -126,7 +123,7 @@ class ConversationList:
 
     Args:
         access: The person's access rights.
-        preferences: The person's bookmarks and mutes.
+        preferences: The person's choices.
         rooms: The source of rules and private rooms.
         messages: The source of stored messages.
     """
@@ -144,7 +141,6 @@ class ConversationList:
         self._messages = messages
         self._watchers: Watchers[ConversationInfo] = Watchers(on_empty=self._forget)
         self._states: dict[Conversation, ConversationInfo] = {}
-        self._counts: dict[Conversation, Unread] = {}
         self._max_states = MAX_UNOPENED
         """The size at which the list is recomputed, to drop quiet conversations."""
         # Refreshes take turns, so that an older result never replaces a newer one.
@@ -204,13 +200,12 @@ class ConversationList:
         inputs = _Inputs(
             readable=self._access.readable(),
             devices=self._access.devices,
-            bookmarks=dict(self._preferences.bookmarks),
+            bookmark_key=self._preferences.bookmark_key,
             open_states=self._preferences.choices.all(OPEN),
             marked=self._preferences.choices.all(MARKED_UNREAD),
-            read_elsewhere=self._preferences.read_elsewhere,
+            unread_from=self._preferences.unread_from,
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
-            previous=dict(self._counts),
         )
         counts: list[_Counted] = await self._messages.read(
             partial(_count, inputs, changed)
@@ -223,37 +218,30 @@ class ConversationList:
                 # A new member may know the topic only from their invitation.
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
-            self._counts[conversation] = counted.unread
-            self._remember_read(Level.TOP, counted.unread.query)
-            self._remember_read(Level.REPLIES, counted.replies_query)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
+        self._remember_skipped(counts)
         return {
             conversation: state
             for conversation, state in states.items()
             if self._access.can_read(conversation)
         }
 
-    def _remember_read(self, level: Level, query: UnreadQuery) -> None:
-        """
-        Add what was read on the person's other devices to this device's ranges.
+    def _remember_skipped(self, counts: Sequence[_Counted]) -> None:
+        """Save what the next unread counts need not examine."""
+        queries = [each.unread.query for each in counts if each.has_skipped_more]
+        bookmarks = {
+            self._preferences.bookmark_key(query.conversation): query.bookmark
+            for query in queries
+        }
 
-        The next unread count then has less to examine.
-        """
-        conversation = query.conversation
-        bookmark = self._preferences.bookmark(conversation)
-        # The number of bookmarks is limited, so once there are many, a new one is worth
-        # having only for an open conversation.
-        bookmarks = self._preferences.bookmarks
-        is_open = self._preferences.choices.get(OPEN, conversation).is_open
-        may_write = (
-            is_open or conversation in bookmarks or len(bookmarks) < MAX_UNOPENED
-        )
-        if may_write and query.read_positions is not None:
-            read = bookmark.ranges(level).union(query.read)
-            self._preferences.set_bookmark(
-                conversation, bookmark.with_ranges(level, read)
-            )
+        def save(database: sqlite3.Connection) -> None:
+            for key, bookmark in bookmarks.items():
+                save_skippable(database, key, bookmark)
+
+        if bookmarks:
+            # It is only a cache, so the counts need not wait for it or fail with it.
+            self._messages.write(save).addErrback(Failure.trap, StoreError)
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationInfo:
         conversation = counted.summary.conversation
@@ -266,7 +254,7 @@ class ConversationList:
             is_archived = self._rooms.rules(conversation).is_archived
             is_moderator = self._rooms.is_operator(self._access.person, conversation)
         unread = counted.unread
-        unread_threads = counted.unread_threads
+        unread_threads = unread.threads
         if is_muted or is_archived:
             unread_threads = {}
             unread = replace(unread, messages=(), mentions=())
@@ -293,9 +281,7 @@ class ConversationList:
             mentions=len(unread.mentions),
             unread_threads={str(id): count for id, count in unread_threads.items()},
             read=unread.read_marker,
-            read_until_ms=self._preferences.read_until_ms(
-                conversation, counted.until_ms
-            ),
+            read_until_ms=usable_time(unread.query.bookmark.read_until_ms, wall_ms()),
             newest=counted.summary.newest,
             last=None if last_ms is None else iso_time(last_ms),
             sort_key=_sort_key(conversation, name),
@@ -331,7 +317,6 @@ class ConversationList:
         for conversation in examined:
             if conversation in states:
                 continue
-            self._counts.pop(conversation, None)
             last = self._states.pop(conversation, None)
             if last is not None:
                 updates.append(
@@ -352,7 +337,6 @@ class ConversationList:
 
     def _forget(self) -> None:
         self._states.clear()
-        self._counts.clear()
 
 
 class RefreshScheduler:
@@ -441,60 +425,33 @@ def _count(
 ) -> list[_Counted]:
     """Read conversation summaries and count unread messages, on the reader thread."""
     counts = []
-    stored_positions = StoredPositions(reader.database)
     parts: dict[Conversation, PartialRoom] = {
         part.room: part for part in inputs.readable.partial_rooms
     }
     for summary in _summarize(inputs, changed, reader):
         conversation = summary.conversation
-        person = inputs.readable.person
-        bookmark = inputs.bookmarks.get(conversation, Bookmark())
         query = UnreadQuery(
-            person=person,
+            person=inputs.readable.person,
             conversation=conversation,
-            read=bookmark.ranges(Level.TOP),
             marked=marked_references(inputs.marked.get(conversation, ())),
+            unread_from=inputs.unread_from,
+            muted_people=inputs.muted_people,
             devices=inputs.devices,
             part=parts.get(conversation),
         )
-        elsewhere = inputs.read_elsewhere.positions(stored_positions, conversation)
-        replies = replace(
-            query, within=Level.REPLIES, read=bookmark.ranges(Level.REPLIES)
-        )
-        newest_reply = newest_followed_reply(reader, replies)
-        query = _with_read_elsewhere(reader, query, elsewhere, summary.newest)
-        replies = _with_read_elsewhere(reader, replies, elsewhere, newest_reply)
-        # Mutes apply only now, so that unmuting someone brings back their messages.
-        query = replace(query, muted_people=inputs.muted_people)
-        replies = replace(replies, muted_people=inputs.muted_people)
-        unread_threads = {}
-        if newest_reply > replies.read.prefix or replies.marked:
-            unread_threads = count_unread_replies(reader, replies)
-        previous = inputs.previous.get(conversation)
-        unread = count_unread(reader, query, summary.newest, previous)
+        query = with_bookmark(reader, query, inputs.bookmark_key(conversation))
+        unread = count_unread(reader, query, summary.newest)
         open_state = inputs.open_states.get(conversation, OPEN.default)
-        closed_at = _closed_at(reader, summary, open_state, bookmark, unread)
+        closed_at = _closed_at(reader, summary, open_state, query.bookmark, unread)
         counts.append(
             _Counted(
                 summary=summary,
                 unread=unread,
-                replies_query=replies,
-                unread_threads=unread_threads,
-                until_ms=latest_time(elsewhere),
+                has_skipped_more=unread.query.bookmark != query.bookmark,
                 closed_at=closed_at,
             )
         )
     return counts
-
-
-def _with_read_elsewhere(
-    reader: Reader, query: UnreadQuery, elsewhere: Sequence[ReadPosition], newest: int
-) -> UnreadQuery:
-    """Add what other devices have read to a query, up to an arrival number."""
-    if not elsewhere or newest <= query.read.prefix:
-        return query
-    query = replace(query, read_positions=positions_parameter(reader, elsewhere))
-    return replace(query, read=close_gaps(reader, query, newest))
 
 
 def _closed_at(
@@ -536,17 +493,18 @@ def _summarize(
         if state.is_open and isinstance(target, Conversation)
     }
     chosen = {*inputs.readable.private_rooms, *inputs.muted_conversations, *opened}
-    chosen.update(
-        conversation
-        for conversation, bookmark in inputs.bookmarks.items()
-        if bookmark.read_until_ms is not None
-    )
     if changed is None:
         stored = reader.conversations(inputs.readable)
         wanted = chosen
     else:
         stored = [summary for each in changed for summary in reader.conversations(each)]
-        wanted = chosen.intersection(changed)
+        # An IRC client can set a read marker in a conversation that has no messages.
+        wanted = {
+            each
+            for each in changed
+            if each in chosen
+            or read_bookmark(reader.database, inputs.bookmark_key(each)).read_until_ms
+        }
 
     summaries = {summary.conversation: summary for summary in stored}
     for conversation in wanted - summaries.keys():

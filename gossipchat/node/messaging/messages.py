@@ -7,6 +7,7 @@ does.
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -16,7 +17,6 @@ from twisted.internet.task import deferLater
 
 from gossipchat.chat.core.events import (
     LocalTyping,
-    PositionSource,
     Receipt,
     ReceiptRequest,
     SendRequest,
@@ -55,6 +55,7 @@ class MessageService:
         member: The running node.
         reactor: The reactor that times the waits for backfill.
         read: Runs a query on the store's reader thread.
+        write: Runs a change on the store's writer thread.
     """
 
     def __init__(
@@ -62,18 +63,20 @@ class MessageService:
         member: RunningMember,
         reactor: Any,
         read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        write: Callable[[Callable[[sqlite3.Connection], Any]], Deferred[Any]],
     ) -> None:
         self._member = member
         self._reactor = reactor
         self.read = read
+        self.write = write
         # Tokens are chosen by clients, so they are unique only for one sender.
         self._sends_in_progress: dict[tuple[PersonId, str], Signal[EntryId]] = {}
         self._revisions = BoundedDict[Conversation, int](MAX_REVISIONS)
 
     @property
-    def position_source(self) -> PositionSource:
-        """The stored read positions, for use on the reactor's thread."""
-        return self._member.peer.chat.handovers.positions
+    def order_key(self) -> int:
+        """The order key that this node has reached."""
+        return self._member.peer.chat.handovers.order_key
 
     def revision_of(self, conversation: Conversation) -> int:
         """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Protocol, TypeVar
@@ -53,7 +54,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.model.rules import RoomRules
 from gossipchat.chat.model.search_query import parse_query
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.errors import RefusedError, StoreError, UsageError
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.attachments.file_service import FileService
@@ -77,7 +78,8 @@ from gossipchat.node.people.preferences import (
     MuteTarget,
     Preferences,
 )
-from gossipchat.store.read_positions import newest_order_key
+from gossipchat.store.closing import newest_order_key
+from gossipchat.store.read_sets import save_closing
 from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader, Thread
 from gossipchat.store.rows import Level
 from gossipchat.store.search import search
@@ -982,9 +984,12 @@ class PersonView:
         order_key = await self._read(
             lambda reader: newest_order_key(reader, conversation)
         )
-        bookmark = self._preferences.bookmark(conversation)
-        closed = replace(bookmark, closed_at=newest, closed_order_key=order_key)
-        self._preferences.set_bookmark(conversation, closed)
+        key = self._preferences.bookmark_key(conversation)
+        # Without this, the place is found by its order key, as on other devices.
+        with suppress(StoreError):
+            await self._messages.write(
+                partial(save_closing, key=key, n=newest, order_key=order_key)
+            )
         await self._choose(OPEN, conversation, OpenState(closed_order_key=order_key))
 
     @deferred

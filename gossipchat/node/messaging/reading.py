@@ -7,42 +7,45 @@ dismisses it. Nothing else counts: not sending a message, and not reading a late
 
 from __future__ import annotations
 
+import sqlite3
 from collections.abc import Callable, Collection
+from functools import partial
 from typing import TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.chat.core.shared_items import Following, ReadRange
 from gossipchat.chat.model.bodies import Written
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges, span
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.conversations import ConversationList
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.people.choices import MARKED_UNREAD
-from gossipchat.node.people.preferences import (
-    Preferences,
-    is_usable_time,
-    latest_time,
-)
-from gossipchat.store.handovers import StoredPositions
-from gossipchat.store.read_positions import positions_parameter
+from gossipchat.node.people.preferences import Preferences
+from gossipchat.store import read_sets
+from gossipchat.store.read_ranges import ranges_covering
+from gossipchat.store.read_sets import Bookmark
 from gossipchat.store.reader import PartialRoom, Reader, Thread
 from gossipchat.store.rows import Level
+from gossipchat.store.threads import thread_key
 from gossipchat.store.unread import (
+    Survey,
     UnreadQuery,
     all_marked_messages,
-    close_gaps,
     first_unread,
     marked_messages,
     marked_references,
-    stretches_of,
     unread_among,
+    with_bookmark,
 )
-from gossipchat.types import SortPosition
+from gossipchat.types import SortPosition, batched
 
 T = TypeVar("T")
 
@@ -50,9 +53,21 @@ MAX_MARKED_UNREAD = 16
 """Number of messages in a conversation that can be marked as unread. That many fit into
 one value for the person's other devices."""
 
-MAX_READ_RANGES = 128
-"""Number of separate stretches of a conversation that can be read while those between
-them are not. Beyond that, the shortest stretch counts as unread again."""
+RANGES_PER_WRITE = 500
+"""
+Number of ranges that are stored in one transaction, so that sending need not wait.
+"""
+
+
+class _NewlyRead(Struct, frozen=True, kw_only=True):
+    """What has to be stored after a person has read some messages."""
+
+    ranges: list[ReadRange]
+    unmarked: set[str]
+    """The sort keys of the messages that are no longer marked as unread."""
+    until_ms: int | None
+    """The time of the last message before the first that is still unread."""
+    bookmark: Bookmark
 
 
 class Reading:
@@ -61,7 +76,7 @@ class Reading:
 
     Args:
         access: The person's access rights.
-        preferences: Where the state is stored.
+        preferences: The person's choices.
         messages: The source of stored messages.
         conversations: The list to refresh after a change.
     """
@@ -83,43 +98,33 @@ class Reading:
         self, conversation: Conversation, numbers: Collection[int]
     ) -> None:
         """Mark the messages with the given arrival numbers as read."""
-        self._access.require(conversation)
-        by_level = await self._messages.read(lambda reader: reader.by_level(numbers))
-        for level, seen in by_level.items():
-            await self._mark(
-                conversation, level, Ranges().union(Ranges((n, n) for n in seen))
-            )
+        await self._mark(
+            conversation, None, Ranges().union(Ranges((n, n) for n in numbers))
+        )
 
     @deferred
     async def mark_read(self, conversation: Conversation, n: int | None = None) -> None:
         """Dismiss a timeline's messages up to an arrival number, or all of them."""
-        await self._mark(conversation, Level.TOP, span(1, MAX_SEQ if n is None else n))
+        await self._mark(conversation, Level.TOP, _up_to(n))
 
     @deferred
     async def mark_thread_read(self, thread: Thread, n: int | None = None) -> None:
         """Dismiss a thread's replies up to an arrival number, or all of them."""
-
-        def find(reader: Reader, query: UnreadQuery) -> Ranges:
-            return stretches_of(reader, query, thread).within(
-                1, MAX_SEQ if n is None else n
-            )
-
-        numbers = await self.query(thread.conversation, find, Level.REPLIES)
-        await self._mark(thread.conversation, Level.REPLIES, numbers)
+        await self._mark(thread.conversation, thread, _up_to(n))
 
     @deferred
-    async def mark_read_until(self, conversation: Conversation, wall_ms: int) -> None:
+    async def mark_read_until(self, conversation: Conversation, until_ms: int) -> None:
         """
         Dismiss the messages up to a time, as an IRC client's read marker does.
 
         Such a marker says nothing about a late message that arrived after that time. It
-        does cover thread replies, because IRC shows them among the other messages.
+        does cover the person's threads, because IRC shows replies among the messages.
         """
         self._access.require(conversation)
         n, _ = await self._messages.read(
-            lambda reader: reader.last_arrival(conversation, None, wall_ms)
+            lambda reader: reader.last_arrival(conversation, None, until_ms)
         )
-        await self._mark(conversation, Level.TOP, span(1, n), until_ms=wall_ms)
+        await self._mark(conversation, Level.TOP, span(1, n), until_ms=until_ms)
         await self._mark(conversation, Level.REPLIES, span(1, n))
 
     @deferred
@@ -147,6 +152,34 @@ class Reading:
                 " as unread; read some of those first"
             )
         self._set_marked(conversation, keys)
+        await self._refresh(conversation)
+
+    @deferred
+    async def set_following(self, thread: Thread, *, is_followed: bool) -> None:
+        """
+        Follow a thread, or dismiss its replies and stop following it.
+
+        The person follows it again if they write or are mentioned in it.
+        """
+        conversation = thread.conversation
+        self._access.require(conversation)
+        key = self._preferences.bookmark_key(conversation)
+        order_key = self._messages.order_key
+        row = thread_key(thread.first)
+
+        def save(database: sqlite3.Connection) -> None:
+            previous = read_sets.last_following_key(database, key.person, row)
+            following = Following(
+                thread=row,
+                is_followed=is_followed,
+                order_key=max(order_key, previous + 1),
+            )
+            read_sets.set_following(database, key, following)
+
+        if not is_followed:
+            await self.mark_thread_read(thread)
+        await self._messages.write(save)
+        self._preferences.on_read()
         await self._refresh(conversation)
 
     @deferred
@@ -179,80 +212,69 @@ class Reading:
             )
         return unread
 
-    def read_until_ms(self, conversation: Conversation) -> int | None:
+    @deferred
+    async def read_until_ms(self, conversation: Conversation) -> int | None:
         """Return the time up to which the person has read everything, if any."""
-        self._access.require(conversation)
-        source = self._messages.position_source
-        elsewhere = self._preferences.read_elsewhere.positions(source, conversation)
-        return self._preferences.read_until_ms(conversation, latest_time(elsewhere))
+        bookmark = await self.query(conversation, lambda _, query: query.bookmark)
+        return read_sets.usable_time(bookmark.read_until_ms, wall_ms())
 
     async def query(
         self,
         conversation: Conversation,
         run: Callable[[Reader, UnreadQuery], T],
-        within: Level | Thread = Level.TOP,
+        within: Level | Thread | None = Level.TOP,
     ) -> T:
         """Run a query about the unread messages on the store's reader thread."""
         part = self._access.part_of(conversation)
-        bookmark = self._preferences.bookmark(conversation)
-        read_elsewhere = self._preferences.read_elsewhere
+        key = self._preferences.bookmark_key(conversation)
         query = UnreadQuery(
             person=self._access.person,
             conversation=conversation,
             within=within,
-            read=bookmark.ranges(
-                within if isinstance(within, Level) else Level.REPLIES
-            ),
             marked=marked_references(self._marked(conversation)),
+            unread_from=self._preferences.unread_from,
             muted_people=self._preferences.muted_people,
             part=part if isinstance(part, PartialRoom) else None,
         )
-
-        def run_with_positions(reader: Reader) -> T:
-            source = StoredPositions(reader.database)
-            elsewhere = read_elsewhere.positions(source, conversation)
-            positions = positions_parameter(reader, elsewhere)
-            return run(reader, replace(query, read_positions=positions))
-
-        result: T = await self._messages.read(run_with_positions)
+        result: T = await self._messages.read(
+            lambda reader: run(reader, with_bookmark(reader, query, key))
+        )
         self._access.require(conversation)
         return result
 
     async def _mark(
         self,
         conversation: Conversation,
-        level: Level,
-        numbers: Ranges,
+        within: Level | Thread | None,
+        arrivals: Ranges,
         until_ms: int | None = None,
     ) -> None:
-        def extend(
-            reader: Reader, query: UnreadQuery
-        ) -> tuple[Ranges, int | None, set[str]]:
-            newest, _ = reader.last_arrival(conversation, None, None)
-            read = query.read.union(numbers.within(1, newest))
-            prefix_ms = None
-            if level is Level.TOP:
-                read = close_gaps(reader, replace(query, read=read), newest)
-                _, prefix_ms = reader.last_arrival(conversation, read.prefix, None)
-            else:
-                # The person may yet come to follow the threads of later replies.
-                read = close_gaps(reader, replace(query, read=read), read.highest)
-            marked = marked_messages(reader, query)
-            return read, prefix_ms, {m.sort_key for m in marked if numbers.covers(m.n)}
+        key = self._preferences.bookmark_key(conversation)
+        before, read = await self.query(
+            conversation,
+            lambda reader, query: (query.bookmark, _describe(reader, query, arrivals)),
+            within,
+        )
+        now_ms = wall_ms()
+        until_ms = read.until_ms if until_ms is None else until_ms
+        known_ms = read_sets.usable_time(before.read_until_ms, now_ms)
+        is_later = until_ms is not None and (known_ms is None or until_ms > known_ms)
 
-        read, prefix_ms, unmarked = await self.query(conversation, extend, level)
-        # Another request may have changed the preferences during the query.
-        bookmark = self._preferences.bookmark(conversation)
-        read = _limit_ranges(read.union(bookmark.ranges(level)), keep=numbers)
-        times = (prefix_ms if until_ms is None else until_ms, bookmark.read_until_ms)
-        latest_ms = max(filter(is_usable_time, times), default=None)
-        updated = replace(bookmark.with_ranges(level, read), read_until_ms=latest_ms)
-        if updated != bookmark:
-            updated = replace(updated, revision=bookmark.revision + 1)
-            self._preferences.set_bookmark(conversation, updated)
-        if unmarked:
-            self._set_marked(conversation, set(self._marked(conversation)) - unmarked)
-        if unmarked or updated != bookmark:
+        def save_bookmark(database: sqlite3.Connection) -> None:
+            read_sets.advance_time(database, key, until_ms, now_ms)
+            read_sets.save_skippable(database, key, read.bookmark)
+
+        if is_later or read.bookmark != before:
+            await self._messages.write(save_bookmark)
+        for ranges in batched(read.ranges, RANGES_PER_WRITE):
+            await self._messages.write(
+                partial(read_sets.add_ranges, key=key, ranges=ranges)
+            )
+            self._preferences.on_read()
+        if read.unmarked:
+            marked = set(self._marked(conversation))
+            self._set_marked(conversation, marked - read.unmarked)
+        if read.ranges or read.unmarked or is_later:
             await self._refresh(conversation)
 
     def _marked(self, conversation: Conversation) -> tuple[str, ...]:
@@ -266,13 +288,33 @@ class Reading:
             await self._conversations.refresh([conversation])
 
 
-def _limit_ranges(read: Ranges, keep: Ranges) -> Ranges:
+def _up_to(n: int | None) -> Ranges:
+    return span(1, MAX_SEQ if n is None else min(n, MAX_SEQ))
+
+
+def _describe(reader: Reader, query: UnreadQuery, arrivals: Ranges) -> _NewlyRead:
     """
-    Forget the shortest ranges beyond the limit, but not the first or the new ones.
+    Work out what changes if a person reads a query's messages among some arrivals.
     """
-    excess = len(read) - MAX_READ_RANGES
-    if excess <= 0:
-        return read
-    older = [pair for pair in read[1:] if not keep.within(*pair)]
-    older.sort(key=lambda pair: pair[1] - pair[0])
-    return read.minus(Ranges(sorted(older[:excess])))
+    # A message that arrives from here on has been neither seen nor dismissed.
+    newest, _ = reader.last_arrival(query.conversation, None, None)
+    arrivals = arrivals.within(1, newest)
+    survey = Survey(reader, query)
+    until_ms = None
+    if query.within in (None, Level.TOP):
+        survey.oldest_unread()
+        oldest = survey.oldest_unread(ignored=arrivals)
+        last_read = newest if oldest is None else oldest - 1
+        _, until_ms = reader.last_arrival(query.conversation, last_read, None)
+    parts = [survey.query]
+    if query.within is Level.REPLIES:
+        parts = [replace(query, within=each) for each in survey.unread_threads(MAX_SEQ)]
+    marked = marked_messages(reader, query)
+    return _NewlyRead(
+        ranges=[
+            each for part in parts for each in ranges_covering(reader, part, arrivals)
+        ],
+        unmarked={each.sort_key for each in marked if arrivals.covers(each.n)},
+        until_ms=until_ms,
+        bookmark=survey.query.bookmark,
+    )

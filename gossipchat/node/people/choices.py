@@ -115,7 +115,6 @@ class Choices:
         self._path = path
         self._order_key = order_key
         self._max_items = MAX_CHOICES if path else MAX_GUEST_CHOICES
-        # Unlike a read marker, a choice that a power failure destroys stays lost.
         self.file = DelayedFile(reactor, path, self.items, sync=True)
         saved: list[HeldItem] = read_json(path, list[HeldItem]) or []
         self._items = {held.item.name: held for held in saved}

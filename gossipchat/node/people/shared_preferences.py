@@ -2,18 +2,17 @@
 Keep the owner's ``Preferences`` the same on all of the owner's devices.
 
 ``chat.devices.handovers`` carries encrypted name-value pairs between the devices. This
-module hands it the owner's ``Choices`` and read positions. A choice is sent until every
-device is known to have it, so one that a crash interrupted is sent at the next start.
-
-Each device publishes its read markers under names of its own. A message counts as read
-if any device has read it, so concurrent reading never conflicts.
+module hands it the owner's ``Choices`` and the unshared part of their read sets. Both
+are sent until every device is known to have them, so what a crash interrupted is sent
+at the next start.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import sqlite3
+from collections.abc import Callable
 from contextlib import suppress
-from itertools import islice
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
@@ -24,24 +23,21 @@ from gossipchat.chat.core.events import (
     PreferencesChanged,
     SharePreferences,
 )
-from gossipchat.chat.core.shared_items import MAX_NAME_BYTES, HeldItem, SharedItem
+from gossipchat.chat.core.shared_items import (
+    MAX_NAME_BYTES,
+    HeldItem,
+    ReadPage,
+    SharedItem,
+)
 from gossipchat.chat.model.conversation import (
     Conversation,
 )
 from gossipchat.errors import GossipChatError
-from gossipchat.log.ranges import Ranges
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.people.preferences import Preferences
-from gossipchat.node.people.read_elsewhere import (
-    ReadElsewhere,
-    page_name,
-    position_of,
-    subject_of_page,
-)
-from gossipchat.store.read_positions import advance_position
+from gossipchat.store.read_sets import set_devices, unshared_pages
 from gossipchat.store.reader import Reader
-from gossipchat.store.rows import Level
-from gossipchat.types import BoundedDict
+from gossipchat.types import AuthorKey
 
 if TYPE_CHECKING:
     from gossipchat.chat.machine import Chat
@@ -49,8 +45,8 @@ if TYPE_CHECKING:
 SHARE_DELAY = 0.3
 """Seconds for which local changes are collected before they are shared."""
 
-SUBJECTS_PER_TURN = 32
-"""Number of conversations whose read positions are synchronized in one reactor turn."""
+RECORDS_PER_STEP = 512
+"""Number of read ranges that are sent at a time, which about fill a log entry."""
 
 _INCOMPLETE_WARNING = (
     "this device has not yet received your earlier direct messages; let one of your"
@@ -69,6 +65,7 @@ class SharedPreferences:
         reactor: The reactor that times the exchange.
         feed: Passes an event to the chat state machine.
         read: Runs a query on the store's reader thread.
+        write: Runs a change on the store's writer thread.
         on_applied: Called with each conversation that another device has read, or
             with None if the devices have changed.
     """
@@ -80,26 +77,24 @@ class SharedPreferences:
         reactor: IReactorTime,
         feed: Callable[[SharePreferences], None],
         read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        write: Callable[[Callable[[sqlite3.Connection], Any]], Deferred[Any]],
         on_applied: Callable[[Conversation | None], None],
     ) -> None:
-        self._chat = chat
+        self._person = chat.people.owner
         self._handovers = chat.handovers
         self._preferences = preferences
         self._subjects = preferences.choices.subjects
         self._feed = feed
         self._read = read
+        self._write = write
         self._on_applied = on_applied
-        self._timer = CoalescedCall(reactor, self._compare)
-        self._stale: dict[str, None] = {}
-        """The subjects of the conversations whose read positions may have changed."""
-        self._outgoing: dict[bytes, bytes] = {}
+        self._timer = CoalescedCall(reactor, self._share)
         self._outgoing_choices: dict[bytes, SharedItem] = {}
-        self._covered = BoundedDict[tuple[Conversation, int], dict[Level, Ranges]]()
-        """A cache of what had been read at each conversation's published revision."""
-        self._is_comparing = False
+        self._recorded_devices: frozenset[AuthorKey] | None = None
+        """The other devices, as far as the store knows."""
         self._is_stopped = False
         preferences.choices.on_new_value = self._share_choice
-        preferences.watchers.add(self.mark_changed)
+        preferences.on_read = self._schedule
         self._follow_devices()
 
     def warnings(self) -> list[str]:
@@ -112,106 +107,72 @@ class SharedPreferences:
         is_waiting = self._handovers.other_devices and not self._handovers.is_complete
         return [_INCOMPLETE_WARNING] if is_waiting else []
 
-    def mark_changed(self, conversation: Conversation) -> None:
-        """Schedule sending a conversation's read position to the other devices."""
-        self._schedule([self._subjects.subject_of(conversation)], SHARE_DELAY)
-
     def handle_event(self, event: PreferencesChanged | ChoicesShared) -> None:
         """Apply what the owner's devices have sent each other."""
         if isinstance(event, ChoicesShared):
             self._preferences.choices.merge(event.items)
-        elif event.names is None:
+        elif event.pages is None:
             self._follow_devices()
             self._on_applied(None)
         else:
-            for subject in dict.fromkeys(map(subject_of_page, event.names)):
+            for subject in dict.fromkeys(page.subject for page in event.pages):
                 target = self._subjects.target_of(subject)
                 if isinstance(target, Conversation):
                     self._on_applied(target)
-
-    def _follow_devices(self) -> None:
-        """Use the owner's current devices, and send them what they lack."""
-        people = self._chat.people
-        preferences = self._preferences
-        preferences.other_devices = ReadElsewhere(
-            subject_of=self._subjects.subject_of,
-            current=tuple(sorted(self._handovers.other_devices)),
-            former={
-                device: preferences.removal_key(device.hex(), self._handovers.order_key)
-                for device in people.former_devices_of(people.owner)
-            },
-        )
-        if self._handovers.other_devices:
-            for held in preferences.choices.items():
-                self._share_choice(held)
-            self._schedule(map(self._subjects.subject_of, preferences.bookmarks), 0)
+            # There may be more to send, or a device that the sender did not know of.
+            self._schedule()
 
     def stop(self) -> None:
         """Stop synchronizing. The next start picks up any remaining changes."""
         self._is_stopped = True
         self._timer.cancel()
 
-    def _schedule(self, subjects: Iterable[str | None], delay: float) -> None:
-        self._stale.update(dict.fromkeys(filter(None, subjects)))
-        has_work = self._stale or self._outgoing_choices
-        if has_work and not self._is_comparing and not self._is_stopped:
-            self._timer.schedule(delay)
+    def _follow_devices(self) -> None:
+        """Use the owner's current devices, and send them what they lack."""
+        self._record_devices()
+        for held in self._preferences.choices.items():
+            self._share_choice(held)
+        self._schedule()
 
     @deferred
-    async def _compare(self) -> None:
-        self._is_comparing = True
-        try:
-            for subject in list(islice(self._stale, SUBJECTS_PER_TURN)):
-                del self._stale[subject]
-                target = self._subjects.target_of(subject)
-                if isinstance(target, Conversation) and not self._is_stopped:
-                    # The status reports a failing disk. The next change tries again.
-                    with suppress(GossipChatError):
-                        await self._share_read_position(subject, target)
-        finally:
-            self._is_comparing = False
-        if (self._outgoing or self._outgoing_choices) and not self._is_stopped:
-            changes = SharePreferences(
-                read_positions=self._outgoing,
-                choices=tuple(self._outgoing_choices.values()),
+    async def _record_devices(self) -> None:
+        devices = self._handovers.other_devices
+        if devices == self._recorded_devices:
+            return
+        # The status reports a failing disk. The next change tries again.
+        with suppress(GossipChatError):
+            await self._write(
+                partial(set_devices, person=self._person, devices=devices)
             )
-            self._outgoing = {}
-            self._outgoing_choices = {}
-            self._feed(changes)
-        self._schedule((), 0)
+            self._recorded_devices = devices
+
+    def _schedule(self) -> None:
+        if self._handovers.other_devices and not self._is_stopped:
+            self._timer.schedule(SHARE_DELAY)
 
     def _share_choice(self, held: HeldItem) -> None:
         is_needed = not self._handovers.other_devices <= held.holders
         if is_needed and len(held.item.name) <= MAX_NAME_BYTES:
             self._outgoing_choices[held.item.name] = held.item
-            self._schedule((), SHARE_DELAY)
+            self._schedule()
 
-    async def _share_read_position(
-        self, subject: str, conversation: Conversation
-    ) -> None:
-        if not self._handovers.other_devices:
-            return
-        device = self._handovers.local_key
-        previous = position_of(self._handovers.read_position, subject, device)
-        bookmark = self._preferences.bookmark(conversation)
-        header = previous.header
-        if bookmark.revision in (0, header.revision):
-            return
-        read = {level: bookmark.ranges(level) for level in Level}
-        covered = self._covered.pop((conversation, header.revision), {})
-        pages = await self._read(
-            lambda reader: advance_position(
-                reader,
-                conversation,
-                previous,
-                read,
-                covered=covered,
-                until_ms=bookmark.read_until_ms,
-                revision=bookmark.revision,
+    @deferred
+    async def _share(self) -> None:
+        await self._record_devices()
+        pages: list[ReadPage] = []
+        with suppress(GossipChatError):
+            pages = await self._read(
+                lambda reader: unshared_pages(
+                    reader.database, self._person, RECORDS_PER_STEP
+                )
             )
+        if self._is_stopped or not (pages or self._outgoing_choices):
+            return
+        records = sum(len(page.ranges) + len(page.follows) for page in pages)
+        changes = SharePreferences(
+            pages=pages,
+            choices=tuple(self._outgoing_choices.values()),
+            is_backlog=records >= RECORDS_PER_STEP,
         )
-        self._covered.put((conversation, bookmark.revision), read)
-        for index, page in pages.items():
-            name = page_name(subject, device, index)
-            if len(name) <= MAX_NAME_BYTES:
-                self._outgoing[name] = page
+        self._outgoing_choices = {}
+        self._feed(changes)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import secrets
+import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -211,6 +212,10 @@ class ChatStorage:
     def read(self, query: Callable[[Reader], T]) -> Deferred[T]:
         """Run a database query in the store's reader thread."""
         return call_in_worker(self._reactor, self.store.read, query)
+
+    def write(self, change: Callable[[sqlite3.Connection], T]) -> Deferred[T]:
+        """Run a small change to the database in the store's writer thread."""
+        return call_in_worker(self._reactor, self.store.write, change)
 
     async def settled(self) -> None:
         """Wait briefly for the messages that are being sent to reach the disk."""

@@ -19,7 +19,7 @@ from testbed.lab.serf import random_key
 pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
 UNSYNCED_FILES = ("listen.json", "members.json")
-"""Files that are written without waiting for the disk, as is each person's file."""
+"""Files that are written without waiting for the disk."""
 
 
 def start_daemon(lab: Lab, *options: str, data: str = "data") -> CommandResult:
@@ -50,11 +50,10 @@ def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
     assert start_daemon(lab, *servers).returncode == 0
     with connect(lab.home / "data") as client:
         client.request(schema.SayRequest(room="lobby", text="hello"))
-        owner = client.hello.person
     kill_daemon(lab)
     other = lab.spawn("sleep", "600", output=subprocess.DEVNULL)
     (lab.home / "twistd.pid").write_text(str(other.pid))
-    for name in (*UNSYNCED_FILES, f"conversations/{owner}.json"):
+    for name in UNSYNCED_FILES:
         (lab.home / "data" / name).write_bytes(bytes(7))
     for path in list((lab.home / "data").rglob("*.json")):
         path.with_suffix(".json.new").write_text("{")

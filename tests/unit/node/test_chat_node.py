@@ -122,6 +122,7 @@ class MockedNode(ChatNode):
         reader = MagicMock(history=lambda *_, **__: [], gaps_in=lambda *_: self.gaps)
         reader.find_by_token = lambda _, token: {"stored": "stored id"}.get(token)
         reader.with_people = lambda inner: (inner(reader), ())
+        reader.database.execute().fetchone.return_value = None
         on_result(query(reader))
 
 

@@ -14,7 +14,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.core.events import SharePreferences
-from gossipchat.chat.core.shared_items import MAX_ITEMS_PER_ENTRY
+from gossipchat.chat.core.shared_items import (
+    AUTHOR_PREFIX_BYTES,
+    MAX_ITEMS_PER_ENTRY,
+    ReadPage,
+    ReadRange,
+)
 from gossipchat.chat.devices.handovers import (
     PREFERENCE_BURST,
     PREFERENCE_INTERVAL,
@@ -28,10 +33,8 @@ from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonKind
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip
-from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
+from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, derive_deletion_key
-from gossipchat.node.people.read_elsewhere import page_name
-from gossipchat.store.read_positions import Page
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.node.devices import Device, Devices, result_of
 
@@ -648,6 +651,25 @@ def test_reading_a_busy_room_writes_few_log_entries_to_sync_read_markers(
     assert phone.state(LOBBY).unread == 0
 
 
+def test_message_whose_key_arrives_after_a_later_one_was_read_is_unread(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    phone = team.link("phone", unaware=[bert])
+    direct = phone.direct(bert)
+    bert.say(direct, "only for the laptop")
+    bert.learn_roster()
+    bert.say(direct, "for both")
+    phone.pull(bert)
+    assert phone.texts(direct) == ["for both"]
+    result_of(phone.owner.reading.mark_read(direct))
+
+    laptop.pull(phone)
+    phone.pull(laptop)
+
+    assert laptop.state(direct).unread == phone.state(direct).unread == 1
+
+
 def test_person_with_one_device_writes_no_entries_to_sync_devices(
     team: Devices,
 ) -> None:
@@ -666,19 +688,31 @@ def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
 ) -> None:
     laptop = team.laptop
     stolen = team.link("stolen")
-    name = page_name(LOBBY.id, stolen.key, 0)
-    everything = msgpack.encode(Page(version=1, floor=2**64 - 1))
-    stolen.driver.feed(SharePreferences({name: everything}))
-    team.bert.say(LOBBY, "before the removal")
+    before = team.bert.say(LOBBY, "before the removal")
+    everything = ReadRange(
+        thread=0,
+        author=before.author[:AUTHOR_PREFIX_BYTES],
+        epoch=before.epoch,
+        first=1,
+        last=MAX_SEQ,
+        order_key=MAX_ORDER_KEY,
+    )
+    page = ReadPage(person=stolen.owner.id, subject=LOBBY.id, ranges=(everything,))
+    stolen.pull(team.bert)
+    stolen.driver.feed(SharePreferences([page]))
     laptop.pull(team.bert, stolen)
     assert laptop.state(LOBBY).unread == 0
 
     team.unlink(stolen)
     laptop.settle()
     team.bert.say(LOBBY, "after the removal")
+    team.bert.say(LOBBY, "seen")
     laptop.pull(team.bert)
+    seen = result_of(laptop.owner.history(LOBBY))[-1]
+    result_of(laptop.owner.reading.mark_seen(LOBBY, [seen.n]))
 
-    assert laptop.state(LOBBY).unread == 1
+    unread = result_of(laptop.owner.reading.first_unread(LOBBY, None, 10))
+    assert unread[-1].text == "after the removal"
 
 
 # --- Everything together --------------------------------------------------------------

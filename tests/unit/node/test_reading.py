@@ -8,8 +8,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.errors import RefusedError
 from gossipchat.node.messaging.partition_notices import MIN_SHOWN_MS, PartitionNotice
-from gossipchat.node.messaging.reading import MAX_MARKED_UNREAD, MAX_READ_RANGES
+from gossipchat.node.messaging.reading import MAX_MARKED_UNREAD
 from gossipchat.node.people.preferences import NEWCOMER_BACKLOG_MS
+from gossipchat.node.people.shared_preferences import RECORDS_PER_STEP
 from gossipchat.types import RoomName
 from tests.unit.node.devices import Device, Devices, result_of
 
@@ -138,24 +139,27 @@ def test_marking_too_many_messages_as_unread_is_refused(team: Devices) -> None:
     SynchronousTestCase().failureResultOf(marking, RefusedError)
 
 
-def test_state_of_someone_who_always_skips_is_bounded_and_errs_toward_unread(
+@pytest.mark.full
+def test_all_devices_know_exactly_what_someone_who_always_skips_has_read(
     team: Devices,
 ) -> None:
     laptop = team.laptop
-    days = range(MAX_READ_RANGES + 5)
+    phone = team.link("phone")
+    days = range(RECORDS_PER_STEP + 5)
     for day in days:
         team.bert.say(LOBBY, f"skipped {day}")
         team.bert.say(LOBBY, f"seen {day}")
-        team.bert.settle(1)
+        team.bert.clock.advance(1)
     laptop.pull(team.bert)
+    history = result_of(laptop.owner.history(LOBBY, limit=2 * len(days)))
 
-    see(laptop, *(f"seen {day}" for day in days[:MAX_READ_RANGES]))
-    see(laptop, *(f"seen {day}" for day in days[MAX_READ_RANGES:]))
+    result_of(laptop.owner.reading.mark_seen(LOBBY, [m.n for m in history[1::2]]))
+    phone.pull(laptop)
+    tablet = team.link("tablet", unaware=[laptop])
+    tablet.pull(phone)
 
-    remaining = set(unread(laptop))
-    assert remaining >= {f"skipped {day}" for day in days}
-    assert len(days) < len(remaining) <= len(days) + 6
-    assert f"seen {days[-1]}" not in remaining
+    for device in (laptop, phone, tablet):
+        assert unread(device) == [f"skipped {day}" for day in days]
 
 
 def test_irc_read_marker_does_not_cover_a_message_that_arrived_late_after_it(

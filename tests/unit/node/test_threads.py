@@ -9,10 +9,9 @@ from gossipchat.chat.model.bodies import Invitation, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError
-from gossipchat.node.messaging.reading import MAX_READ_RANGES
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.read_positions import MAX_GAPS
 from gossipchat.store.rows import Level
+from gossipchat.store.unread import MIN_SKIPPED_ROWS
 from gossipchat.types import EntryId, RoomName
 from tests.unit.node.devices import Device, Devices, result_of
 
@@ -104,7 +103,9 @@ def test_replies_leave_the_timeline_and_are_read_only_when_seen(
         SynchronousTestCase().failureResultOf(finding, RefusedError)
 
 
-@pytest.mark.parametrize("way", ["first", "reply", "edit", "here", "writing"])
+@pytest.mark.parametrize(
+    "way", ["first", "first edited", "reply", "edit", "here", "writing"]
+)
 def test_only_those_who_wrote_or_were_mentioned_get_unread_counts(
     team: Devices, way: str
 ) -> None:
@@ -112,8 +113,8 @@ def test_only_those_who_wrote_or_were_mentioned_get_unread_counts(
     reply(bert, bert.say(LOBBY, "@here another thread"), "unrelated")
     first = bert.say(LOBBY, "@anna look" if way == "first" else "look")
     answer = reply(bert, first, {"reply": "@anna", "here": "@here"}.get(way, "hm"))
-    if way == "edit":
-        result_of(bert.owner.edit(answer, "@anna"))
+    if way in ("edit", "first edited"):
+        result_of(bert.owner.edit(answer if way == "edit" else first, "@anna"))
     anna.pull(bert)
     if way == "writing":
         reply(anna, first, "me too")
@@ -126,12 +127,11 @@ def test_only_those_who_wrote_or_were_mentioned_get_unread_counts(
 def test_linked_devices_agree_although_an_unread_thread_runs_through_the_room(
     team: Devices,
 ) -> None:
-    """One read set for both would get a gap at each reply, and exceed its limits."""
     laptop, bert, _ = team.all
     phone = team.link("phone")
     first = laptop.say(LOBBY, "status?")
     bert.pull(laptop)
-    for number in range(MAX_READ_RANGES + 2):
+    for number in range(20):
         bert.say(LOBBY, f"room {number}")
         reply(bert, first, f"thread {number}")
         bert.settle(1)
@@ -177,7 +177,7 @@ def test_unseen_reply_is_unread_once_an_edit_mentions_the_person(
     mine = laptop.say(LOBBY, "mine")
     bert.pull(laptop)
     other = bert.say(LOBBY, "other")
-    for _ in range(2 * MAX_GAPS):
+    for _ in range(6):
         question = reply(bert, other, "can you look?")
         reply(bert, mine, "answer")
     laptop.pull(bert)
@@ -192,7 +192,61 @@ def test_unseen_reply_is_unread_once_an_edit_mentions_the_person(
     result_of(bert.owner.edit(question, "can you look, @anna?"))
     sync(team)
 
-    assert listed(laptop) == listed(phone) == [(other, MAX_GAPS), (mine, 0)]
+    assert listed(laptop) == listed(phone) == [(other, 6), (mine, 0)]
+
+
+def follow(device: Device, first: EntryId, *, is_followed: bool) -> None:
+    found = result_of(device.owner.threads.find(first))
+    result_of(device.owner.reading.set_following(found, is_followed=is_followed))
+
+
+@pytest.mark.parametrize("way", ["following", "mention"])
+def test_old_replies_are_unread_for_someone_who_comes_to_follow_their_thread(
+    team: Devices, way: str
+) -> None:
+    """Counting has long since stopped looking at that thread."""
+    laptop, bert, _ = team.all
+    phone = team.link("phone")
+    old = bert.say(LOBBY, "old")
+    reply(bert, old, "never seen")
+    for _ in range(MIN_SKIPPED_ROWS):
+        reply(bert, bert.say(LOBBY, "newer"), "not followed")
+        bert.clock.advance(1)
+    sync(team)
+    result_of(laptop.owner.reading.mark_all_read())
+    assert listed(laptop) == listed(phone) == []
+
+    if way == "following":
+        follow(laptop, old, is_followed=True)
+    reply(bert, old, "@anna" if way == "mention" else "more")
+    sync(team)
+
+    assert listed(laptop) == listed(phone) == [(old, 2)]
+
+
+@pytest.mark.parametrize("way", ["writing", "mention", "late mention"])
+def test_unfollowed_thread_is_quiet_on_all_devices_until_it_concerns_the_person(
+    team: Devices, way: str
+) -> None:
+    laptop, bert, cara = team.all
+    phone = team.link("phone")
+    first = laptop.say(LOBBY, "lunch?")
+    sync(team)
+    if way == "late mention":
+        reply(cara, first, "@anna")
+    reply(bert, first, "dismissed by unfollowing")
+    laptop.pull(bert)
+
+    follow(laptop, first, is_followed=False)
+    reply(bert, first, "unseen")
+    laptop.pull(bert)
+    phone.pull(laptop)
+    assert listed(laptop) == listed(phone) == []
+
+    if way != "late mention":
+        reply(laptop if way == "writing" else bert, first, "@anna")
+    sync(team)
+    assert listed(laptop) == listed(phone) == [(first, 1 if way == "writing" else 2)]
 
 
 def test_both_sides_of_a_partition_continue_one_thread(team: Devices) -> None:

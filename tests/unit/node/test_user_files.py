@@ -1,4 +1,4 @@
-"""Tests for the files that hold each person's bookmarks and mutes."""
+"""Tests for the files that hold each person's choices, such as mutes."""
 
 from pathlib import Path
 
@@ -14,9 +14,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
 from gossipchat.node.people.choices import OPEN, SAVE_DELAY, OpenState
 from gossipchat.node.people.preferences import (
-    MAX_BOOKMARKS,
     MAX_MUTED,
-    Bookmark,
     PreferenceFiles,
     Preferences,
 )
@@ -36,57 +34,29 @@ class NoRooms:
         return None
 
 
-def files_in(data_dir: Path, clock: Clock, last_n: int) -> PreferenceFiles:
-    return PreferenceFiles(clock, data_dir, last_n, rooms=NoRooms(), order_key=int)
+def files_in(data_dir: Path, clock: Clock) -> PreferenceFiles:
+    return PreferenceFiles(clock, data_dir, rooms=NoRooms(), order_key=int)
 
 
-def load(data_dir: Path, clock: Clock | None = None, last_n: int = 100) -> Preferences:
-    return files_in(data_dir, clock or Clock(), last_n).of(ANNA, is_guest=False)
+def load(data_dir: Path, clock: Clock | None = None) -> Preferences:
+    return files_in(data_dir, clock or Clock()).of(ANNA, is_guest=False)
 
 
 def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
     clock = Clock()
-    preferences = load(tmp_path, clock)
-    bookmark = Bookmark(read=((1, 49),), read_until_ms=7)
+    files = files_in(tmp_path, clock)
+    choices = files.of(ANNA, is_guest=False).choices
+    opened = OpenState(is_open=True)
 
-    preferences.set_bookmark(LOBBY, bookmark)
-    assert load(tmp_path).bookmarks == {}
+    choices.set(OPEN, LOBBY, opened)
+    assert load(tmp_path).choices.all(OPEN) == {}
     clock.advance(SAVE_DELAY)
-    assert load(tmp_path).bookmarks == {LOBBY: bookmark}
+    assert load(tmp_path).choices.all(OPEN) == {LOBBY: opened}
 
-    preferences.set_bookmark(DIRECT, bookmark)
-    preferences.flush()
-    assert load(tmp_path).bookmark(DIRECT) == bookmark
+    choices.set(OPEN, DIRECT, opened)
+    files.flush()
+    assert load(tmp_path).choices.get(OPEN, DIRECT) == opened
     assert clock.getDelayedCalls() == []
-
-
-def test_read_markers_from_a_replaced_database_are_permanently_reset(
-    tmp_path: Path,
-) -> None:
-    """The reset must be saved, or the marker would return once the database grows."""
-    preferences = load(tmp_path)
-    preferences.set_bookmark(LOBBY, Bookmark(read=((1, 49),), closed_at=49))
-    preferences.flush()
-    clock = Clock()
-
-    files_in(tmp_path, clock, last_n=10)
-    clock.advance(0)
-
-    assert load(tmp_path, last_n=100).bookmark(LOBBY) == Bookmark(closed_at=0)
-
-
-def test_state_of_the_oldest_closed_conversation_is_evicted_at_the_limit(
-    tmp_path: Path,
-) -> None:
-    preferences = load(tmp_path)
-    preferences.choices.set(OPEN, LOBBY, OpenState(is_open=True))
-    preferences.set_bookmark(LOBBY, Bookmark(read=((1, 1),)))
-    rooms = [PublicRoom(RoomName(f"#r{number}")) for number in range(MAX_BOOKMARKS)]
-
-    for room in rooms:
-        preferences.set_bookmark(room, Bookmark(read=((1, 1),)))
-
-    assert list(preferences.bookmarks) == [LOBBY, *rooms[1:]]
 
 
 @pytest.mark.parametrize(
@@ -123,7 +93,7 @@ def test_mute_that_cannot_be_saved_changes_nothing(tmp_path: Path) -> None:
 
 
 def test_number_of_mutes_is_limited(tmp_path: Path) -> None:
-    preferences = files_in(tmp_path, Clock(), last_n=0).of(ANNA, is_guest=True)
+    preferences = files_in(tmp_path, Clock()).of(ANNA, is_guest=True)
     for number in range(MAX_MUTED):
         preferences.set_muted(PersonId(f"{number:032x}"), is_muted=True)
 
@@ -160,11 +130,11 @@ def test_no_preferences_file_remains_for_a_guest_or_a_removed_person(
     tmp_path: Path,
 ) -> None:
     clock = Clock()
-    files = files_in(tmp_path, clock, last_n=9)
+    files = files_in(tmp_path, clock)
     for person, is_guest in ((ANNA, False), (BERT, True)):
         preferences = files.of(person, is_guest=is_guest)
         preferences.set_muted(LOBBY, is_muted=True)
-        preferences.set_bookmark(LOBBY, Bookmark(read=((1, 1),)))
+        preferences.choices.set(OPEN, LOBBY, OpenState(is_open=True))
 
     files.delete(ANNA)
     clock.advance(SAVE_DELAY)

@@ -10,13 +10,10 @@ from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
 from gossipchat.log.ranges import NO_RANGES, span
-from gossipchat.store.reader import Reader, in_display_order
+from gossipchat.store.reader import in_display_order
 from gossipchat.store.unread import (
     MAX_COUNT,
-    Unread,
     UnreadQuery,
-    close_gaps,
-    count_unread,
     first_unread,
     is_mention,
 )
@@ -30,21 +27,12 @@ from tests.unit.store.builders import (
     make_author,
     make_entry,
 )
+from tests.unit.store.reading import count, mark_read, query_of
 
 BOT_ACCOUNT = AccountId("b0")
 BOT_ID = person_id(make_author().feed.author, BOT_ACCOUNT)
 QUERY = UnreadQuery(person=BOB_ID, conversation=LOBBY, muted_people=frozenset([BOT_ID]))
 MENTION = Say(text="@bob look", mentions={"bob": BOB_ID})
-
-
-def count(
-    store: BlockingStore, query: UnreadQuery = QUERY, previous: Unread | None = None
-) -> Unread:
-    def run(reader: Reader) -> Unread:
-        newest, _ = reader.last_arrival(query.conversation, None, None)
-        return count_unread(reader, query, newest, previous)
-
-    return store.read(run)
 
 
 def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted(
@@ -62,7 +50,9 @@ def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted
     )
     store.write("@here from myself", by=make_author(BOB))
 
-    unread = count(store, replace(QUERY, read=span(1, 1)))
+    mark_read(store, span(1, 1))
+
+    unread = count(store, QUERY)
 
     assert unread.messages == (4, 3, 2)
     assert unread.mentions == (3,)
@@ -80,7 +70,7 @@ def test_unread_mention_is_counted_however_many_messages_follow_it(
 ) -> None:
     store.write(make_entry(body=MENTION), *["chatter"] * (2 * MAX_COUNT))
 
-    unread = count(store)
+    unread = count(store, QUERY)
 
     assert len(unread.messages) == MAX_COUNT
     assert unread.mentions == (1,)
@@ -90,10 +80,10 @@ def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidde
     store: BlockingStore,
 ) -> None:
     store.write(*["hello"] * (MAX_COUNT + 1))
-    previous = count(store)
+    count(store, QUERY)
     store.write(make_entry(kind="hide", target=store.ann.feed.entry(MAX_COUNT)))
 
-    unread = count(store, previous=previous)
+    unread = count(store, QUERY)
 
     assert len(unread.messages) == MAX_COUNT
     assert unread.messages[-1] == 1
@@ -106,15 +96,19 @@ def test_incremental_unread_count_does_not_examine_muted_messages_again(
     store.write("unread")
     for _ in range(10):
         store.write(*[make_entry(account=BOT_ACCOUNT)] * 250)
-    previous = count(store)
+    count(store, QUERY)
     store.write("also unread")
     steps: list[None] = []
     store.reader.database.set_progress_handler(lambda: steps.append(None), 100)
 
-    resumed = count(store, previous=previous)
+    resumed = count(store, QUERY)
     resumed_steps = len(steps)
 
-    assert resumed == count(store)
+    assert len(resumed.messages) == 2
+    unmuted = replace(QUERY, muted_people=frozenset())
+    assert len(count(store, unmuted).messages) == MAX_COUNT
+    steps.clear()
+    count(store, replace(QUERY, person=ANN_ID))
     assert 10 * resumed_steps < len(steps)
 
 
@@ -146,7 +140,6 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
     rng = Random(seed)
     batches = [store.ann.compose([random_entry(rng, store)]) for _ in range(60)]
     rng.shuffle(batches)
-    unread = None
     read = NO_RANGES
 
     for position, batch in enumerate(batches):
@@ -154,9 +147,9 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
         if rng.random() < 0.4:
             seen = rng.randint(1, position + 1)
             read = read.union(span(seen, seen))
-        query = replace(QUERY, read=read)
-        query = replace(query, read=close_gaps(store.reader, query, position + 1))
-        unread = count(store, query, previous=unread)
+            mark_read(store, span(seen, seen))
+        unread = count(store, QUERY)
+        query = query_of(store, QUERY)
 
         expected = [
             message

@@ -87,7 +87,7 @@ async def markread(call: Call) -> None:
     target = call.params[0]
     conversation = parse_target(call, target)
     if len(call.params) == 1:
-        call.add(_read_marker(call, conversation))
+        call.add(await _read_marker(call, conversation))
         return
     wall_ms = _parse_timestamp(call.params[1])
     if wall_ms is None or wall_ms < 0:
@@ -98,24 +98,26 @@ async def markread(call: Call) -> None:
         call.fail("INVALID_PARAMS", target, "No such channel or nick")
         return
 
-    previous_ms = call.view.reading.read_until_ms(conversation)
+    previous_ms = await call.view.reading.read_until_ms(conversation)
     call.user.moving_markers.append(conversation)
     try:
         await call.view.reading.mark_read_until(conversation, wall_ms)
     finally:
         call.user.moving_markers.remove(conversation)
-    reply = _read_marker(call, conversation)
+    reply = await _read_marker(call, conversation)
     call.add(reply)
-    if call.view.reading.read_until_ms(conversation) != previous_ms:
+    if await call.view.reading.read_until_ms(conversation) != previous_ms:
         for client in list(call.user.clients):
             is_interested = READ_MARKER_CAPABILITY in client.capabilities
             if is_interested and client is not call.client:
                 client.send_now(reply)
 
 
-def _read_marker(call: Call, conversation: Conversation | None) -> Reply:
+async def _read_marker(call: Call, conversation: Conversation | None) -> Reply:
     wall_ms = (
-        None if conversation is None else call.view.reading.read_until_ms(conversation)
+        None
+        if conversation is None
+        else await call.view.reading.read_until_ms(conversation)
     )
     return render_read_marker(call.network.server_name, call.params[0], wall_ms)
 

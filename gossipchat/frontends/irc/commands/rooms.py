@@ -114,7 +114,7 @@ async def send_room_state(call: Call, room: Room) -> None:
     """Send the topic, read marker and names that follow a client's own JOIN."""
     await _send_topic(call, room, is_requested=False)
     if READ_MARKER_CAPABILITY in call.client.capabilities:
-        wall_ms = call.view.reading.read_until_ms(room)
+        wall_ms = await call.view.reading.read_until_ms(room)
         call.add(render_read_marker(call.network.server_name, room.name, wall_ms))
     if "no-implicit-names" not in call.client.capabilities:
         await _send_names(call, room)

@@ -87,7 +87,7 @@ def test_read_marker_recovers_from_a_clock_that_was_far_ahead(server: Server) ->
         server.receive_remote("bert", "hello")
         result_of(view.reading.mark_read(LOBBY))
 
-    assert view.reading.read_until_ms(LOBBY) == correct_ms
+    assert result_of(view.reading.read_until_ms(LOBBY)) == correct_ms
 
 
 def test_read_marker_is_shared_with_the_node_in_both_directions(server: Server) -> None:
