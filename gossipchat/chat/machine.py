@@ -182,7 +182,9 @@ class Chat:
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""
         self._next_write_number = 1
-        self._judging = Judging(state, has_due_actions=stored.has_due_actions)
+        self._judging = Judging(
+            state, self.private_rooms, has_due_actions=stored.has_due_actions
+        )
         self._discarding = Discarding(
             state, self._discarded_entries_changed, stored.restricted_devices
         )

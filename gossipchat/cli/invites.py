@@ -102,6 +102,8 @@ def explain_invite(invite: schema.InviteCode, *, is_for_device: bool) -> None:
         f"It works once, until {format_time(invite.expires)}, while this node is"
         f" running. Send it privately: whoever uses it first can {power}."
     )
+    if invite.ends_at_restart:
+        _tell("Restarting this node cancels the code, because it runs with --no-chat.")
     _tell(f"It points to {', '.join(invite.addresses)} (TCP and UDP).")
     if invite.is_local:
         _tell(LOCAL_CODE)

@@ -11,6 +11,7 @@ from typing import Any, TypeVar, get_args
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
+from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.chat.core import events
@@ -38,6 +39,7 @@ from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.people.accounts import RECORD_USE_INTERVAL, Accounts
 from gossipchat.node.people.choices import Target
 from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.preference_undo import PreferenceUndo
 from gossipchat.node.people.preferences import PreferenceFiles
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.people.shared_preferences import SharedPreferences
@@ -54,14 +56,23 @@ from gossipchat.replication.events import BatchesErased
 from gossipchat.store.read_sets import forget_guests, forget_person
 from gossipchat.store.reader import Reader
 
+log = Logger()
+
 T = TypeVar("T")
 
 WATCHABLE_TYPES = (
     ChatMessage,
+    events.EntriesDiscarded,
     events.MessagesDiscarded,
     events.PrivateRoomChanged,
     events.PersonTyping,
     events.ReceiptChanged,
+)
+
+RESTORED_KEYRING = (
+    "this node's data was restored or moved, so its keyring may still have a key that"
+    " was removed since; compare with `gossipchat keys list`, or copy keyring.json from"
+    " another member and restart"
 )
 
 
@@ -178,6 +189,9 @@ class ChatNode:
             StoredRevocationFeed(member, storage), self._reactor
         )
         member.warning_sources.append(self.revocations.warnings)
+        if stored.is_restored and member.keyring and member.team_device is None:
+            log.warn(RESTORED_KEYRING)
+            member.warning_sources.append(self._keyring_warnings)
         self.people = PeopleService(
             member.peer.chat,
             member.driver.feed,
@@ -248,6 +262,12 @@ class ChatNode:
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
+
+    def _keyring_warnings(self) -> list[str]:
+        """Warn about a restored keyring, unless it has proved to be current."""
+        member = self.member
+        has_one_key = member.keyring is not None and len(member.keyring.keys) == 1
+        return [] if has_one_key and member.joined.has_fired else [RESTORED_KEYRING]
 
     async def _record_use_of_sessions(self) -> None:
         while True:
@@ -321,6 +341,16 @@ class ChatNode:
         self._shared_preferences = shared
         self.member.warning_sources.append(shared.warnings)
         self.member.resources.on_close(shared.stop)
+        undo = PreferenceUndo(
+            self.member.peer.chat,
+            preferences.choices,
+            feed=self.member.driver.feed,
+            read=self.storage.read,
+            write=self.storage.write,
+            on_undone=self._refreshes.mark_all_changed,
+        )
+        self._watching[events.EntriesDiscarded].add(undo.handle_event)
+        self.member.resources.on_close(undo.stop)
 
     def _handle_room_changed(self, room: PrivateRoom) -> None:
         self._preferences.handle_rooms_changed()

@@ -31,7 +31,7 @@ from gossipchat.chat.model.bodies import (
     Restrictable,
     RuleChange,
 )
-from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import Rename
@@ -99,8 +99,10 @@ class ActionTable:
         author, epoch, seq = action.id
         encoded = msgpack.encode(replace(action, is_withheld=False))
         self._database.execute(
-            f"INSERT OR IGNORE INTO actions ({ACTION_COLUMNS})"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+            f"INSERT INTO actions ({ACTION_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)"
+            " ON CONFLICT DO UPDATE"
+            " SET authority = excluded.authority, message = excluded.message"
+            " WHERE authority IS NOT excluded.authority",
             (
                 author,
                 to_signed(epoch),
@@ -121,11 +123,14 @@ class ActionTable:
     def forget(self, id: EntryId) -> None:
         """Delete an action in a private room, because its entry has become void."""
         deleted = self._database.execute(
-            f"DELETE FROM actions WHERE {_HAS_ID} RETURNING is_rule AND verdict > 0",
+            f"DELETE FROM actions WHERE {_HAS_ID}"
+            " RETURNING room, is_rule AND verdict > 0",
             (id.author, to_signed(id.epoch), id.seq),
         ).fetchall()
-        if any(was_in_effect for (was_in_effect,) in deleted):
-            set_mark(self._database, "stale_rules", 1)
+        for room, was_in_effect in deleted:
+            if was_in_effect:
+                set_mark(self._database, "stale_rules", 1)
+                self._mark_due("room = ? AND NOT is_rule", room)
 
     def retry_unproven(self, authors: Collection[AuthorKey]) -> bool:
         """Mark the actions that new batches may prove, and return whether any exist."""
@@ -180,7 +185,7 @@ class ActionTable:
             set_mark(self._database, "admins", digest)
             self._mark_due("true")
 
-        judge = Judge(request.admins, request.is_discarded, self)
+        judge = Judge(request.admins, request.is_discarded, self, request.private_rooms)
         results = []
         changes = 0
         for row_id, previous, action in self._next_due():
@@ -194,7 +199,8 @@ class ActionTable:
                 continue
             body = action.body
             has_dependents = changes_operators(body) or topic_mode_changes(body)
-            if request.admins is not None and has_dependents:
+            is_private = isinstance(action.conversation, PrivateRoom)
+            if has_dependents and (is_private or request.admins is not None):
                 self._mark_dependents_due(action)
                 break  # What the judge has read about the room is out of date.
             changes += len(body.changes) if isinstance(body, ModeChanges) else 1

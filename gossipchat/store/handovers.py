@@ -11,9 +11,10 @@ write must be called inside a transaction.
 
 import json
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
+from math import inf
 
 from msgspec import msgpack
 
@@ -38,12 +39,16 @@ from gossipchat.chat.core.shared_items import (
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.chains import ValidRanges
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.ranges import NO_RANGES, span
 from gossipchat.store.database import (
     fetch_value,
     get_mark,
     pack_devices,
     set_mark,
     to_signed,
+    to_unsigned,
     unpack_devices,
 )
 from gossipchat.store.feeds import read_batch
@@ -60,6 +65,9 @@ step are all delivered in one reactor turn."""
 
 MAX_STEP_BYTES = 256 * 1024
 """Total size of the processed messages at which a step ends."""
+
+MAX_REPLAYED_BATCHES = 8
+"""Number of batches that one step of undoing a removed device's preferences reads."""
 
 _CONTAINS_ENTRY = (
     f"first BETWEEN :seq - {MAX_BATCH_ENTRIES - 1} AND :seq AND last >= :seq"
@@ -310,6 +318,45 @@ class SharedItemTables:
                 "seq": signed_id.seq,
             },
         ).fetchall()
+
+
+def first_to_undo(
+    database: sqlite3.Connection, device: AuthorKey, valid: ValidRanges
+) -> int | None:
+    """
+    Return the arrival number of a removed device's first discarded batch.
+
+    The result is None if there is none, or if its preferences have been undone.
+    """
+    feeds = database.execute("SELECT id, epoch FROM feeds WHERE author = ?", (device,))
+    query = "SELECT min(+n) FROM runs WHERE feed = ? AND first BETWEEN ? AND ?"
+    numbers: list[int | None] = [
+        fetch_value(database, query, feed_row, first, last)
+        for feed_row, epoch in feeds.fetchall()
+        for first, last in span(1, MAX_SEQ).minus(
+            valid.get(to_unsigned(epoch), NO_RANGES)
+        )
+    ]
+    undone = get_mark(database, f"undone {device.hex()}") or inf
+    return min((n for n in numbers if n is not None and n < undone), default=None)
+
+
+def record_undone(database: sqlite3.Connection, device: AuthorKey, first: int) -> None:
+    """Record that a device's preferences have been undone from an arrival number on."""
+    set_mark(database, f"undone {device.hex()}", first)
+
+
+def handovers_after(
+    database: sqlite3.Connection, devices: Collection[AuthorKey], after: int
+) -> dict[int, Batch | None]:
+    """Return some devices' next few batches with handovers, by arrival number."""
+    rows = database.execute(
+        "SELECT n FROM runs WHERE n > ? AND +feed IN ("
+        f"SELECT id FROM feeds WHERE author IN ({', '.join('?' * len(devices))})"
+        ") AND instr(encoded, ?) ORDER BY n LIMIT ?",
+        (after, *devices, EntryKind.HANDOVER.encode(), MAX_REPLAYED_BATCHES),
+    )
+    return {n: read_batch(database, n) for (n,) in rows.fetchall()}
 
 
 def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:

@@ -34,7 +34,6 @@ from gossipchat.chat.core.events import (
 )
 from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
-from gossipchat.chat.model.bodies import Trait
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
@@ -564,13 +563,13 @@ class _MessageReader:
         message = self._request.read(key.owner, key.cipher, batch, id.seq, is_valid)
         if message is None:
             return None
-        if standing.demotion is not None and message.kind.has(Trait.FOR_OPERATORS):
+        if standing.demotion is not None and message != message.without_authority():
             anchors = anchors_by_feed(id.author, standing.demotion.get(id.author, ()))
             was_operator = self._is_within(
                 anchors.get(batch.signed, ()), key, batch, id
             )
             if was_operator is False:
-                message = message.as_void()
+                message = message.without_authority()
             elif was_operator is None:
                 return None
         return feed_row, message

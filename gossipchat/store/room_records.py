@@ -15,6 +15,7 @@ from msgspec import msgpack
 
 from gossipchat.chat.core.encryption import RoomKey
 from gossipchat.chat.core.events import (
+    ATTESTED,
     NO_GRANT,
     ChangedRoom,
     RoomRecord,
@@ -116,6 +117,8 @@ class RoomRecords(RoomSource):
         """Return the devices that have made records under a grant, oldest first."""
         query = f"SELECT creator FROM {_UNDER_GRANT}"
         if among is not None:
+            if not among:
+                return []  # SQLite cannot plan an empty list with a partial index.
             query += f" AND creator IN ({', '.join('?' * len(among))})"
         query += " GROUP BY creator ORDER BY min(rowid)"
         return [row[0] for row in self._query(query, room, kind, grant, *among or ())]
@@ -251,7 +254,7 @@ def _write_statement(database: sqlite3.Connection, record: RoomRecord) -> None:
         database,
         record,
         room=change.room,
-        grant=authority or NO_GRANT,
+        grant=ATTESTED if statement.terms.is_attestation else authority or NO_GRANT,
         # Anyone can invent signers, and no grant says which ones may found a room.
         creator=signer if authority else publisher,
         key_hash=statement.id,

@@ -28,7 +28,7 @@ from gossipchat.chat.core.events import (
     StoredBatch,
 )
 from gossipchat.chat.model.authority import is_action
-from gossipchat.chat.model.bodies import MessageKind, Void, WithText
+from gossipchat.chat.model.bodies import MessageKind, Restrictable, Void, WithText
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
@@ -547,7 +547,9 @@ class LogTables:
         changed: list[tuple[int, ChatMessage]] = []
         for feed_row, message in step.messages:
             previous_kind = self._stored_kind(feed_row, message)
-            if previous_kind == message.kind:
+            # The authority of a topic or a pin can change while its kind does not.
+            is_restrictable = isinstance(message.body, Restrictable)
+            if previous_kind == message.kind and not is_restrictable:
                 continue
             if is_action(message):
                 self._actions.add(message, is_local=False)

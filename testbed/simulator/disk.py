@@ -309,7 +309,9 @@ class SimulatedDisk:
         actions = [replace(action, id=id) for id, action in self.actions.items()]
         # The passes settle appointments, then what operators did, and then topics.
         for _ in range(3):
-            judge = Judge(request.admins, request.is_discarded, self)
+            judge = Judge(
+                request.admins, request.is_discarded, self, request.private_rooms
+            )
             self._counting = {
                 each.id: each for each in actions if judge.verdict(each).counts
             }

@@ -28,11 +28,11 @@ from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.chat_node import RESTORED_KEYRING, ChatNode
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_dir import replace_file
 from gossipchat.node.people.accounts import SessionKind
-from gossipchat.node.people.revocations import SUSPENDED_WARNING
+from gossipchat.node.people.revocations import SIGNED_OUT_WARNING, SUSPENDED_WARNING
 from gossipchat.store.database import set_mark
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.retention import Retention
@@ -473,6 +473,38 @@ class RevocationTests(NodeTestCase):
             grant for name, grant in self.grants.items() if name not in RIGHTS
         ]
         self.assertFalse(any([await each.works(self.anna) for each in credentials]))
+
+
+class LoneNodeTests(NodeTestCase):
+    """A node that knows no other member has nobody to learn its revocations from."""
+
+    @pytest.mark.promise("revocation")
+    async def test_restore_ends_every_credential_and_warns_about_the_keyring(
+        self,
+    ) -> None:
+        data = self.make_directory()
+        keys = format_keyring_file([bytes(range(32)), bytes(range(1, 33))])
+        replace_file(data / "keyring.json", keys.encode())
+        service = await self.start_service("anna", data_dir=data)
+        grants = [
+            await grant(self, service.node) for grant in (session, chosen_password)
+        ]
+        await service.stopService()
+        copy = self.make_directory()
+        shutil.copytree(data, copy, dirs_exist_ok=True)
+
+        service = await self.start_service("anna", data_dir=copy)
+        node = service.node
+        await wait_until(lambda: SIGNED_OUT_WARNING in node.revocations.warnings())
+        sources = node.member.warning_sources
+        self.assertIn(RESTORED_KEYRING, [text for each in sources for text in each()])
+        token, _ = await sign_in(node)
+        self.assertEqual(node.revocations.warnings(), [])
+        await service.stopService()
+
+        node = (await self.start_service("anna", data_dir=copy)).node
+        self.assertFalse(any([await each.works(node) for each in grants]))
+        self.assertTrue(await accepts_token(token, node))
 
 
 class WithoutChatTests(NodeTestCase):

@@ -54,6 +54,7 @@ async def _invite(
         qr=tuple(qr_rows(text)),
         addresses=tuple(map(str, code.addresses)),
         is_local=all(item.is_private or item.is_loopback for item in code.addresses),
+        ends_at_restart=caller.member.settings.no_chat,
     )
 
 

@@ -137,6 +137,8 @@ class InviteCode(Result, frozen=True, kw_only=True):
     is_local: bool
     """Whether all of those addresses are private, so that the code works only on this
     network."""
+    ends_at_restart: bool = False
+    """Whether restarting the node cancels the invite, as it does with ``--no-chat``."""
 
 
 class TeamCreated(Result, frozen=True, kw_only=True):

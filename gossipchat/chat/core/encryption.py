@@ -51,10 +51,8 @@ NONCE_BYTES = 12
 TAG_BYTES = 8
 """Length of ``RoomKey.tag``."""
 
-MAX_SEEN_CHANGES = 240
 SEEN_TAG_BYTES = 4
-"""Maximum number of tags in ``RoomKey.seen``, and the length of each. The list must fit
-beside the largest room's readers."""
+"""Length of each tag in ``RoomKey.seen``."""
 
 PADDING = 32
 MAX_PADDING_STEP = 4096
@@ -127,11 +125,9 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
     copy_of: Bytes32 | None = None
     """If this is a copy of a key whose entry has expired, the device that created the
     key. Anyone can publish a copy, because its tag proves that it is genuine."""
-    seen: Annotated[bytes, Meta(max_length=MAX_SEEN_CHANGES * SEEN_TAG_BYTES)] = b""
-    """The concatenated tags of the invitations that a key's creator knew of, starting
-    with the membership that changed last. See ``RoomStatement.invitation_tags``."""
-    unlisted: Unsigned = 0
-    """The highest order key of any statement whose tag did not fit in ``seen``."""
+    seen: bytes = b""
+    """The concatenated tags of all invitations that a key's creator knew of. See
+    ``RoomStatement.invitation_tags``."""
 
     @property
     def tag(self) -> bytes:
@@ -143,21 +139,16 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
         """Return the device that created the key, given the author of its entry."""
         return AuthorKey(self.copy_of or publisher)
 
-    def may_follow(self, tags: Collection[bytes], order_key: int) -> bool:
+    def may_follow(self, tags: Collection[bytes]) -> bool:
         """
-        Return whether the key's creator may have known of an invitation.
+        Return whether the key's creator may have known of an invitation with some tags.
 
         Knowing only of a later change to that membership, such as a removal, counts
-        too. Its signer had seen the invitation, so it has a higher order key whatever
-        the clocks say.
-
-        Args:
-            tags: The tags of the invitation.
-            order_key: The order key of the invitation.
+        too.
         """
         starts = range(0, len(self.seen), SEEN_TAG_BYTES)
         listed = (self.seen[start : start + SEEN_TAG_BYTES] for start in starts)
-        return self.unlisted >= order_key or any(tag in tags for tag in listed)
+        return any(tag in tags for tag in listed)
 
     def as_copy(self, publisher: AuthorKey) -> RoomKey:
         """Return what a node needs to use the key, apart from the key itself."""
@@ -168,7 +159,6 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
             order_key=self.order_key,
             copy_of=self.creator(publisher),
             seen=self.seen,
-            unlisted=self.unlisted,
         )
 
 

@@ -41,6 +41,9 @@ NO_GRANT = b""
 """The grant under which ``RoomSource`` files the statements that found a room, and the
 snapshots that this node can decrypt. Their publisher counts as their creator."""
 
+ATTESTED = b"attested"
+"""Takes the place of the grant under which attestations are stored."""
+
 RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT)
 """The kinds of entry that are stored as ``RoomRecord``."""
 
@@ -85,6 +88,14 @@ class ChoicesShared(Struct, frozen=True):
     """
 
     items: tuple[HeldItem, ...]
+
+
+class EntriesDiscarded(Struct, frozen=True, kw_only=True):
+    """A notification that a removal has been applied. Every start repeats it."""
+
+    device: AuthorKey
+    valid: ValidRanges
+    """The device's entries that remain valid."""
 
 
 class MessagesDiscarded(Struct, frozen=True):
@@ -356,6 +367,8 @@ class SharePreferences(Struct, frozen=True):
     choices: tuple[SharedItem, ...] = ()
     is_backlog: bool = False
     """Whether more pages will follow, as after a link, so that none should wait."""
+    drops_queued_pages: bool = False
+    """Whether to abandon the earlier pages that have not been sent yet."""
 
 
 class LocalTyping(Struct, frozen=True):
@@ -700,6 +713,8 @@ class JudgeActions(Struct, frozen=True, kw_only=True):
     """Like ``is_discarded``, but false if the roster merely lacks the device."""
     devices: frozenset[AuthorKey] = frozenset()
     """The devices whose actions must all be judged again."""
+    private_rooms: Mapping[RoomName, PrivateRoomSummary] = field(default_factory=dict)
+    """The readable private rooms, for the rules that came with their invitations."""
     wall_ms: int
 
 
@@ -714,8 +729,8 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
     stores which devices have been sent each key."""
     since: int = 0
     """The order key of the earliest key that the person may have."""
-    invitation: tuple[tuple[bytes, ...], int] | None = None
-    """The invitation's tags and order key, or None for the owner's devices."""
+    invitation: tuple[bytes, ...] | None = None
+    """The invitation's tags, or None for the owner's devices."""
     snapshots: frozenset[bytes] = frozenset()
     """The hashes of the snapshots' keys that the person may have."""
 
@@ -731,7 +746,7 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
         """Return whether to send a key that arrives after the transfer has begun."""
         # A creator who knew of the invitation has either encrypted the key for the
         # invitee, or knows of a removal that has yet to arrive here.
-        return self.invitation is None or not room_key.may_follow(*self.invitation)
+        return self.invitation is None or not room_key.may_follow(self.invitation)
 
 
 class FindRoomKeys(Struct, frozen=True, kw_only=True):

@@ -19,6 +19,7 @@ A statement *lapses* if its device is removed from the team and the removal does
 list the statement as still valid. Whoever signs that removal chooses what to list, and
 need not have any rights in the room. A lapsed statement therefore grants nothing, but a
 membership that it ended stays ended, and whoever it let in keeps what they have read.
+What they wrote remains too (see ``private_rooms.attestations``).
 """
 
 from __future__ import annotations
@@ -55,6 +56,11 @@ MAX_MEMBERS = 250
 MAX_READERS = 570
 """Maximum number of devices in a room. A key that is sealed for all of them must fit
 in one entry."""
+
+TAGS_BESIDE_MAX_READERS = 240
+TAGS_PER_READER = 20
+"""Number of tags in ``RoomKey.seen`` that fit beside that many readers, and number of
+tags that take the space of one reader."""
 
 MAX_CHANGE_BYTES = 47_000
 """Maximum size of an encoded membership statement. It is below the entry size limit, so
@@ -127,7 +133,7 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """In the owner's grant, the ID of the stranded room that this room continues."""
     invitation: Annotated[bytes, Meta(max_length=32)] = b""
     """The ID of the invitation whose membership this grant changes or ends. It is empty
-    in the invitation itself."""
+    in the invitation itself. An attestation names the grant that it is about."""
     history_start: Unsigned = 0
     """The order key of the earliest message that the person may read."""
     shares_history: bool = False
@@ -143,11 +149,12 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The IDs of the statements with the rest of the cutoff tips and ratified IDs."""
     is_leave: bool = False
     is_continuation: bool = False
+    is_attestation: bool = False
 
     @property
     def is_grant(self) -> bool:
         """Whether the statement takes part in deciding who has which role."""
-        return not self.is_leave and not self.is_continuation
+        return not (self.is_leave or self.is_continuation or self.is_attestation)
 
 
 class RoomStatement(Struct, frozen=True, kw_only=True):
@@ -371,6 +378,8 @@ class RoomRoster:
         local_key: The key of this node.
         with_lapsed: The members as computed with the statements of devices since
             removed from the team, or None if there are no such statements.
+        with_discarded: Likewise, but also with the grants from devices that their own
+            people have unlinked.
 
     Attributes:
         roster: The roster, which includes the people who have left.
@@ -393,8 +402,10 @@ class RoomRoster:
         people: People,
         local_key: AuthorKey,
         with_lapsed: RoomRoster | None = None,
+        with_discarded: RoomRoster | None = None,
     ) -> None:
         self.roster = roster
+        self._with_discarded = with_discarded or with_lapsed
         self.statements = statements
         self._people = people
         self._with_lapsed = (with_lapsed or self).statements
@@ -413,9 +424,6 @@ class RoomRoster:
         self._find_members()
         self._admins = admins_of(roster)
 
-        # Without its creation a room has no members, but what they wrote stays valid.
-        self._before_dissolving = None if self.decisions else with_lapsed
-
         local = (with_lapsed or self)._grants_for(local_key)
         # A grant that is still valid takes precedence over a lapsed one.
         self.local_grants = {
@@ -425,6 +433,11 @@ class RoomRoster:
         self._earliest_starts = _earliest_starts(local)
         self.local_invitations_with_history = self._invitations_with_history(local_key)
         self.audience = self._hash_audience(with_lapsed or self)
+
+    @property
+    def with_discarded(self) -> RoomRoster:
+        """The members as they would be if no removal had discarded any grant."""
+        return self._with_discarded or self
 
     def role_of(self, person: PersonId) -> TeamRank | None:
         """
@@ -504,16 +517,11 @@ class RoomRoster:
         status says whether it made the person an operator and, if that role or that
         membership has ended, which of their entries remain valid.
         """
-        if self._before_dissolving is not None:
-            return self._before_dissolving.standing_of(grant)
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:
             return Standing(person=person, is_operator=False, cutoffs={})
-        ending = self._ending_of(decision)
-        if grant.invitation != decision.invitation:
-            # Being invited back does not reveal what was sent after the removal.
-            ending = self._past_ending_of(grant) or ending
+        ending = self.ending_for(grant)
         appointment = self._admins.get(grant.id)
         standing = Standing(
             person=person,
@@ -531,6 +539,17 @@ class RoomRoster:
                 id in self._with_lapsed for id in ending.terms.continuations
             ),
         )
+
+    def ending_for(self, grant: RoomStatement) -> RoomStatement | None:
+        """Return the removal or leave that cuts off the messages under a grant."""
+        decision = self.decisions.get(grant.person)
+        if decision is None:
+            return None
+        ending = self._ending_of(decision)
+        if grant.invitation == decision.invitation:
+            return ending
+        # Being invited back does not reveal what was sent after the removal.
+        return self._past_ending_of(grant) or ending
 
     def tips_in(self, ending: RoomStatement) -> dict[AuthorKey, list[CutoffTip]]:
         """Return the cutoff tips in a removal or a leave, and in its continuations."""

@@ -289,6 +289,17 @@ def read_handover(
     ]
 
 
+def read_preferences(
+    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry
+) -> list[SharedItem]:
+    """Decrypt the preferences in a handover, whether or not they are valid."""
+    envelope = try_decode(entry.body, Envelope)
+    if envelope is None:
+        return []
+    _, plaintext = cipher.open_envelope(_context(people), author, envelope)
+    return [item for item in decode_items(plaintext) if item.kind in PREFERENCES]
+
+
 def decode_items(plaintext: bytes) -> list[SharedItem]:
     """
     Decode shared keys and preferences, skipping any that are malformed or unknown.

@@ -8,6 +8,7 @@ from gossipchat.chat.core.events import (
     RulesReloaded,
 )
 from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.effects import Notify
 from gossipchat.identity.roster.admins import admins_of
 from gossipchat.identity.roster.evaluation import TeamRoster
@@ -23,10 +24,14 @@ class Judging:
 
     Args:
         state: The shared state of chat.
+        rooms: The private rooms.
         has_due_actions: Whether the store has actions to judge from an earlier run.
     """
 
-    def __init__(self, state: ChatState, *, has_due_actions: bool) -> None:
+    def __init__(
+        self, state: ChatState, rooms: PrivateRooms, *, has_due_actions: bool
+    ) -> None:
+        self._rooms = rooms
         self._state = state
         roster = state.people.roster
         self._admins = None if roster is None else admins_of(roster)
@@ -86,6 +91,7 @@ class Judging:
             is_discarded=discarded.has_entry,
             is_cut_off=discarded.will_never_arrive,
             devices=frozenset(self._devices),
+            private_rooms=dict(self._rooms.by_name),
             wall_ms=self._state.wall_ms,
         )
         self._has_work = False

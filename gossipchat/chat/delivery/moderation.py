@@ -53,6 +53,8 @@ from gossipchat.log.chains import appointment_cutoffs, cutoff_tips
 
 APPOINTMENT_ID_BYTES = 16
 
+UNDO_HINT = "in a team, an admin can undo it with `gossipchat team remove --since`"
+
 REFUSAL_REASONS = {
     "b": "you are banned",
     "i": "the room is invite-only",
@@ -147,16 +149,20 @@ class Moderation:
                 raise UsageError(f"cannot use '{body.kind}' in a direct message")
         if isinstance(body, RuleChange) and isinstance(conversation, Room):
             self._check_room_for_rules(conversation, body)
+            self._check_can_take_effect(conversation, body)
 
     def with_authority(self, request: SendRequest) -> SendRequest:
         """
-        Add what receivers need in order to check an action in a public room.
+        Add what receivers need in order to check an action in a room.
 
         Raises:
             UsageError: The result would be too large, or end an unknown appointment.
         """
         room = request.conversation
         body = request.body
+        if isinstance(room, PrivateRoom) and isinstance(body, Restrictable):
+            authority = None if self.is_operator(request.sender, room) else AS_MEMBER
+            return replace(request, body=replace(body, authority=authority))
         if not isinstance(room, PublicRoom):
             return request
         if not isinstance(body, Action | Restrictable):
@@ -228,6 +234,19 @@ class Moderation:
                 f"this device cannot add any more modes, bans or invitations to"
                 f" {room.name}, because there are too many already; change an existing"
                 " rule, or use another device"
+            )
+
+    def _check_can_take_effect(self, room: Room, body: RuleChange) -> None:
+        """Refuse a change that would lose to one above the order key's ceiling."""
+        if isinstance(body, Kick):
+            return
+        state = self._state
+        winner = state.rules.unbeatable_change(room, body, state.clock.ceiling)
+        if winner is not None and winner.sender is not None:
+            nick = state.people.get(winner.sender).nick
+            raise RefusedError(
+                f"cannot change that in {room.name}, because {nick} has forged a change"
+                f" that sorts after all others; {UNDO_HINT}"
             )
 
     def _authorize_public(

@@ -45,6 +45,7 @@ from gossipchat.chat.core.shared_items import (
     deletion_secret_item,
     page_in,
     read_handover,
+    read_preferences,
     write_handover,
 )
 from gossipchat.chat.core.state import ChatState
@@ -55,7 +56,7 @@ from gossipchat.effects import Notify
 from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.token_bucket import TokenBucket
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, EntryId
 
 SEND_DELAY = 0.1
 """Seconds for which keys and preferences are collected before they are sent to the
@@ -157,6 +158,14 @@ class Handovers:
     def order_key(self) -> int:
         """The order key that this node has reached."""
         return self._state.clock.value
+
+    def preferences_in(self, batch: Batch) -> Iterator[tuple[EntryId, SharedItem]]:
+        """Yield the preferences in a batch from an own device. This is thread-safe."""
+        author = batch.feed.author
+        for seq, entry in enumerate(batch.entries(), batch.first):
+            if entry.kind == EntryKind.HANDOVER:
+                for item in read_preferences(self._people, self._cipher, author, entry):
+                    yield batch.feed.entry(seq), item
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
         """
@@ -260,6 +269,8 @@ class Handovers:
 
         A page gets the current order key as its version. A choice already has one.
         """
+        if changed.drops_queued_pages:
+            self._drop_queued_pages()
         items = list(changed.choices)
         for index, page in enumerate(changed.pages):
             item = SharedItem(
@@ -295,6 +306,11 @@ class Handovers:
         devices = frozenset(self._people.devices_of(self._people.owner))
         local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
+
+    def _drop_queued_pages(self) -> None:
+        for queue in (self._changed_preferences, self._unsent):
+            for id in [id for id in queue if id[0] is ItemKind.READ_POSITION]:
+                del queue[id]
 
     def _release_preferences(self) -> list[Effect]:
         if not self._changed_preferences:

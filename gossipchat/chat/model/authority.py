@@ -6,7 +6,7 @@ rooms, an action names the *appointment* that authorizes it: an admin's grant in
 roster, or the mode change with which an admin made its sender an operator. The end of
 an appointment lists cutoffs (see ``log.chains``), and later actions do not count.
 
-A public room's topics and pins are judged like actions, but need an appointment only if
+A room's topics and pins are judged like actions, but need an appointment only if
 the room has mode ``+t`` at their position in the message order.
 
 Operators cannot appoint anyone, so a verdict never depends on itself. An appointment's
@@ -14,12 +14,13 @@ validity depends only on the roster and on which entries are stored, not on thei
 timestamps or, once a feed has no gaps, on their order of arrival. When either changes,
 the store judges the affected actions again.
 
-Outside a team, rules are conventions and every action counts. In a private room, a
-message's key names the appointment, and decrypting voids the actions that lack one.
+Outside a team, a public room's rules are conventions. In a private room, a
+message's key names the appointment. Decrypting voids the actions that lack one, and
+gives a topic or a pin that lacks one the authority ``AS_MEMBER``.
 """
 
 from bisect import bisect
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from enum import IntEnum
 from functools import cache
 from typing import NamedTuple, Protocol
@@ -34,9 +35,16 @@ from gossipchat.chat.model.bodies import (
     Restrictable,
     Trait,
 )
-from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+    is_group,
+)
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.rules import is_well_formed
+from gossipchat.chat.model.room_view import PrivateRoomSummary
+from gossipchat.chat.model.rules import NO_ENTRY, is_well_formed
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.admins import Admins, Appointment
 from gossipchat.log.chains import (
@@ -47,7 +55,7 @@ from gossipchat.log.chains import (
     trace_chains,
 )
 from gossipchat.log.feed import Feed
-from gossipchat.types import EntryId, FeedId
+from gossipchat.types import EntryId, FeedId, RoomName
 
 _Operators = dict[tuple[PersonId, bytes], Appointment]
 """The current and former appointments in a room, by person and ID."""
@@ -109,6 +117,7 @@ class Judge:
         is_discarded: Returns whether the removal of its device has discarded an entry.
         log: The stored entries. Create a new judge after they, or the verdict on an
             appointment or on mode ``t``, have changed.
+        private_rooms: The readable private rooms.
     """
 
     def __init__(
@@ -116,7 +125,9 @@ class Judge:
         admins: Admins | None,
         is_discarded: Callable[[EntryId], bool],
         log: StoredLog,
+        private_rooms: Mapping[RoomName, PrivateRoomSummary],
     ) -> None:
+        self._private_rooms = private_rooms
         self._admins = admins
         self._is_discarded = is_discarded
         self._log = log
@@ -130,6 +141,8 @@ class Judge:
         room = action.conversation
         if not isinstance(body, Action | Restrictable) or self._is_discarded(action.id):
             return ActionVerdict.VOID
+        if isinstance(room, PrivateRoom):
+            return self._verdict_in_private_room(room, action)
         if self._admins is None or not isinstance(room, PublicRoom):
             return ActionVerdict.COUNTS
         if isinstance(body, Restrictable) and not self._is_restricted(room, action):
@@ -147,19 +160,37 @@ class Judge:
             return ActionVerdict.COUNTS
         return self._check_cutoffs(action.id, appointment.cutoffs)
 
-    def _is_restricted(self, room: PublicRoom, message: ChatMessage) -> bool:
+    def _verdict_in_private_room(
+        self, room: PrivateRoom, action: ChatMessage
+    ) -> ActionVerdict:
+        body = action.body
+        is_by_member = isinstance(body, Restrictable) and body.authority == AS_MEMBER
+        # A group has no rules, whatever its founder's software has written.
+        if is_by_member and not is_group(room) and self._is_restricted(room, action):
+            return ActionVerdict.VOID
+        return ActionVerdict.COUNTS
+
+    def _is_restricted(self, room: Room, message: ChatMessage) -> bool:
         modes = self._topic_modes(room)
         earlier = bisect(
             modes, (message.order_key, message.id), key=lambda mode: mode.position
         )
         return earlier > 0 and modes[earlier - 1].is_set
 
-    def _read_topic_modes(self, room: PublicRoom) -> list[_TopicMode]:
+    def _read_topic_modes(self, room: Room) -> list[_TopicMode]:
         modes = [
             _TopicMode(position=(message.order_key, message.id), is_set=change.is_set)
             for message in self._log.rule_changes(room)
             for change in topic_mode_changes(message.body)
         ]
+        # Someone who was invited without the history cannot read the earlier changes.
+        if summary := self._private_rooms.get(room.name):
+            invited = summary.invited_rules
+            modes += [
+                _TopicMode(position=(invited.order_key, NO_ENTRY), is_set=change.is_set)
+                for change in invited.rules
+                if change.mode == "t"
+            ]
         return sorted(modes, key=lambda mode: mode.position)
 
     def _check_cutoffs(self, entry: EntryId, cutoffs: TipsByDevice) -> ActionVerdict:
@@ -197,10 +228,11 @@ class Judge:
 
 def is_action(message: ChatMessage) -> bool:
     """Return whether a message is an action, which has no effect until it is judged."""
-    if isinstance(message.body, Invitation | Kick | Restrictable):
-        # In a private room, the first two only announce a change to its members, and
-        # the members are trusted with the topic and the pins.
+    if isinstance(message.body, Invitation | Kick):
+        # In a private room, these only announce a change to its members.
         return isinstance(message.conversation, PublicRoom)
+    if isinstance(message.body, Restrictable):
+        return isinstance(message.conversation, Room)
     return isinstance(message.body, Action)
 
 

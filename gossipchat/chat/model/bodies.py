@@ -136,7 +136,8 @@ class Topic(_Body, frozen=True, kw_only=True, tag=MessageKind.TOPIC.value):
 
     text: str = ""
     authority: AppointmentId | None = None
-    """As in an action. It matters only while the room has mode ``+t``."""
+    """As in an action. It matters only while the room has mode ``+t``. In a private
+    room, it is ``AS_MEMBER`` unless the sender is an operator."""
 
 
 class TagsOnly(_Body, frozen=True, kw_only=True, tag=MessageKind.TAGMSG.value):

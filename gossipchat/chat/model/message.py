@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
+    AS_MEMBER,
     Amendment,
     Body,
     Emote,
@@ -15,7 +16,9 @@ from gossipchat.chat.model.bodies import (
     MarkedUp,
     MessageKind,
     ModeChanges,
+    Restrictable,
     Threaded,
+    Trait,
     Void,
     Written,
     attachment_of,
@@ -190,6 +193,12 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             excerpt=excerpt_of(spans),
             is_emote=isinstance(self.body, Emote),
         )
+
+    def without_authority(self) -> ChatMessage:
+        """Return what a private room's message amounts to if no operator sent it."""
+        if isinstance(self.body, Restrictable):
+            return replace(self, body=replace(self.body, authority=AS_MEMBER))
+        return self.as_void() if self.kind.has(Trait.FOR_OPERATORS) else self
 
     def as_void(self) -> ChatMessage:
         """

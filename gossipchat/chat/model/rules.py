@@ -82,7 +82,8 @@ _ARCHIVED = "archived"
 _INVITED_BY_MEMBER = "invited by a member"
 _ARCHIVED_BY_MEMBER = "archived by a member"
 
-_NO_ENTRY = EntryId(author=AuthorKey(b""), epoch=0, seq=0)
+NO_ENTRY = EntryId(author=AuthorKey(b""), epoch=0, seq=0)
+"""Takes the place of the entry for a rule that came with an invitation."""
 
 
 class RuleSubject(NamedTuple):
@@ -426,6 +427,21 @@ class Rules:
         free = loaded.memory.limit - loaded.memory.used
         return loaded.memory.size_of(author) + SENDING_MARGIN_BYTES <= free
 
+    def unbeatable_change(
+        self, room: Room, body: RuleChange, order_key: int
+    ) -> Register | None:
+        """Return a contrary change that would win over one with an order key."""
+        known = self.for_room(room.name).registers
+        for change in _writes_of(body, room):
+            register = known.get(RuleKey.of(change))
+            if register is None or register.position[0] <= order_key:
+                continue
+            if change.mode == "o":
+                continue  # A dismissal takes effect whatever its order key.
+            if register.is_set != change.is_set or register.value != change.value:
+                return register
+        return None
+
     def add(self, message: ChatMessage) -> None:
         """Apply a persisted message. Messages that are not about rules are ignored."""
         room = message.conversation
@@ -572,7 +588,7 @@ def _initial_register(change: ModeChange, order_key: int) -> Register:
     ``order_key`` is the invitation's order key, so any later change overrides the rule.
     """
     return Register(
-        position=(order_key, _NO_ENTRY),
+        position=(order_key, NO_ENTRY),
         is_set=change.is_set,
         value=change.value,
         person=change.person,

@@ -1,16 +1,21 @@
 """One private room's statements, members and senders, as loaded from disk."""
 
 from collections.abc import Iterable
+from functools import cached_property
 from itertools import chain, islice
+from math import ceil
 from typing import Annotated
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, RoomKey
+from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
 from gossipchat.chat.core.events import KeyOwner, KeyRecipient, RoomRecord, RoomSender
 from gossipchat.chat.core.room_roster import (
     MAX_MEMBERS,
+    MAX_READERS,
+    TAGS_BESIDE_MAX_READERS,
+    TAGS_PER_READER,
     MembershipId,
     RoomRoster,
     RoomStatement,
@@ -26,6 +31,11 @@ from gossipchat.chat.model.room_view import (
     RoomReader,
     RoomState,
 )
+from gossipchat.chat.private_rooms.attestations import (
+    attested_standing,
+    needs_attestation,
+    unattested_standing,
+)
 from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import evaluate
@@ -36,6 +46,9 @@ from gossipchat.types import AuthorKey, EntryId, RoomName
 MAX_STATEMENT_BYTES = 32 * MIB
 """Memory limit for a room's statements. One person can use half of it, which is about
 3,000 changes, or three times what a room of 200 people needs in ten years."""
+
+MAX_ATTESTATION_BYTES = 16 * MIB
+"""Memory limit for a room's attestations. Honest members' are nearly all alike."""
 
 ROOM_BYTES = 8000
 """Approximate memory for a room without any records."""
@@ -107,7 +120,7 @@ class KnownRoom:
         """Whether the owner's devices have published a record in the room."""
 
         self.statements: dict[bytes, RoomStatement] = {}
-        """The valid and the lapsed membership statements, in order of arrival."""
+        """The valid and the discarded membership statements, in order of arrival."""
         self.sources: dict[bytes, RoomRecord] = {}
         """For each membership statement, the log record from which it was accepted."""
         self.local_copies: dict[bytes, EntryId] = {}
@@ -118,6 +131,10 @@ class KnownRoom:
         """The people who have signed more statements than could be loaded."""
         empty = evaluate(Team(id=id, root_keys=frozenset()), ())
         self.roster = RoomRoster(empty, {}, people, local_key)
+
+        self.attestations: dict[bytes, list[RoomStatement]] = {}
+        """The current members' attestations, by the ID of the grant that they name."""
+        self.attestation_memory = MemoryCap[str]("attestations", MAX_ATTESTATION_BYTES)
 
         self.snapshots: dict[RoomRecord, RoomKey] = {}
         """The snapshots that this node can decrypt and trusts."""
@@ -139,7 +156,8 @@ class KnownRoom:
     @property
     def size(self) -> int:
         """An estimate of the room's bytes in memory."""
-        record_bytes = self.memory.used + self.snapshot_bytes
+        record_bytes = self.memory.used + self.attestation_memory.used
+        record_bytes += self.snapshot_bytes
         return ROOM_BYTES + record_bytes + SENDER_BYTES * len(self.senders)
 
     @property
@@ -168,20 +186,21 @@ class KnownRoom:
 
     # --- Keys -------------------------------------------------------------------------
 
-    def latest_changes(self) -> tuple[bytes, int]:
-        """Return the values of ``RoomKey.seen`` and ``RoomKey.unlisted``."""
-        tags: dict[bytes, None] = {}
-        changes = [
-            item for item in self.statements.values() if not item.terms.is_continuation
-        ]
-        changes.sort(key=lambda item: (item.terms.order_key, item.id), reverse=True)
-        for item in changes:
-            of_occasion, of_id = self._invitation_of(item).invitation_tags
-            tag = of_occasion if item.invitation in self.statements else of_id
-            if tag not in tags and len(tags) == MAX_SEEN_CHANGES:
-                return b"".join(tags), item.terms.order_key
-            tags[tag] = None
-        return b"".join(tags), 0
+    @cached_property
+    def seen(self) -> bytes:
+        """The value of ``RoomKey.seen``. The room must have been loaded."""
+        tags = set()
+        for item in self.statements.values():
+            if not item.terms.is_continuation:
+                of_occasion, of_id = self._invitation_of(item).invitation_tags
+                tags.add(of_occasion if item.invitation in self.statements else of_id)
+        return b"".join(sorted(tags))
+
+    def max_readers(self, *, invitations: int = 0) -> int:
+        """Return how many devices a key can be sealed for, after more invitations."""
+        tags = len(self.seen) // SEEN_TAG_BYTES + invitations
+        excess = max(0, tags - TAGS_BESIDE_MAX_READERS)
+        return MAX_READERS - ceil(excess / TAGS_PER_READER)
 
     def add_key(self, record: RoomRecord, room_key: RoomKey) -> None:
         """Note a stored key's sender, if a membership statement authorizes the key."""
@@ -196,7 +215,8 @@ class KnownRoom:
             self.new_senders.append(sender)
         if room_key.copy_of is not None:
             return  # A copy may be invented, so it says nothing about its creator.
-        self.accepted.add(self.statements[sender.grant].membership)
+        if sender.grant in self.statements:
+            self.accepted.add(self.statements[sender.grant].membership)
         if creator == self._local_key:
             self.own_keys[sender.grant] = (record.id, room_key)
 
@@ -205,9 +225,29 @@ class KnownRoom:
         if sender in self.senders:
             return self.senders[sender]
         grant = self.statements.get(sender.grant)
+        if grant is None or self._accepts_attestations(grant):
+            attestations = [
+                each
+                for each in self.attestations.get(sender.grant, ())
+                if sender.author in each.all_devices(self._people)
+            ]
+            if attestations:
+                return attested_standing(self.roster, sender.author, attestations)
+            if sender.grant in self.attestations:
+                return None
         if grant is None or sender.author not in grant.all_devices(self._people):
             return None
-        return self.roster.standing_of(grant)
+        return unattested_standing(self.roster, grant)
+
+    def unattested_grants(self) -> list[RoomStatement]:
+        """Return the grants whose messages depend on a member's attestation."""
+        used = {sender.grant for sender in self.senders} - self.attestations.keys()
+        grants = (self.statements[id] for id in sorted(used))
+        return [grant for grant in grants if needs_attestation(self.roster, grant)]
+
+    def _accepts_attestations(self, grant: RoomStatement) -> bool:
+        is_counting = grant.id in self.roster.roster.counting
+        return not is_counting or needs_attestation(self.roster, grant)
 
     def owner_of(self, sender: RoomSender) -> KeyOwner | None:
         """

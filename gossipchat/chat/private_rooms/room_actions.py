@@ -29,7 +29,6 @@ from gossipchat.chat.core.events import (
 from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
-    MAX_READERS,
     MAX_TIP_CONTINUATIONS,
     RATIFIED_PER_STATEMENT,
     AccountHost,
@@ -47,6 +46,7 @@ from gossipchat.chat.model.entries import (
     EntryKind,
     PermanentDraft,
 )
+from gossipchat.chat.private_rooms.attestations import attestations_of
 from gossipchat.chat.private_rooms.known_room import (
     MAX_SNAPSHOT_RULES,
     MAX_STATEMENT_BYTES,
@@ -152,15 +152,13 @@ class RoomActions:
             raise RefusedError(problem)
         readers = known.roster.encryption_keys()
         secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
-        seen, unlisted = known.latest_changes()
         room_key = RoomKey(
             room=known.id,
             by=grant.id,
             envelope=envelope,
             order_key=self._state.clock.tick(),
             audience=known.roster.audience,
-            seen=seen,
-            unlisted=unlisted,
+            seen=known.seen,
         )
         self._keys[known.id, sender] = MessageCipher(secret, id, room_key)
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
@@ -174,9 +172,10 @@ class RoomActions:
 
     def _encryption_problem(self, known: KnownRoom) -> str:
         """Return why no key can be made for a room, or an empty string if one can."""
-        if len(known.roster.readers) > MAX_READERS:
+        limit = known.max_readers()
+        if len(known.roster.readers) > limit:
             return (
-                f"the members of {known.name} have more than {MAX_READERS} devices; no"
+                f"the members of {known.name} have more than {limit} devices; no"
                 " messages can be sent until an operator removes some members"
             )
         if known.overflowing_operators:
@@ -392,8 +391,9 @@ class RoomActions:
             )
         if len(roster.members) >= MAX_MEMBERS:
             raise RefusedError(f"{room.name} is full ({MAX_MEMBERS} members)")
-        if len(roster.readers.union(person.devices)) > MAX_READERS:
-            raise RefusedError(f"{room.name} is full ({MAX_READERS} devices)")
+        limit = known.max_readers(invitations=1)
+        if len(roster.readers.union(person.devices)) > limit:
+            raise RefusedError(f"{room.name} is full ({limit} devices)")
         if self.access.rules(room).is_archived:
             raise RefusedError(f"{room.name} is archived; restore it to invite people")
 
@@ -538,6 +538,7 @@ class RoomActions:
                     yield from self._snapshot_for_new_devices(room, grant)
                 if grant.grant.role is TeamRank.OWNER:
                     yield from self._removals_of_departed_admins(known, person)
+                yield from self._attestations(known, known.roster.members[person])
                 yield from self._removals_that_lapsed(known, person)
 
     def changes_to_republish(
@@ -614,6 +615,18 @@ class RoomActions:
             person, _ = membership
             if roster.outranks(remover, person) and self._queue_once(membership):
                 yield from self._removal(known, remover, person)
+
+    def _attestations(
+        self, known: KnownRoom, witness: RoomStatement
+    ) -> Iterator[EntryDraft]:
+        """Yield attestations for the messages that depend on a discarded statement."""
+        team = known.roster.roster.team
+        for grant in known.unattested_grants():
+            if self._queue_once(("attest", grant.id)):
+                held = self._cutoff_tips(known, grant)
+                for body in attestations_of(known.roster, grant, witness, held):
+                    signed = RosterStatement.sign(team, self._author.signing_key, body)
+                    yield _change_entry(signed)
 
     def _snapshot_for_new_devices(
         self, room: PrivateRoom, grant: RoomStatement
@@ -767,8 +780,8 @@ class RoomActions:
     ) -> list[EntryDraft]:
         roster = known.roster
         grant = roster.decisions[person]
-        lapsed = roster.lapsed_removal_of(person)
-        tips = roster.tips_in(lapsed) if lapsed else self._cutoff_tips(known, grant)
+        # A lapsed removal's own cutoffs may be a vandal's, chosen to hide everything.
+        tips = self._cutoff_tips(known, grant)
         ratified = self._grants_to_ratify(known, remover, person)
         ratified_bytes = len(msgpack.encode(ratified[:RATIFIED_PER_STATEMENT]))
         terms, continuations = self._add_cutoffs(

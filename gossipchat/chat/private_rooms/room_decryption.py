@@ -9,11 +9,7 @@ from msgspec.structs import replace
 from gossipchat.chat.core.decoding import Senders, build_message, decode_payload
 from gossipchat.chat.core.encryption import MessageCipher
 from gossipchat.chat.core.events import KeyOwner
-from gossipchat.chat.core.room_roster import Standing
-from gossipchat.chat.model.bodies import Trait
-from gossipchat.chat.model.entries import MessagePayload
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
 
 
@@ -47,7 +43,7 @@ def decrypt_entry(
     sender = senders.sender_of(batch.feed.author, payload.account, payload.person)
     if sender is None:
         return None
-    is_void = is_valid is False or not _may_send(owner.standing, sender, payload)
+    is_void = is_valid is False or sender != owner.standing.person
     if not is_void and is_valid is None:
         return None
     message = build_message(
@@ -58,7 +54,9 @@ def decrypt_entry(
         sender=sender,
         senders=senders,
     )
-    return message.as_void() if is_void else message
+    if is_void:
+        return message.as_void()
+    return message if owner.standing.is_operator else message.without_authority()
 
 
 def decrypt_stored(
@@ -76,8 +74,3 @@ def decrypt_stored(
         return None
     message = replace(message, fork=batch.feed != batch.signed)
     return message.with_displayed_time(now_ms)
-
-
-def _may_send(standing: Standing, sender: PersonId, payload: MessagePayload) -> bool:
-    needs_admin = payload.body.kind.has(Trait.FOR_OPERATORS)
-    return sender == standing.person and (standing.is_operator or not needs_admin)

@@ -234,5 +234,5 @@ class RoomSharing:
                     id=invitation.id,
                     devices=devices,
                     readers=devices,
-                    invitation=(invitation.invitation_tags, invitation.terms.order_key),
+                    invitation=invitation.invitation_tags,
                 )

@@ -323,7 +323,8 @@ def _render_attachment(
     if node.web_url is None:
         location = f"(to save it: gossipchat download {message.id})"
     else:
-        link = FileLink(client.user.id, message.id)
+        credential = None if client.login is None else client.login.credential
+        link = FileLink(client.user.id, message.id, credential)
         path = node.file_links.path(link, attachment.name)
         location = f"{node.web_url.rstrip('/')}/{path}"
     name = "".join(filter(str.isprintable, attachment.name))

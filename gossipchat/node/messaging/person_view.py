@@ -20,6 +20,7 @@ from gossipchat.chat.core.events import (
     ReceiptChanged,
     SendRequest,
 )
+from gossipchat.chat.delivery.moderation import UNDO_HINT
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     Action,
@@ -477,12 +478,26 @@ class PersonView:
         message = await self.require_message(target)
         is_hidden = message.hidden_by is not None
         if not message.redacted or (is_hidden and allow_hidden):
-            return await self._send_amendment(message, build(message), token, tags)
+            body = build(message)
+            id = await self._send_amendment(message, body, token, tags)
+            if isinstance(body, Unhide):
+                await self._check_unhidden(target)
+            return id
         # This may be a retry of the request that deleted or hid the message.
         if token and (earlier := await self._messages.find_by_token(self.id, token)):
             return earlier
         state = "hidden by a moderator" if is_hidden else "deleted"
         raise RefusedError(f"message {target} has been {state}")
+
+    async def _check_unhidden(self, target: EntryId) -> None:
+        """Say so if a hiding above the order key's ceiling has won over ours."""
+        moderator = (await self.require_message(target)).hidden_by
+        if moderator is not None:
+            nick = self._node.people.get(moderator).nick
+            raise RefusedError(
+                f"the message is still hidden, because {nick} has hidden it again, or"
+                f" has forged a change that sorts after all others; {UNDO_HINT}"
+            )
 
     async def _send_amendment(
         self, target: ChatMessage, body: Amendment, token: str | None, tags: str

@@ -109,6 +109,11 @@ class Login(Struct, frozen=True, kw_only=True):
     password: str | None = None
     """The ID of the chosen password that was checked, or None for a token."""
 
+    @property
+    def credential(self) -> str:
+        """The ID of the session or chosen password that allows signing in again."""
+        return self.password or self.session
+
 
 class SignInLink(NamedTuple):
     """What a sign-in link grants. Pass it to ``Accounts.create_browser_token``."""
@@ -423,6 +428,13 @@ class Accounts:
             and not self._is_expired(session)
             and not self._revocations.is_suspended(session_id)
         )
+
+    def is_credential_valid(self, id: str) -> bool:
+        """Return whether a ``Login.credential`` still allows signing in."""
+        is_password = any(password.id == id for password in self._passwords.values())
+        if is_password:
+            return not self._revocations.is_suspended(id)
+        return self.is_valid(id)
 
     def is_local(self, session_id: str) -> bool:
         """Return ``Session.is_local``, or False if there is no such session."""

@@ -153,10 +153,24 @@ class Choices:
         if subject is None:
             raise RefusedError("that private room is no longer available")
         name = choice.prefix + subject.encode()
+        encoded = b"" if value == choice.default else msgpack.encode(value)
+        self._write(name, encoded, must_save=must_save)
+
+    def encoded(self, name: bytes) -> bytes | None:
+        """Return a value in its shared form, or None if it has never been set."""
+        held = self._items.get(name)
+        return None if held is None else held.item.value
+
+    def restore(self, name: bytes, encoded: bytes) -> None:
+        """Set a value again that is in its shared form."""
+        if encoded != self.encoded(name):
+            self._write(name, encoded, must_save=False)
+
+    def _write(self, name: bytes, encoded: bytes, *, must_save: bool) -> None:
         item = SharedItem(
             kind=ItemKind.CHOICE,
             name=name,
-            value=b"" if value == choice.default else msgpack.encode(value),
+            value=encoded,
             version=self._next_version(name),
         )
         held = HeldItem(item, holders=frozenset())

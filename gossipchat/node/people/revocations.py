@@ -38,6 +38,12 @@ SUSPENDED_WARNING = (
     " meanwhile, run `gossipchat web`"
 )
 
+SIGNED_OUT_WARNING = (
+    "this node's data was restored or moved, and no other member can tell it which"
+    " sessions and passwords were revoked, so it has ended all of them; sign in with"
+    " `gossipchat web`, and set new passwords"
+)
+
 _UNSAVED = (
     "{reason}; the latest changes to sessions, passwords and invites are in effect, but"
     " may be lost if the node restarts before it can save them"
@@ -123,6 +129,7 @@ class Revocations:
         self._write_lock = DeferredLock()
         self._retry = CoalescedCall(reactor, self.try_to_flush)
         self._failure = ""
+        self._has_signed_out = False
         self._is_closed = False
 
     # --- Starting and stopping --------------------------------------------------------
@@ -155,11 +162,10 @@ class Revocations:
         """Save what was discarded at startup, and lift any suspension when possible."""
         self._suspended &= self._credentials().keys()
         if self._suspended and not self._feed.could_be_returned():
-            log.warn(
-                "this node's data was restored or moved; if you ended a session or"
-                " changed a password after the copy was made, do so again"
-            )
-            self._suspended.clear()
+            # Nobody can ever say which of them were revoked after the backup.
+            log.warn(SIGNED_OUT_WARNING)
+            self._has_signed_out = True
+            self._discard(set(self._suspended))
         await self._flush_until_saved()
         if self.is_restored:
             self._feed.record_suspended(self._suspended)
@@ -249,6 +255,8 @@ class Revocations:
         warnings = [self._failure] if self._failure else []
         if self._suspended:
             warnings.append(SUSPENDED_WARNING)
+        if self._has_signed_out and not self._credentials():
+            warnings.append(SIGNED_OUT_WARNING)
         return warnings
 
     # --- Helpers ----------------------------------------------------------------------

@@ -53,8 +53,8 @@ _LATE = _Noun(
     "of these are dated earlier, but reached this device late",
 )
 _ROOM_EFFECTS = (
-    "new rooms are closed, new members need another invitation, without which their"
-    " messages there are hidden, and whoever left or was removed stays out"
+    "new rooms are closed, new members need another invitation, although their"
+    " messages remain, and whoever left or was removed stays out"
 )
 _BY_KIND: dict[str, _Noun] = {
     EntryKind.DIRECT_MESSAGE: _Noun("direct message", "direct messages"),

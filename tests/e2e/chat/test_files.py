@@ -127,7 +127,7 @@ def test_private_file_can_be_downloaded_only_by_people_in_its_conversation(
     anna.request("redact", target=to_dora)
     lab.wait_for(lambda: http(link, "HEAD")[0].status == 404, "the link is revoked")
     assert http(own_link)[0].status == 200
-    bert.request("remove_account", account="dora")
+    bert.request("set_password", account="dora", password="another password")
     assert http(own_link)[0].status == 404
 
 

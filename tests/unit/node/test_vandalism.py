@@ -10,11 +10,15 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec import msgpack
 
-from gossipchat.chat.model.bodies import Topic
-from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.model.bodies import Hide, ModeChange, ModeChanges, Topic
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.store.cutoffs import read_arrivals, rewind
+from gossipchat.types import Reference, RoomName
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode, forge
 from tests.unit.node.vandal import MOVES, PRIVATE_ROOM, ROOMS, WORD, Vandal
@@ -137,12 +141,15 @@ def misbehave(team: InlineTeam, vandal: Vandal, rng: Random, moves: list[str]) -
 
 
 def do_lasting_things(team: InlineTeam) -> None:
-    """Make an erasure, a departure and a reply, which must all survive the removal."""
+    """Make an erasure, a departure and replies, which must all survive the removal."""
     carl = team["carl"]
     (question,) = carl.api.items_of("history", room=ERASED_ROOM)
     team["dora"].api.call("reply", target=question["id"], text="an answer")
     carl.api.call("redact", target=question["id"])
     carl.api.call("kick", room=KICKED_ROOM, user=team.builder.person("dora"))
+    carl.api.call("invite_to", room=PRIVATE_ROOM, user=team.builder.person("dora"))
+    team.run()
+    team["dora"].say("thanks for the invitation", PRIVATE_ROOM)
     provocation = carl.say("a provocation", "#replies")
     team.run()
     team["dora"].api.call("react", target=provocation, text="👎")
@@ -209,6 +216,7 @@ def check_removal_undoes_vandalism(seed: int) -> None:
     assert personal_view(team["bert"]) == personal_view(team["phone"])
 
     assert team["erik"].texts("#replies") == ["stop it"]
+    assert "thanks for the invitation" in team["phone"].texts(PRIVATE_ROOM)
     assert "an answer" in team["erik"].texts(ERASED_ROOM)
     assert "a question" not in team["erik"].texts(ERASED_ROOM)
     members = team["bert"].api.call("room", room=KICKED_ROOM)["private"]["members"]
@@ -239,3 +247,108 @@ def test_member_cannot_change_a_restricted_topic_by_backdating() -> None:
     team.inject("anna", forge(team.thief("carl"), Topic(text="forged"), before_ms))
 
     assert anna.api.call("room", room="#lobby")["topic"] == "the real topic"
+
+
+def test_moderator_is_told_how_to_lift_a_ban_or_hiding_with_a_forged_key() -> None:
+    team = InlineTeam(TeamBuilder.of("anna", "carl", admins=["carl"]))
+    anna = team["anna"]
+    id = anna.say("hello")
+    team.run()
+    since_ms = anna.wall_ms
+    team.run()
+    (message,) = (each for each in anna.stored_messages if each.text == "hello")
+    grant = anna.roster.people[team.builder.person("carl")].grant
+    ban = ModeChange(mode="b", is_set=True, value="x!*@*")
+    bodies: tuple[ModeChanges | Hide, ...] = (
+        ModeChanges(changes=(ban,), authority=grant),
+        Hide(target=Reference(message.id, message.order_key), authority=grant),
+    )
+    entries = [
+        Entry(
+            order_key=MAX_ORDER_KEY - 1 + index,
+            wall_ms=anna.wall_ms,
+            kind=EntryKind.MESSAGE,
+            body=msgpack.encode(MessagePayload(body=body, room="#lobby")),
+        )
+        for index, body in enumerate(bodies)
+    ]
+    team.inject("anna", team.thief("carl").compose(entries))
+
+    for do, fields in (
+        ("mode", {"room": "#lobby", "text": "-b x!*@*"}),
+        ("unhide", {"target": id}),
+    ):
+        refusal = str(anna.api.request(1, do, **fields))
+        assert "carl has" in refusal
+        assert "remove --since" in refusal
+
+    team.remove_since("carl", since_ms)
+    team.announce("anna")
+    assert anna.texts() == ["hello"]
+    assert "x!*@*" not in str(anna.api.call("mode", room="#lobby"))
+
+
+def read_everything(node: TeamNode, room: str) -> None:
+    node.api.call("read", room=room, n=node.api.items_of("history", room=room)[-1]["n"])
+
+
+def unread_by_room(node: TeamNode) -> dict[str, int]:
+    return {row["name"]: row["unread"] for row in node.api.items_of("conversations")}
+
+
+@pytest.mark.promise("theft")
+@pytest.mark.parametrize("has_tablet", [False, True])
+def test_removal_undoes_a_thiefs_choices_and_read_markers(has_tablet: bool) -> None:
+    """
+    Before the theft, Bert reads one message in each room on his phone. Afterward, he
+    reads a message on his laptop, which joins it with the thief's range.
+    """
+    builder = TeamBuilder.of("anna", "bert")
+    survivors = ["bert", "tablet"] if has_tablet else ["bert"]
+    for name in ("phone", *survivors[1:]):
+        builder.link(name, to="bert")
+    team = InlineTeam(builder)
+    anna = team["anna"]
+    laptop = team["bert"]
+    phone = team["phone"]
+    rooms = ("#lobby", "#ops")
+    laptop.api.call("mute", room="#noise")
+    for room in rooms:
+        laptop.api.call("join", room=room)
+        anna.say("read", room)
+        team.run()
+        read_everything(phone, room)
+        anna.say("unread", room)
+    team.run(40)
+    tips = team.tips_on("anna")
+
+    anna.say("during the theft")
+    team.run()
+    for room in rooms:
+        read_everything(phone, room)
+    phone.api.call("mute", room="#ops")
+    phone.api.call("unmute", room="#noise")
+    team.run(40)
+    anna.say("seen on the laptop")
+    team.run()
+    seen = laptop.api.items_of("history", room="#lobby")[-1]["n"]
+    laptop.api.call("read", room="#lobby", seen=[seen])
+    team.run(40)
+    assert not any(unread_by_room(laptop).values())
+
+    team.disconnect("phone")
+    builder.remove_device("phone", by="anna", tips=tips)
+    team.announce("anna", *survivors)
+    team.run(40)
+
+    for name in survivors:
+        unread = unread_by_room(team[name])
+        assert (unread["#lobby"], unread["#ops"]) == (3, 1), name
+        assert list(team[name].owner.muted()) == [PublicRoom(RoomName("#noise"))], name
+
+    read_everything(laptop, "#lobby")
+    team.run(40)
+    laptop.restart()
+    team.run()
+    unread = unread_by_room(laptop)
+    assert (unread["#lobby"], unread["#ops"]) == (0, 1)

@@ -16,11 +16,10 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, SEEN_TAG_BYTES, RoomKey
+from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
 from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
-    MAX_READERS,
     RATIFIED_PER_STATEMENT,
     RoomStatement,
 )
@@ -586,17 +585,22 @@ def test_room_has_space_for_250_members_and_then_refuses_invitations() -> None:
     assert bob.texts() == ["all here"]
 
 
-def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> None:
+@pytest.mark.parametrize("memberships", [240, 260, 3000])
+def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry(
+    memberships: int,
+) -> None:
     ann, *_ = family()
+    known = ann.access.known(ROOM)
+    limit = known.max_readers(invitations=memberships - len(known.roster.members))
     draft = ann.chat.room_actions.new_key(ROOM, ann.owner, ann.author.feed.entry(99))
     room_key = msgpack.decode(draft.body, type=RoomKey)
-    devices = readers(*(Ed25519PrivateKey.generate() for _ in range(MAX_READERS)))
+    devices = readers(*(Ed25519PrivateKey.generate() for _ in range(limit)))
 
     _, envelope = cipher_of(ann.signing_key).make_envelope(room_key.room, devices, b"")
 
-    assert len(envelope.sealed) == MAX_READERS
-    seen = bytes(MAX_SEEN_CHANGES * SEEN_TAG_BYTES)
-    largest = replace(room_key, envelope=envelope, seen=seen, unlisted=MAX_ORDER_KEY)
+    assert len(envelope.sealed) == limit
+    seen = bytes(memberships * SEEN_TAG_BYTES)
+    largest = replace(room_key, envelope=envelope, seen=seen)
     body = msgpack.encode(largest)
     assert verify_batch(ann.forge(draft._replace(body=body)))
 

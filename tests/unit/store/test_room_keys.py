@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat.core import events
-from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, Envelope, RoomKey
+from gossipchat.chat.core.encryption import Envelope, RoomKey
 from gossipchat.chat.core.events import RoomRecord
 from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY
 from gossipchat.chat.devices.handovers import RETRY_DELAY
@@ -268,7 +268,7 @@ def invite_strangers(operator: Node, count: int) -> None:
 def test_invitee_gets_history_from_a_partition_with_many_membership_changes() -> None:
     ann, bob, _, dan, _ = family("ann mode +o bob; sync")
     play("ann invite dan history; sync", ann, dan)
-    invite_strangers(bob, 200)
+    invite_strangers(bob, 300)
     bob.perform("say", "elsewhere")
 
     sync(ann, bob, dan)
@@ -311,15 +311,12 @@ def test_keys_that_were_encrypted_for_the_invitee_are_not_sent_again() -> None:
 
 
 @pytest.mark.parametrize("has_seen_invitation", [False, True])
-@pytest.mark.parametrize("later_changes", [0, MAX_SEEN_CHANGES])
 def test_inviter_who_has_not_heard_of_a_kick_does_not_send_the_keys_that_follow_it(
-    has_seen_invitation: bool, later_changes: int
+    has_seen_invitation: bool,
 ) -> None:
-    """Later changes displace the kick from the list in Bob's key."""
     ann, bob, cat, dan, _ = family("ann mode +o cat; sync")
     ann.clock_offset_ms = YEAR_MS
     play("ann invite dan history; sync; cat kick dan", ann, cat, dan)
-    invite_strangers(cat, later_changes)
     authors = {cat.key, ann.key} if has_seen_invitation else {cat.key}
     bob.receive(batch for batch in cat.batches() if batch.feed.author in authors)
     bob.perform("say", "secret")

@@ -4,18 +4,23 @@ from hashlib import sha256
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat.chat.core.encryption import RoomKey
+from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.model.room_view import RoomState
+from gossipchat.chat.private_rooms.attestations import attestations_of
 from gossipchat.chat.private_rooms.known_room import VOUCHED_BYTES, RoomSnapshot
 from gossipchat.errors import RefusedError
-from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.roster.statements import RosterStatement, StatementId, TeamRank
+from gossipchat.log.batch import Batch
 from gossipchat.log.chains import TipsByDevice
+from gossipchat.log.entry import Entry
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers
 from tests.room_statements import entry_of
-from tests.unit.store.room_nodes import ROOM, Node, play, sync
+from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
 
 
 class Office:
@@ -340,20 +345,90 @@ def test_members_keep_what_they_wrote_in_a_room_whose_creation_is_discarded() ->
         office.play("bob say three")
 
 
-def test_discarded_invitation_ends_a_membership_until_it_is_repeated() -> None:
-    """Dan may be a thief's accomplice, so only a new invitation restores his words."""
-    office = Office("ann mode +o bob; sync")
-    tips = office.tips_of("bob")
-    office.play("bob invite dan; sync; ann say one; dan say two; sync")
+@pytest.mark.promise("private-rooms")
+@pytest.mark.parametrize("inviter", ["ann", "phone"])
+def test_discarded_invitation_ends_a_membership_but_keeps_its_messages(
+    inviter: str,
+) -> None:
+    """
+    Cat is offline, and never receives the invitation. Removing Ann leaves the room
+    without an operator. Dan does not learn of the removal, and goes on writing.
+    """
+    office = Office()
+    office.link("phone", to="ann")
+    office.play("sync; sync")
+    tips = office.tips_of(inviter)
+    bob, cat, dan = office["bob"], office["cat"], office["dan"]
+    script = f"{inviter} invite dan; sync; bob say one; dan say two; sync"
+    play(script, office[inviter], bob, dan)
 
-    office.remove("bob", tips=tips)
-    office.play("ann say secret; sync")
+    del office.nodes["dan"]
+    if inviter == "ann":
+        del office.nodes["phone"]
+    office.remove(inviter, by_primary="ann" if inviter == "phone" else None, tips=tips)
+    play("dan say too late", dan)
+    bob.receive(dan.batches())
+    office.play("sync; bob say secret; sync")
+    dan.follow(office.team)
+    dan.receive(bob.batches())
 
-    assert office["ann"].members() == "ann cat"
-    assert office["ann"].texts() == ["one", "secret"]
-    assert office["dan"].texts() == ["one"]
-    office.play("ann invite dan; sync")
-    assert office["ann"].texts() == ["one", "two", "secret"]
+    for _ in range(2):
+        assert bob.texts() == cat.texts() == ["one", "two", "secret"]
+        assert bob.members() == cat.members()
+        assert "dan" not in bob.members()
+        bob.start()
+        cat.start()
+    assert "secret" not in dan.texts()
+
+
+def test_messages_under_a_discarded_promotion_remain_but_its_rules_do_not() -> None:
+    office = Office()
+    tips = office.tips_of("ann")
+    script = "ann mode +o bob; sync; bob mode +m; bob invite dan; bob say one; sync"
+    play(script, office["ann"], office["bob"], office["dan"])
+
+    office.remove("ann", tips=tips)
+    office.play("sync; cat say two; sync")
+
+    for name in ("bob", "cat"):
+        assert office[name].members() == "bob cat"
+        assert office[name].texts() == ["one", "two"]
+        assert not office[name].access.rules(ROOM).has("m")
+
+
+@pytest.mark.parametrize("setup", ["sync", "ann mode +o cat"])
+def test_discarded_kick_cannot_hide_what_the_member_had_written(setup: str) -> None:
+    """Ann's modified node signs a kick that lists none of Bob's messages."""
+    office = Office(f"{setup}; cat join; bob say hello; sync")
+    ann, cat = office["ann"], office["cat"]
+    tips = office.tips_of("ann")
+    cat.receive([ann.forge(ann.change(office["bob"], None))])
+    assert cat.texts() == []
+
+    office.remove("ann", tips=tips)
+
+    assert cat.members() == "cat"
+    assert cat.texts() == ["hello"]
+
+
+def test_attestation_counts_only_while_its_signer_is_a_member() -> None:
+    """After his kick, Bob attests to an invented grant, under which he writes."""
+    office = Office("bob say one; sync")
+    ann, bob = office["ann"], office["bob"]
+    known = bob.access.known(ROOM)
+    grant = known.roster.members[bob.owner]
+    invented = replace(grant, signed=replace(grant.signed, id=StatementId(b"i" * 32)))
+    known.roster.members[bob.owner] = invented
+    play("bob join; bob say two", bob)
+    held = {bob.key: bob.log.cutoff_tips(bob.key)}
+    (body,) = attestations_of(known.roster, invented, grant, held)
+    signed = RosterStatement.sign(known.roster.roster.team, bob.signing_key, body)
+    attestation = bob.forge(entry_of(replace(grant, signed=signed)))
+    play("ann kick bob", ann)
+
+    ann.receive([*bob.batches(), attestation])
+
+    assert ann.texts() == ["one"]
 
 
 def test_operator_signs_a_kick_again_if_newcomers_cannot_fetch_the_original() -> None:
@@ -372,10 +447,11 @@ def test_operator_signs_a_kick_again_if_newcomers_cannot_fetch_the_original() ->
     assert new.members() == cat.members() == "bob cat dan"
 
 
-def test_repeated_kick_discards_what_the_member_wrote_after_the_first_kick() -> None:
+def test_repeated_kick_discards_what_an_operator_signed_after_the_first_kick() -> None:
     """
     A team admin removes the phone from which the founder kicked Bob, so the kick is
-    signed again. What Bob wrote between the two kicks must not count.
+    signed again. Bob's invitation between the two kicks must not count. His message
+    does, because the first kick's cutoffs may be a thief's.
     """
     office = Office("ann mode +o bob; sync")
     office.link("phone", to="ann")
@@ -393,7 +469,7 @@ def test_repeated_kick_discards_what_the_member_wrote_after_the_first_kick() -> 
 
     for name in ("ann", "cat"):
         assert office[name].members() == "ann cat"
-        assert office[name].texts() == ["early"]
+        assert office[name].texts() == ["early", "late"]
         assert not office[name].access.known(ROOM).roster.lapsed_endings
 
 
@@ -519,3 +595,52 @@ def test_forged_room_details_from_a_stranger_do_not_block_the_real_invitation() 
     play("sync; cat invite dan; sync", cat, new)
 
     assert new.members() == "cat dan"
+
+
+# --- Mode +t --------------------------------------------------------------------------
+
+
+def topics(node: Node) -> list[str]:
+    return [message.text for message in node.messages(MessageKind.TOPIC, ROOM)]
+
+
+def forge_topic(node: Node, text: str) -> Batch:
+    """Sign a topic that claims an operator's authority, without any check."""
+    node.perform("say", "a message, for which the node publishes a key")
+    order_key = node.chat.handovers.order_key + 1
+    (draft,) = node.encrypted(text, "topic")
+    entry = Entry(order_key=order_key, wall_ms=WALL, kind=draft.kind, body=draft.body)
+    return node.author.compose([entry])
+
+
+@pytest.mark.promise("private-rooms")
+def test_receivers_ignore_a_members_topic_under_mode_t() -> None:
+    """Dan is invited without the history, so only his invitation tells him of +t."""
+    office = Office("bob topic open; sync; ann mode +t; ann invite dan; sync")
+
+    forged = forge_topic(office["bob"], "forged")
+    office["ann"].receive([*office.nodes.pop("bob").batches(), forged])
+    office.play("sync; ann topic closed; sync")
+
+    assert topics(office["ann"]) == topics(office["cat"]) == ["open", "closed"]
+    assert topics(office["dan"]) == ["closed"]
+
+
+def test_topic_that_raced_with_mode_t_is_retracted_on_its_senders_node_too() -> None:
+    office = Office()
+
+    office.play("ann mode +t; bob topic late; sync")
+
+    assert topics(office["ann"]) == topics(office["bob"]) == []
+
+
+def test_topic_is_retracted_if_its_senders_demotion_does_not_cover_it() -> None:
+    office = Office("ann mode +t; ann mode +o bob; sync; bob topic early; sync")
+    play("ann mode -o bob", office["ann"])
+    play("bob topic late; sync", office["bob"], office["cat"])
+    assert topics(office["cat"]) == ["early", "late"]
+
+    office.play("sync")
+
+    for name in ("ann", "bob", "cat"):
+        assert topics(office[name]) == ["early"]
