@@ -96,6 +96,7 @@ lint-web: .venv/tested node_modules/installed
 	node_modules/.bin/biome ci --error-on-warnings --colors=off
 	$(BIN)/python tools/web-api-types
 	node_modules/.bin/tsc
+	node_modules/.bin/tsc --project tools/tsconfig.worker.json
 
 optional-web-tools: $(if $(HAS_NPM),node_modules/installed)
 ifndef HAS_NPM

@@ -68,6 +68,9 @@ setup(
         "linkify-it-py>=2.2",
         "prometheus_client>=0.26",
         "segno>=1.6",
+        "http-ece>=1.2.1",
+        "py-vapid>=1.9.6",
+        "certifi>=2025.1.31",
         "Pillow>=13",
         "tzlocal>=5.3",
         # Windows and slim containers have no time zone database.

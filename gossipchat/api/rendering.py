@@ -140,7 +140,6 @@ class MessageRenderer:
             sort_key=message.sort_key,
             is_own=sender.id == view.id,
             is_mention=view.is_mention(message),
-            is_silent=self._is_following and view.do_not_disturb.is_on,
             is_muted=view.is_muted(message),
             is_new_holder=sender.is_new_holder_for(view.id),
             edited=message.edited,

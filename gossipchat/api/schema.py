@@ -14,6 +14,7 @@ from gossipchat.api.requests.commands import *
 from gossipchat.api.requests.conversations import *
 from gossipchat.api.requests.files import *
 from gossipchat.api.requests.messages import *
+from gossipchat.api.requests.notifications import *
 from gossipchat.api.requests.people import *
 from gossipchat.api.requests.reading import *
 from gossipchat.api.requests.team import *
@@ -26,6 +27,9 @@ from gossipchat.chat.model.do_not_disturb_info import (
 )
 from gossipchat.chat.model.file_status import Availability as Availability
 from gossipchat.chat.model.file_status import FileStatusInfo as FileStatusInfo
+from gossipchat.chat.model.notification_info import (
+    NotificationInfo as NotificationInfo,
+)
 from gossipchat.identity.person import PersonId as PersonId
 from gossipchat.identity.person import PersonKind as PersonKind
 from gossipchat.status import *

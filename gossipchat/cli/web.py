@@ -91,7 +91,10 @@ def _print_note(text: str) -> None:
 
 
 def _explain_link(link: str) -> str:
-    text = "This link signs in one browser, and expires in an hour."
+    text = (
+        "This link signs in one browser, and expires in an hour. In the installed app,"
+        " paste it, or type the code after the #."
+    )
     parts = urlsplit(link)
     if parts.hostname not in LOOPBACK_HOSTS:
         return text

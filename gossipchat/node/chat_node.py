@@ -43,6 +43,7 @@ from gossipchat.node.people.preference_undo import PreferenceUndo
 from gossipchat.node.people.preferences import PreferenceFiles
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.people.shared_preferences import SharedPreferences
+from gossipchat.node.push import PushSubscriptions
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
@@ -92,6 +93,7 @@ class ChatNode:
         member: The cluster member, for everything other than chat.
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
+        push: The push subscriptions of those sessions.
         revocations: Revokes sessions, passwords and invites, and saves them.
         servers: The team's servers.
         host_requests: Asks other nodes of the team to do something, and answers them.
@@ -209,6 +211,13 @@ class ChatNode:
             in_thread=member.transport.in_thread,
             wall_ms=wall_ms,
         )
+        self.push = PushSubscriptions(
+            member,
+            accounts=self.accounts,
+            revocations=self.revocations,
+            view=self.view,
+            web_url=lambda: self.web_url,
+        )
         self.message_service = MessageService(
             member, self._reactor, self._read_messages, storage.write
         )
@@ -253,8 +262,9 @@ class ChatNode:
 
         In a team, also start removing any people who have asked to leave it.
         """
+        self.push.start(self.storage.stored.last_n)
         self.member.start()
-        self.member.resources.on_close(self.revocations.close)
+        self.member.resources.on_close(self.revocations.close, self.push.stop)
         self.member.resources.add_job(self.revocations.run)
         self.file_service.start()
         self.partitions.start()

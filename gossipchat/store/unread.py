@@ -416,6 +416,27 @@ def unread_among(
     return {message.n for message in unread}.intersection(numbers)
 
 
+def unread_between(
+    reader: Reader, query: UnreadQuery, first: int, last: int, *, only_mentions: bool
+) -> list[ChatMessage]:
+    """
+    Return the latest ``MAX_COUNT`` unread messages in a range of arrival numbers.
+
+    Those that are only marked as unread are left out. ``only_mentions`` applies to the
+    timeline of a room.
+    """
+    is_room_timeline = query.within is Level.TOP and not is_direct(query.conversation)
+    if only_mentions and is_room_timeline:
+        mentions = _find_mentions(reader, query, first)
+        numbers = [n for n in mentions if first <= n <= last]
+        found = _select_by_arrival(reader, query, numbers)
+    else:
+        is_counted, parameters = unread_filter(query)
+        where = f"{is_counted} AND n BETWEEN :low AND :high ORDER BY n DESC"
+        found = reader.select(where, MAX_CANDIDATES, low=first, high=last, **parameters)
+    return list(islice(_still_visible(reader, found), MAX_COUNT))
+
+
 def recent_mentions(
     reader: Reader,
     readable: Readable,

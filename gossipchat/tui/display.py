@@ -21,7 +21,6 @@ import urwid
 from urwid.display.raw import Screen
 
 from gossipchat.api import schema
-from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls, wrap_text
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
@@ -77,7 +76,6 @@ MIN_WHEEL_KEYS = 3
 
 WHEEL_SCROLL_ROWS = 3
 
-MAX_NOTIFICATION_LENGTH = 100
 
 ESCAPE_PREFIX_TIMEOUT = 1.0
 """Seconds after Esc during which the next key is treated as if Alt were held."""
@@ -385,19 +383,14 @@ class FullScreenApp:
 
     def _notify(self) -> None:
         """Ring the bell and send a desktop notification (OSC 9) for the last alert."""
-        message = self.session.alert
+        alert = self.session.alert
         self.session.alert = None
         screen = self.loop.screen
-        if (
-            message
-            and self.session.notifications_enabled
-            and isinstance(screen, Screen)
-        ):
-            preview = plain_text(message.spans).replace("\n", " ")
-            text = f"{message.nick}: {preview}"[:MAX_NOTIFICATION_LENGTH]
+        if alert and self.session.notifications_enabled and isinstance(screen, Screen):
+            text = escape_controls(f"{alert.title}: {alert.body}")
             # Several terminals run OSC 9 as a command if its text starts with a number
             # and a semicolon, so the text must not start with the sender's nick.
-            screen.write(f"\a\x1b]9;From {escape_controls(text)}\x1b\\")
+            screen.write(f"\a\x1b]9;gossipchat: {text}\x1b\\")
             screen.flush()
 
     def _copy_to_clipboard(self) -> None:

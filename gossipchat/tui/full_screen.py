@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.model.conversation import ConversationId, NotifyLevel
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.formatting import (
     escape_controls,
     format_availability,
@@ -112,7 +112,7 @@ class FullScreenSession(ChatSession):
         panel_columns: The width that is available to a panel. The display sets this.
         has_focus: Whether the terminal window has focus. This stays true on terminals
             that do not report focus changes.
-        alert: The latest message for which a notification has yet to be shown.
+        alert: The node's latest notification, if it has yet to be shown.
         clipboard: Text that has yet to be copied to the clipboard.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
         notifications_enabled: Whether to notify the user of alerts.
@@ -125,7 +125,7 @@ class FullScreenSession(ChatSession):
         self.panel: Panel | None = None
         self.panel_columns = DEFAULT_COLUMNS
         self.has_focus = True
-        self.alert: schema.Message | None = None
+        self.alert: schema.NotificationInfo | None = None
         self.clipboard = ""
         self.bare_view_requested = False
         self.notifications_enabled = True
@@ -145,7 +145,7 @@ class FullScreenSession(ChatSession):
 
     def start(self) -> None:
         """
-        Log in, subscribe to typing indicators, and load the list of slash commands.
+        Log in, follow typing indicators and notifications, and load the slash commands.
         """
         # This comes first so that the lobby's read marker is known before it moves.
         self._requests.call(
@@ -157,6 +157,9 @@ class FullScreenSession(ChatSession):
         self._requests.subscribe(
             schema.WatchTypingRequest(),
             lambda hint: self.typists.handle_hint(hint, time.monotonic()),
+        )
+        self._requests.subscribe(
+            schema.NotificationsRequest(private_text=True), self._handle_notification
         )
         self._requests.call(
             schema.CommandsRequest(),
@@ -423,23 +426,9 @@ class FullScreenSession(ChatSession):
             self._update_quotes_in_search_results(changed)
         if changed.redacted:
             self._search_results.pop(changed.id, None)
-            if self.alert is not None and self.alert.id == changed.id:
-                self.alert = None
-        is_in_view = self._is_in_view(message.conversation, message.thread)
-        is_new = message.target is None and not message.redacted
-        if is_new and not is_in_view and self._deserves_notification(message):
-            self.alert = message
 
-    def _deserves_notification(self, message: schema.Message) -> bool:
-        if message.is_silent:
-            return False
-        conversation = self.conversations.get(message.conversation)
-        if conversation is None or conversation.notify is NotifyLevel.MENTIONS:
-            return message.is_mention
-        if conversation.notify is NotifyLevel.NONE:
-            return False
-        is_quiet = message.is_own or message.is_muted or bool(message.summary)
-        return message.is_mention or (conversation.is_joined and not is_quiet)
+    def _handle_notification(self, notification: schema.NotificationInfo) -> None:
+        self.alert = notification
 
     def _update_quotes_in_search_results(self, parent: schema.Message) -> None:
         """
@@ -458,8 +447,6 @@ class FullScreenSession(ChatSession):
             return
         # The revision has changed, so a device's removal has discarded some messages or
         # the whole room. Drop what is cached.
-        if self.alert is not None and self.alert.conversation == conversation.id:
-            self.alert = None
         if timelines := self._timelines_of(conversation.id):
             for timeline in timelines:
                 timeline.is_loaded = False

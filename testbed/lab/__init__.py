@@ -6,12 +6,14 @@ This package exports the most commonly used names. Import the rest from these mo
 - ``browser``: drives the web UI.
 - ``disks``: mounts small disks and fills them.
 - ``fake_member``: speaks memberlist's protocol by hand.
+- ``firefox``: drives Firefox, for Web Push.
 - ``history``: generates a large message history.
 - ``irc``: a minimal IRC client.
 - ``irc_clients``: runs third-party IRC clients.
 - ``namespaces``: runs nodes in network namespaces that can be partitioned.
 - ``nat``: puts those namespaces behind home routers.
 - ``processes``: inspects processes and skews their clocks.
+- ``push``: a stand-in for a browser vendor's push service.
 - ``serf``: runs Serf agents.
 - ``servers``: runs a team's server, and a team behind NAT that uses one.
 - ``terminal``: drives programs through a pty or tmux.

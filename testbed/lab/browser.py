@@ -65,6 +65,8 @@ SKIP_WELCOME = """
     return document.querySelector(".app .profile-card") !== null;
 """
 
+DISABLE_SERVICE_WORKERS = "delete Navigator.prototype.serviceWorker"
+
 RUN_AXE = """
     const done = arguments[0];
     const describe = ({ id, nodes }) =>
@@ -110,6 +112,16 @@ class Browser:
         # A page that is loaded again does not get the focus until it is clicked.
         focus = {"enabled": True}
         self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)
+        # Each node is a new origin, for which a worker would fetch all files again.
+        self._worker_blocker = self.driver.execute_cdp_cmd(
+            "Page.addScriptToEvaluateOnNewDocument", {"source": DISABLE_SERVICE_WORKERS}
+        )
+
+    def allow_service_worker(self) -> None:
+        """Let the pages that are opened from now on register the service worker."""
+        self.driver.execute_cdp_cmd(
+            "Page.removeScriptToEvaluateOnNewDocument", self._worker_blocker
+        )
 
     def open(self) -> None:
         """Open the web UI without a sign-in link, reusing the browser's session."""

@@ -14,13 +14,13 @@ import os
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import Self
+from typing import Self, TypeVar
 
 from testbed.network.cleanup import (
     NAMESPACE_DIR,
@@ -272,18 +272,28 @@ def create_namespace(name: str) -> None:
 
 def connect_in(namespace: str, port: int, timeout: float) -> socket.socket:
     """Open a TCP connection to a port on a namespace's loopback interface."""
+    return call_in(
+        namespace, lambda: socket.create_connection(("127.0.0.1", port), timeout)
+    )
 
-    def enter_and_connect() -> socket.socket:
+
+_T = TypeVar("_T")
+
+
+def call_in(namespace: str, function: Callable[[], _T]) -> _T:
+    """Call a function that creates sockets, so that they belong to a namespace."""
+
+    def enter_and_call() -> _T:
         libc = ctypes.CDLL(None, use_errno=True)
         with (NAMESPACE_DIR / namespace).open("rb") as file:
             if libc.setns(file.fileno(), CLONE_NEWNET) != 0:
                 raise OSError(ctypes.get_errno(), "setns failed")
-        return socket.create_connection(("127.0.0.1", port), timeout)
+        return function()
 
     # A socket stays in the namespace of the thread that created it, so a short-lived
     # thread can enter the namespace on our behalf.
     with ThreadPoolExecutor(max_workers=1) as executor:
-        return executor.submit(enter_and_connect).result()
+        return executor.submit(enter_and_call).result()
 
 
 def enlarge_arp_table() -> None:

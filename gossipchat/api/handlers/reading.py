@@ -28,6 +28,7 @@ HANDLERS = Handlers()
 @HANDLERS.register
 async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
     conversation = caller.conversation(request.room)
+    caller.view.reading.report_activity(caller.session)
     if request.seen:
         await caller.view.reading.mark_seen(conversation, request.seen)
     if request.n is None:

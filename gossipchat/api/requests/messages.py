@@ -120,10 +120,7 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     and the text, such as "anna invited bert"."""
     is_own: bool = False
     is_mention: bool = False
-    """Whether the message should alert the reader."""
-    is_silent: bool = False
-    """Whether the reader has do not disturb on, so that the client must neither notify
-    them nor play a sound. Only ``tail`` with ``follow`` sets this."""
+    """Whether the message mentions or answers the reader, or is direct."""
     is_unread: bool = False
     """Whether the reader has yet to read it. Only ``mentions``, ``unread`` and
     ``partition_messages`` set this."""

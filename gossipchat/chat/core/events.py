@@ -76,6 +76,7 @@ class PreferencesChanged(Struct, frozen=True):
 
     pages: tuple[ReadPage, ...] | None = None
     """The pages that have been merged on disk, or None if the devices changed."""
+    is_from_other_device: bool = False
 
 
 class ChoicesShared(Struct, frozen=True):

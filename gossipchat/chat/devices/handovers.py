@@ -403,7 +403,10 @@ class Handovers:
             self._share_own_secrets()
 
         if pages:
-            result.append(Notify(events.PreferencesChanged(pages)))
+            changed = events.PreferencesChanged(
+                pages, is_from_other_device=not write.is_local
+            )
+            result.append(Notify(changed))
         if any(item.kind is ItemKind.COMPLETION for item in new):
             self._needs_scan = True
         self._needs_opening |= done.has_new_keys

@@ -62,11 +62,19 @@ CONTENT_TYPES = {
     ".js": b"text/javascript; charset=utf-8",
     ".css": b"text/css; charset=utf-8",
     ".svg": b"image/svg+xml",
+    ".png": b"image/png",
+    ".webmanifest": b"application/manifest+json",
 }
 """The content type for each file extension. Other files are not served."""
 
+ROOT_FILES = ("index.html", "app.webmanifest", "service-worker.js")
+"""The files whose URLs must stay the same after an upgrade."""
+
 STATIC_MARKER = b"{static}/"
-"""The text in ``index.html`` that is replaced with the path of the other files."""
+"""The text in those files that is replaced with the path of the other files."""
+
+FILE_LIST_MARKER = b"/* static files */"
+"""The text in the service worker that is replaced with the names of the other files."""
 
 PRELOAD_MARKER = b"<!-- modulepreload -->"
 """The text in ``index.html`` that is replaced with a preload hint for each module
@@ -82,11 +90,13 @@ CONTENT_SECURITY_POLICY = "; ".join(
         "style-src 'self'",
         "img-src 'self' blob:",
         "connect-src 'self'",
+        "manifest-src 'self'",
         "form-action 'none'",
         "base-uri 'none'",
         "frame-ancestors 'none'",
         "require-trusted-types-for 'script'",
-        "trusted-types 'none'",
+        # The only policy allows nothing but the URL of the service worker.
+        "trusted-types service-worker",
     )
 )
 
@@ -116,6 +126,8 @@ _HOST = re.compile(r"[\w.:\[\]-]+", re.ASCII)
 
 # Type imports in comments do not match, because they do not end with a semicolon.
 _STATIC_IMPORT = re.compile(rb' from "(\.[^"]+)";')
+
+_JSDOC_COMMENT = re.compile(rb"(?ms)^ */\*\*.*?\*/")
 
 
 class WebSite:
@@ -245,31 +257,46 @@ def load_static_files(directory: Path) -> dict[bytes, _StaticFile]:
     Read the files in a directory tree, and return them by the path in their URL.
 
     The web UI has dozens of modules, and revalidating them would take most of the time
-    of a page load. All files except ``index.html`` are therefore served under a hash of
+    of a page load. All files except ``ROOT_FILES`` are therefore served under a hash of
     their contents, where browsers can cache them until an upgrade changes the hash.
     """
     bodies = {
-        path.relative_to(directory).as_posix(): path.read_bytes()
+        path.relative_to(directory).as_posix(): read_static_file(path)
         for path in sorted(directory.rglob("*"))
         if path.suffix in CONTENT_TYPES
     }
-    index = bodies.pop("index.html", None)
     prefix = f"static/{hashlib.sha256(msgpack.encode(bodies)).hexdigest()[:16]}/"
+    root_files = {name: bodies.pop(name) for name in ROOT_FILES if name in bodies}
     files = {
         f"/{prefix}{name}".encode(): _StaticFile(name, body, is_immutable=True)
         for name, body in bodies.items()
     }
-    if index is not None:
+    replacements = {
+        STATIC_MARKER: prefix,
         # Without these hints, a browser needs a round trip for each level of imports.
-        preloads = "\n".join(
+        PRELOAD_MARKER: "\n".join(
             f'<link rel="modulepreload" href="{prefix}{name}">'
             for name in startup_modules(bodies)
-        )
-        index = index.replace(STATIC_MARKER, prefix.encode())
-        index = index.replace(PRELOAD_MARKER, preloads.encode())
-        files[b"/"] = _StaticFile("index.html", index, is_immutable=False)
-        files[b"/index.html"] = files[b"/"]
+        ),
+        FILE_LIST_MARKER: ", ".join(f'"{name}"' for name in bodies),
+    }
+    for name, template in root_files.items():
+        body = template
+        for marker, text in replacements.items():
+            body = body.replace(marker, text.encode())
+        files[f"/{name}".encode()] = _StaticFile(name, body, is_immutable=False)
+    if b"/index.html" in files:
+        files[b"/"] = files[b"/index.html"]
     return files
+
+
+def read_static_file(path: Path) -> bytes:
+    """Return a file as it is served, which for a script is without its JSDoc."""
+    body = path.read_bytes()
+    if path.suffix != ".js" or path.parent.name == "vendor":
+        return body
+    # The comments are a fifth of the download. The line numbers stay the same.
+    return _JSDOC_COMMENT.sub(lambda comment: b"\n" * comment[0].count(b"\n"), body)
 
 
 def startup_modules(bodies: Mapping[str, bytes]) -> list[str]:

@@ -8,8 +8,8 @@ token of an earlier session, or both. A link is exchanged for a token, which the
 keeps in its local storage. A cookie would not be safe, because browsers send a host's
 cookies to all of its ports, where other users' programs may be listening.
 
-Links and tokens have 128 random bits and a connection gets one try, so guessing is
-hopeless. Wrong tokens therefore never delay the right one, as a rate limit would.
+Links have 88 random bits, tokens have 128, and a connection gets one try, so guessing
+is hopeless. Wrong tokens therefore never delay the right one, as a rate limit would.
 """
 
 from __future__ import annotations

@@ -336,6 +336,16 @@ class NodeSettings:
             parse=parse_web_url,
         ).as_metadata(),
     )
+    allow_private_push: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "allow-private-push",
+            OptionGroup.CLIENTS,
+            help="Send [notifications](../how-to/get-notifications.md) to push services"
+            " at private addresses too. Anyone who can sign in can then make the node"
+            " send HTTPS requests into its own network.",
+        ).as_metadata(),
+    )
     socket_group: str | None = field(
         default=None,
         metadata=NodeOption(

@@ -34,6 +34,7 @@ IDENTITY_FILES = (
     "listen.json",
     "advertise.json",
     "credentials.json",
+    "push.json",
     "conversations",
     "partitions.json",
     "irc.json",

@@ -78,6 +78,11 @@ class MessageService:
         """The order key that this node has reached."""
         return self._member.peer.chat.handovers.order_key
 
+    @property
+    def last_backfill_at(self) -> float:
+        """A time that increases whenever another node delivers missing history."""
+        return self._member.peer.replication.last_backfill_at
+
     def revision_of(self, conversation: Conversation) -> int:
         """
         Return a number that tells clients when to reload a conversation.

@@ -66,6 +66,7 @@ from gossipchat.node.messaging.mention_warnings import (
     has_at_sign,
 )
 from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.notifications import PersonNotifications
 from gossipchat.node.messaging.partition_notices import PersonPartitions
 from gossipchat.node.messaging.partitions import PartitionLog
 from gossipchat.node.messaging.person_files import PersonFiles
@@ -132,7 +133,8 @@ class PersonView:
         reading: What the person has read.
         threads: Looks up threads.
         partitions: What the other side of a partition wrote.
-        do_not_disturb: When the person's clients must not notify them.
+        do_not_disturb: When the person must not be notified.
+        notifications: Decides what to notify the person about.
         files: Sends and reads attachments.
     """
 
@@ -167,6 +169,17 @@ class PersonView:
             reading=self.reading,
         )
         self.do_not_disturb = DoNotDisturb(self.id, preferences.choices, reactor)
+        self.notifications = PersonNotifications(
+            reactor,
+            people=node.people,
+            messages=self._messages,
+            access=access,
+            preferences=preferences,
+            conversations=self.conversation_list,
+            reading=self.reading,
+            do_not_disturb=self.do_not_disturb,
+            watch_messages=self.watch_messages,
+        )
         self.files = PersonFiles(
             node.file_service,
             self._messages,

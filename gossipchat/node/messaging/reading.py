@@ -93,6 +93,10 @@ class Reading:
         self._messages = messages
         self._conversations = conversations
 
+    def report_activity(self, session: str | None) -> None:
+        """Record that the person is reading in a browser's session, or elsewhere."""
+        self._preferences.readers.notify(session)
+
     @deferred
     async def mark_seen(
         self, conversation: Conversation, numbers: Collection[int]
@@ -121,6 +125,7 @@ class Reading:
         does cover the person's threads, because IRC shows replies among the messages.
         """
         self._access.require(conversation)
+        self.report_activity(session=None)
         n, _ = await self._messages.read(
             lambda reader: reader.last_arrival(conversation, None, until_ms)
         )

@@ -13,7 +13,7 @@ A session expires after 90 days without use. The methods that create a credentia
 ``creator``, which is the ID of the session that asked for it. Revoking that session
 also revokes the credential (see ``node.people.revocations``).
 
-Tokens have at least 128 random bits, so a fast hash protects them. Chosen passwords are
+Session tokens have 128 random bits, so a fast hash protects them. Chosen passwords are
 hashed with scrypt. Only the hashes are stored, and they are never replicated. The names
 of accounts are replicated, and belong to ``node.people.directory``.
 """
@@ -21,6 +21,7 @@ of accounts are replicated, and belong to ``node.people.directory``.
 from __future__ import annotations
 
 import secrets
+import textwrap
 from collections.abc import Callable, Iterable, Set
 from contextlib import suppress
 from enum import StrEnum
@@ -39,6 +40,7 @@ from gossipchat.identity.person import AccountId, Person, PersonId, PersonKind
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.datadir.data_dir import write_json
 from gossipchat.node.people.revocations import Revocations
+from gossipchat.team.typed_text import decode_typed, encode_typed
 
 SessionId = NewType("SessionId", str)
 """Identifies a session in lists and revocations. It is not a secret."""
@@ -56,6 +58,10 @@ session replaces the one that has been unused for the longest time."""
 MAX_LINKS = 10
 """Maximum number of unused sign-in links per person. At the limit, a new link replaces
 the oldest one."""
+
+LINK_SECRET_BYTES = 11
+"""Size of a sign-in link's secret. With its checksum, that makes a code of 24
+characters, which can be typed. The code can only be guessed online, within an hour."""
 
 LINK_LIFETIME_MS = 60 * 60 * 1000
 """Milliseconds for which a sign-in link is valid, unless the node restarts first."""
@@ -288,23 +294,27 @@ class Accounts:
     def create_sign_in_link(
         self, person: PersonId, *, creator: str | None = None
     ) -> str:
-        """Return the secret of a one-time link, which goes in the URL's fragment."""
+        """Return a one-time code, which a user can type or a URL's fragment carry."""
         self._require_can_sign_in(person)
         self._revocations.require_creator(creator)
         unused = [key for key, link in self._links.items() if link.person == person]
         if len(unused) >= MAX_LINKS:
             del self._links[unused[0]]
-        secret = secrets.token_urlsafe(16)
-        self._links[_hash_token(secret).hex()] = SignInLink(
+        secret = secrets.token_bytes(LINK_SECRET_BYTES)
+        self._links[sha256(secret).hexdigest()] = SignInLink(
             person=person,
             created_ms=self._wall_ms(),
             creator=creator,
         )
-        return secret
+        return "-".join(textwrap.wrap(encode_typed("", secret), 4))
 
-    def redeem_link(self, secret: str) -> SignInLink | None:
+    def redeem_link(self, code: str) -> SignInLink | None:
         """Consume a sign-in link and return it, or return None if it is invalid."""
-        link = self._links.pop(_hash_token(secret).hex(), None)
+        try:
+            secret = decode_typed("", code)
+        except ValueError:
+            return None
+        link = self._links.pop(sha256(secret).hexdigest(), None)
         if link is None or abs(self._wall_ms() - link.created_ms) >= LINK_LIFETIME_MS:
             return None
         return link if self._can_sign_in(link.person) else None

@@ -1,5 +1,5 @@
 """
-Do not disturb: the times at which a person's clients must not notify them.
+Do not disturb: the times at which a person must not be notified.
 
 The settings are choices, so linked devices share them. Quiet hours are stored with a
 time zone, so that devices in different zones agree on them, and so that they follow

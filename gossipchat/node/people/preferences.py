@@ -17,6 +17,7 @@ from gossipchat.chat.model.conversation import Conversation
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import COUNTER_BITS, clamp_to_plausible
+from gossipchat.node.async_utils import Watchers
 from gossipchat.node.people.choices import (
     MUTED,
     UNREAD_FROM,
@@ -43,11 +44,14 @@ class Preferences:
 
     Attributes:
         on_read: Called after the person has read or followed something on this device.
+        readers: Notified whenever the person reads, with the ID of their browser's
+            session, or with None for any other client or device.
     """
 
     def __init__(self, person: PersonId, choices: Choices, *, is_guest: bool) -> None:
         self.choices = choices
         self.on_read: Callable[[], None] = lambda: None
+        self.readers: Watchers[str | None] = Watchers()
         self._person = person
         self._is_guest = is_guest
 

@@ -117,4 +117,4 @@ def test_notification_cannot_carry_a_command_to_the_terminal(lab: Lab) -> None:
     with closing(PtyProcess(lab, *command)) as screen:
         screen.wait_for("You are nina")
         node.run_json("say", "ops", "nina \x1b\\\x9c!", "--nick", "4;1;50")
-        screen.wait_for("\x1b]9;From 4;1;50: nina \\x1b\\\\x9c!\x1b\\")
+        screen.wait_for("\x1b]9;gossipchat: 4;1;50 in #ops: nina \\ !\x1b\\")

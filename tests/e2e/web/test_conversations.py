@@ -403,32 +403,29 @@ def test_notifications_are_offered_after_a_mention_and_obey_per_room_settings(
         open_conversation(ui, "lobby")
 
     def notified_after(*texts: str) -> list[str]:
-        """
-        Send the texts to the room, and return the notifications that the browser shows.
-
-        A final direct message, which always causes a notification, marks the end.
-        """
+        """Send the texts to the room, and return the titles and bodies that show."""
         for text in texts:
             ben.say(text, room)
-        ben.say("done", "@anna")
-        bodies = "return notifications.map(({ body }) => body)"
-        ui.wait_for(lambda: "done" in ui.driver.execute_script(bodies), "the last one")
-        return list(ui.driver.execute_script(bodies.replace(".map", ".splice(0).map")))
+        shown = "return notifications.splice(0).map((n) => `${n.title}: ${n.body}`)"
+        return list(anna.lab.wait_for(lambda: ui.driver.execute_script(shown)))
 
     ben.say("no reason to ask yet", room)
     wait_for_messages(ui, "no reason to ask yet")
     assert not ui.texts(".notification-offer")
+    open_conversation(ui, "lobby")
     ben.say("@anna now there is", room)
     activate(ui, "Turn on")
-    ui.wait_for(lambda: not ui.texts(".notification-offer"), "the offer is accepted")
+    # This browser has no service worker, as with a self-signed certificate.
+    ui.wait_for_text("only while this page is open", ".toast")
+    activate(ui, "Dismiss", ".toast")
 
-    assert notified_after("@anna you are reading this") == ["done"]
-    open_conversation(ui, "lobby")
-    assert notified_after("chatter", "@anna look") == ["@anna look", "done"]
+    assert notified_after("chatter", "@anna look") == [f"ben in #{room}: @anna look"]
     choose("all", "All messages")
-    assert notified_after("chatter") == ["chatter", "done"]
+    assert notified_after("more chatter") == [f"ben in #{room}: more chatter"]
     choose("none", "Nothing")
-    assert notified_after("@anna look") == ["done"]
+    ben.say("@anna look again", room)
+    ben.say("a secret", "@anna")
+    assert notified_after() == ["ben: New message"]
 
 
 def test_enter_that_ends_an_ime_composition_does_not_submit(

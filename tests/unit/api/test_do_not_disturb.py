@@ -90,15 +90,14 @@ def test_linked_device_is_silenced_too_and_still_counts_unread_messages() -> Non
     builder.link("phone", to="bert")
     team = InlineTeam(builder)
     phone = team["phone"].api
-    phone.request(1, "tail", follow=True)
+    phone.request(1, "notifications")
 
     team["bert"].api.call("do_not_disturb", state="2h")
     team.run(10)
     team["anna"].say("are you there?", room="@bert")
-    team.run()
+    team.run(10)
 
-    (message,) = items(phone.receive())
-    assert message["is_silent"]
+    assert items(phone.receive()) == []
     (conversation,) = team["phone"].api.items_of("conversations")
     assert conversation["mentions"] == 1
     people = team["phone"].api.items_of("people")

@@ -48,9 +48,10 @@ class ScreenDriver:
         self._app.read_responses(is_readable=self._client.is_down)
         self._app.loop.draw_screen()
 
-    def take_alerts(self) -> list[schema.Message]:
-        """Handle the pending responses, and return the messages that caused alerts."""
+    def take_alerts(self) -> list[schema.NotificationInfo]:
+        """Wait for the node's notifications, and return those that caused alerts."""
         alerts = []
+        self.node.clock.pump([1] * 10)
         for response in self._client.receive():
             self.session.handle_response(response)
             if self.session.alert is not None:

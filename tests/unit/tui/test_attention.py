@@ -106,9 +106,9 @@ def test_notification_level_determines_which_messages_trigger_an_alert(
     ui.type(f"/notify {level}")
     ui.type("/join ops")
 
-    alerts: list[schema.Message] = []
+    alerts: list[schema.NotificationInfo] = []
     for text in ("hello", "alice: hello"):
         ui.node.receive_message("lobby", "bob", text)
         alerts += ui.take_alerts()
 
-    assert [alert.text for alert in alerts] == expected
+    assert [alert.body for alert in alerts] == expected

@@ -10,13 +10,19 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.frontends.web.site import CONTENT_TYPES, STATIC_DIR, startup_modules
+from gossipchat.frontends.web.site import (
+    CONTENT_TYPES,
+    STATIC_DIR,
+    read_static_file,
+    startup_modules,
+)
 
 SERVED_FILES = {
     path.relative_to(STATIC_DIR).as_posix(): path
     for path in sorted(STATIC_DIR.rglob("*"))
-    if path.suffix in CONTENT_TYPES
+    if path.suffix in CONTENT_TYPES and path.suffix != ".png"
 }
+"""The text files. The installed app's icons are left out."""
 
 
 def test_javascript_unit_tests_pass(tmp_path: Path) -> None:
@@ -25,6 +31,8 @@ def test_javascript_unit_tests_pass(tmp_path: Path) -> None:
     if node is None:
         pytest.skip("node is not installed (Debian: nodejs)")
     shutil.copytree(STATIC_DIR, tmp_path, dirs_exist_ok=True)
+    for name, path in SERVED_FILES.items():
+        (tmp_path / name).write_bytes(read_static_file(path))
     tests = [shutil.copy(path, tmp_path) for path in Path(__file__).parent.glob("*.js")]
     assert tests
     (tmp_path / "package.json").write_text('{"type": "module"}', encoding="ascii")
@@ -60,7 +68,8 @@ def test_first_visit_downloads_less_than_190_kb() -> None:
     modules that are loaded on demand.
     """
     loaded = [path for name, path in SERVED_FILES.items() if name != "vendor/emoji.js"]
-    assert sum(len(gzip.compress(path.read_bytes())) for path in loaded) < 190_000
+    compressed = [gzip.compress(read_static_file(path)) for path in loaded]
+    assert sum(map(len, compressed)) < 190_000
 
 
 def test_startup_modules_include_the_chat_but_not_the_lazily_loaded_modules() -> None:

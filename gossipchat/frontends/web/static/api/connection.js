@@ -64,6 +64,8 @@ export class Connection {
   start(socket) {
     this.#use(socket.readyState > WebSocket.OPEN ? new WebSocket(socket.url) : socket);
     setInterval(() => this.#ping(), PING_INTERVAL_MS);
+    // On a network that drops packets, the first attempt takes minutes to fail.
+    setTimeout(() => this.#state === "connecting" && this.#setState("lost"), PING_TIMEOUT_MS);
   }
 
   /**

@@ -1,6 +1,7 @@
 /** Links to messages. A link names no node, so everyone opens it on their own. */
 
-import { request } from "../api/client.js";
+import { connectionState, onConnect, request } from "../api/client.js";
+import { onWorkerMessage } from "../state/worker.js";
 import { copyText, showError, showToast } from "../ui/toast.js";
 import { showMessage } from "./messages.js";
 import { MESSAGE_LINK_PREFIX } from "./spans.js";
@@ -13,19 +14,39 @@ export async function copyLink(message) {
     showToast("Link copied. It opens only for people who can read this message.");
 }
 
+/** The message of a notification that the user has selected, until it has been opened. */
+let pendingMessage = new URLSearchParams(location.search).get("message");
+
+/** @param {string} id */
+export function openNotifiedMessage(id) {
+  pendingMessage = id;
+  if (connectionState.peek() === "open") openPendingMessage();
+}
+
+// A phone that has just woken up may find out only now that its connection is gone.
+function openPendingMessage() {
+  const id = pendingMessage;
+  pendingMessage = null;
+  if (!id) return;
+  openLink(id).catch((error) => {
+    if (error.kind === "lost") pendingMessage ??= id;
+    else showError(error);
+  });
+}
+
 /** @param {string} link */
 function openLink(link) {
-  request("message", { target: link }).then(
-    (message) => showMessage(message),
-    (error) =>
-      error.kind === "refused"
-        ? showToast("That message hasn’t arrived here yet, or you don’t have access to it.")
-        : showError(error),
-  );
+  return request("message", { target: link }).then(showMessage, (error) => {
+    if (error.kind !== "refused") throw error;
+    showToast("That message hasn’t arrived here yet, or you don’t have access to it.");
+  });
 }
+
+onConnect(openPendingMessage);
+onWorkerMessage(({ message }) => message && openNotifiedMessage(message));
 
 // Links are handled here, so that rendering text does not depend on the timelines.
 addEventListener("click", ({ target }) => {
   const link = target instanceof Element ? target.closest("button.message-link") : null;
-  if (link instanceof HTMLButtonElement) openLink(link.value);
+  if (link instanceof HTMLButtonElement) openLink(link.value).catch(showError);
 });

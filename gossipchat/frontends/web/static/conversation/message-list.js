@@ -200,7 +200,7 @@ function useFirstNewId(conversation, thread, isLooking) {
 }
 
 /**
- * Hold back the badge and the notifications of a conversation whose messages are being seen.
+ * Hold back the badge of a conversation whose messages are being seen.
  *
  * @param {string} id The `placeKey` of the list.
  * @param {boolean} isLookingAtEnd

@@ -1,68 +1,91 @@
 /**
- * Desktop notifications and their sound.
+ * Notifications and their sound.
  *
- * The node stores which messages of a conversation deserve a notification, so that all of
- * a person's browsers agree. Whether this browser shows any is stored in the browser.
+ * The node decides what to notify about. It sends notifications to the open page, and through Web
+ * Push to the service worker. Whether this browser wants any is stored in the browser.
  */
 
-import { request } from "../api/client.js";
-import { conversations } from "../state/conversations.js";
-import { placeKey, readingPlace } from "../state/navigation.js";
+import { connectionState, follow, onConnect, refusal, request } from "../api/client.js";
+import { readingPlace } from "../state/navigation.js";
 import { preference } from "../state/preferences.js";
+import { updatePush } from "../state/push.js";
+import { workerRegistration } from "../state/worker.js";
 import { Button } from "../ui/button.js";
-import { safeName, safeText } from "../ui/format.js";
 import { Icon, LOGO_URL } from "../ui/icons.js";
 import { MenuItem } from "../ui/menu.js";
-import { showError, showToast } from "../ui/toast.js";
-import { html, signal } from "../vendor/preact.js";
-import { onMessage, showMessage } from "./messages.js";
-import { plainText } from "./spans.js";
+import { errorText, showError, showToast } from "../ui/toast.js";
+import { effect, html, signal } from "../vendor/preact.js";
+import { openNotifiedMessage } from "./links.js";
+import { onMessage } from "./messages.js";
 
-/** @import { ConversationInfo, Message } from "../api/schema.js" */
+/** @import { ConversationInfo, NotificationInfo } from "../api/schema.js" */
 
-const MAX_BODY_LENGTH = 200;
 const MIN_SOUND_INTERVAL_MS = 2000;
 
 /** "ask" means that the user has neither accepted nor declined notifications yet. */
-export const desktopNotifications = preference(
+export const notificationChoice = preference(
   "notifications",
   /** @type {"ask" | "on" | "off"} */ ("ask"),
 );
+export const isPushOn = preference("push", /** @type {boolean} */ (true));
+export const showsPrivateText = preference("private text", /** @type {boolean} */ (false));
 export const isSoundOn = preference("sound", /** @type {boolean} */ (false));
 
-/** Android has the interface, but shows notifications only for service workers. */
-export const supportsNotifications =
-  "Notification" in globalThis && !navigator.userAgent.includes("Android");
+/** On iOS, only an app that has been added to the Home Screen has this interface. */
+export const supportsNotifications = "Notification" in globalThis;
+
+/** Why this browser has no push subscription, although the user wants one. */
+export const pushProblem = signal(/** @type {string | null} */ (null));
 
 /** Whether a message has arrived that the user would have been notified about. */
 const hasReasonToOffer = signal(false);
 
 /**
- * The notification that is showing for each conversation.
+ * The notification for each conversation, in a browser that has no service worker.
  *
  * @type {Map<string, Notification>}
  */
-const shown = new Map();
+const shownByPage = new Map();
 
 let lastSoundAt = -Infinity;
+let stopFollowing = () => {};
+
+export const areNotificationsOn = () =>
+  notificationChoice.value === "on" && globalThis.Notification?.permission === "granted";
 
 /** Ask the browser for permission. This works only in response to a click or a key. */
 export async function enableNotifications() {
   const isGranted = (await Notification.requestPermission()) === "granted";
-  desktopNotifications.value = isGranted ? "on" : "off";
-  if (!isGranted)
+  notificationChoice.value = isGranted ? "on" : "off";
+  if (isGranted) {
+    await applyPushSettings();
+    if (pushProblem.value)
+      showToast(`Notifications will work only while this page is open. ${pushProblem.value}`);
+  } else {
     showToast("Your browser is blocking notifications. Allow them in its site settings.");
+  }
+}
+
+/** Subscribe to Web Push or unsubscribe from it, and set `pushProblem`. */
+export async function applyPushSettings() {
+  const isOn = areNotificationsOn() && isPushOn.value;
+  try {
+    await updatePush({ isOn, privateText: showsPrivateText.value });
+    pushProblem.value = null;
+  } catch (error) {
+    pushProblem.value = errorText(error);
+  }
 }
 
 /** Offers notifications once they would have been useful, rather than on the first visit. */
 export function NotificationOffer() {
-  if (!hasReasonToOffer.value || desktopNotifications.value !== "ask") return null;
+  if (!hasReasonToOffer.value || notificationChoice.value !== "ask") return null;
   if (!supportsNotifications || Notification.permission === "denied") return null;
   return html`<div class="banner info notification-offer" role="status">
     <${Icon} name="bell" class="ok" />
     <span class="grow">Get notified about mentions and direct messages?</span>
     <${Button} variant="primary" onClick=${enableNotifications}>Turn on<//>
-    <${Button} onClick=${() => (desktopNotifications.value = "off")}>No thanks<//>
+    <${Button} onClick=${() => (notificationChoice.value = "off")}>No thanks<//>
   </div>`;
 }
 
@@ -73,7 +96,7 @@ export function NotificationMenuItems({ conversation }) {
 
   /** @param {ConversationInfo["notify"]} level */
   async function choose(level) {
-    if (level !== "none" && supportsNotifications && desktopNotifications.value === "ask")
+    if (level !== "none" && supportsNotifications && notificationChoice.value === "ask")
       enableNotifications();
     await request("set_notifications", { room, level });
     if (isMuted) await request("unmute", { room });
@@ -103,45 +126,54 @@ export function playSound() {
   tone.stop(audio.currentTime + 0.15);
 }
 
-/** @param {Message} message */
-function deservesNotification(message) {
-  if (message.is_silent) return false;
-  if (message.is_own || message.is_muted || message.target || message.summary) return false;
-  if (!message.spans && !message.attachment) return false;
-  const conversation = conversations.get(message.conversation);
-  if (conversation?.notify === "none") return false;
-  return Boolean(message.is_mention) || (conversation?.notify === "all" && conversation.is_joined);
+/** @param {NotificationInfo} notification */
+export async function showNotification(notification) {
+  const worker = (await workerRegistration())?.active;
+  if (worker) return worker.postMessage(notification);
+  const { title, body, message, conversation } = notification;
+  shownByPage.get(conversation)?.close();
+  // Phones refuse this. The tag stops several tabs from each showing the notification.
+  const shown = new Notification(title, { body, tag: message, data: conversation, icon: LOGO_URL });
+  shown.onclick = () => {
+    window.focus();
+    openNotifiedMessage(message);
+  };
+  shownByPage.set(conversation, shown);
 }
 
-/** @param {Message} message */
-function showNotification(message) {
-  const isDirect = message.room.startsWith("@");
-  // The title has the nick, because a display name could be anyone's.
-  const title = safeName(message.nick) + (isDirect ? "" : ` in ${safeName(message.room)}`);
-  const text = plainText(message.spans ?? []) || (message.attachment?.name ?? "");
-  const body = safeText([...text].slice(0, MAX_BODY_LENGTH).join(""));
-  try {
-    shown.get(message.conversation)?.close();
-    // The tag stops several tabs from each showing the notification.
-    const notification = new Notification(title, { body, tag: message.id, icon: LOGO_URL });
-    notification.onclick = () => {
-      window.focus();
-      showMessage(message);
-    };
-    shown.set(message.conversation, notification);
-  } catch {
-    // Other mobile browsers may refuse as well. The badges still work there.
-  }
+/** @param {(notification: Notification) => boolean} shouldClose */
+async function closeNotifications(shouldClose) {
+  if (!supportsNotifications || Notification.permission !== "granted") return;
+  const shownByWorker = (await (await workerRegistration())?.getNotifications()) ?? [];
+  for (const each of [...shownByPage.values(), ...shownByWorker])
+    if (shouldClose(each)) each.close();
 }
 
-onMessage((message) => {
-  // A notification would go on showing the text of a deleted message.
-  const current = shown.get(message.conversation);
-  if (message.updated?.redacted && current?.tag === message.updated.id) current.close();
+function applySettings() {
+  stopFollowing();
+  const fields = { private_text: showsPrivateText.value };
+  stopFollowing = follow("notifications", fields, (notification) => {
+    hasReasonToOffer.value = true;
+    if (isSoundOn.value) playSound();
+    // If the browser refuses, the badges still work.
+    if (areNotificationsOn()) showNotification(notification).catch(() => {});
+  }).stop;
+  applyPushSettings();
+}
 
-  if (!deservesNotification(message)) return;
-  hasReasonToOffer.value = true;
-  if (readingPlace.value === placeKey(message.conversation, message.thread)) return;
-  if (isSoundOn.value) playSound();
-  if (desktopNotifications.value === "on") showNotification(message);
+onConnect(applySettings);
+for (const setting of [notificationChoice, isPushOn, showsPrivateText])
+  setting.subscribe(() => connectionState.peek() === "open" && applySettings());
+
+// A notification must not go on showing the text of a deleted message, or outlive the session.
+onMessage(
+  ({ updated }) => updated?.redacted && closeNotifications(({ tag }) => tag === updated.id),
+);
+effect(() => {
+  if (refusal.value === "signed_out") closeNotifications(() => true);
+});
+
+effect(() => {
+  const place = readingPlace.value;
+  if (place) closeNotifications(({ data }) => data === place);
 });

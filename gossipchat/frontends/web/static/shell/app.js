@@ -18,7 +18,7 @@ import {
 import { FirstRunGate, SignInPage } from "../team/first-run.js";
 import { DialogHost } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
-import { Icon, Logo } from "../ui/icons.js";
+import { Icon } from "../ui/icons.js";
 import { ToastHost } from "../ui/toast.js";
 import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
 import { ConversationView } from "./conversation-view.js";
@@ -28,22 +28,15 @@ import { unreadConversations, unreadReplyCount } from "./sections.js";
 import { handleShortcut } from "./shortcuts.js";
 import { MentionBadge, Sidebar } from "./sidebar.js";
 import { ThreadsView } from "./threads.js";
+import { Unreachable } from "./unreachable.js";
 
 /** @import { IconName } from "../ui/icons.js" */
 
 export function App() {
   if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
-  if (!greeting.value && connectionState.value === "lost") return html`<${CannotConnect} />`;
+  if (!greeting.value && connectionState.value === "lost") return html`<${Unreachable} />`;
   return html`<${FirstRunGate}>${currentConversation.value && html`<${Chat} />`}<//>
     <${DialogHost} onFocusLost=${offerComposer} /><${ToastHost} />`;
-}
-
-function CannotConnect() {
-  return html`<main class="empty-state">
-    <${Logo} />
-    <h1>Can’t connect to gossipchat</h1>
-    <p class="dim" role="status">Check that it is running. This page will keep trying.</p>
-  </main>`;
 }
 
 function Chat() {

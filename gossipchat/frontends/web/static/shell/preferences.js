@@ -1,15 +1,27 @@
 /** The dialog for this browser's settings. */
 
+import { request } from "../api/client.js";
 import {
-  desktopNotifications,
+  applyPushSettings,
+  areNotificationsOn,
   enableNotifications,
+  isPushOn,
   isSoundOn,
+  notificationChoice,
   playSound,
+  pushProblem,
+  showNotification,
+  showsPrivateText,
   supportsNotifications,
 } from "../conversation/notifications.js";
 import { theme } from "../state/preferences.js";
+import { ErrorMessage, useAction, useLoaded } from "../team/controls.js";
+import { Button } from "../ui/button.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
-import { html } from "../vendor/preact.js";
+import { html, useState } from "../vendor/preact.js";
+
+const UNSUPPORTED =
+  "This browser can’t show notifications. On an iPhone or iPad, add this page to the Home Screen, and open it from there.";
 
 /** @type {Array<[typeof theme.value, string]>} */
 const THEMES = [
@@ -22,28 +34,6 @@ export const openPreferences = () => openDialog(Preferences);
 
 /** @param {{onClose: () => void}} props */
 function Preferences({ onClose }) {
-  const areNotificationsOn =
-    supportsNotifications &&
-    desktopNotifications.value === "on" &&
-    Notification.permission === "granted";
-
-  /** @param {Event} event */
-  function toggleNotifications(event) {
-    if (areNotificationsOn) {
-      desktopNotifications.value = "off";
-      return;
-    }
-    // The box is checked only once the browser has granted permission.
-    /** @type {HTMLInputElement} */ (event.target).checked = false;
-    desktopNotifications.value = "off";
-    enableNotifications();
-  }
-
-  function toggleSound() {
-    isSoundOn.value = !isSoundOn.value;
-    if (isSoundOn.value) playSound();
-  }
-
   const themeChoices = THEMES.map(
     ([value, label]) => html`<label class="choice-row">
       <input type="radio" name="theme" checked=${theme.value === value} onChange=${() => (theme.value = value)} />${label}
@@ -51,16 +41,72 @@ function Preferences({ onClose }) {
   );
   return html`<${Dialog} title="Preferences" onClose=${onClose}>
     <div class="dialog-body stack">
-      <fieldset class="choices">
-        <legend>Notifications</legend>
-        <label class="choice-row">
-          <input type="checkbox" checked=${areNotificationsOn} disabled=${!supportsNotifications} onChange=${toggleNotifications} />
-          Show desktop notifications
-        </label>
-        <label class="choice-row"><input type="checkbox" checked=${isSoundOn.value} onChange=${toggleSound} />Play a sound</label>
-        <p class="small dim">Notifications work while this page is open. Use the bell in a room to choose which messages notify you.</p>
-      </fieldset>
+      <${NotificationSettings} />
       <fieldset class="choices"><legend>Theme</legend>${themeChoices}</fieldset>
     </div>
   <//>`;
+}
+
+function NotificationSettings() {
+  const { run, error, isBusy } = useAction();
+  const [outcome, setOutcome] = useState("");
+  const push = useLoaded(() => request("push"));
+  const isOn = areNotificationsOn();
+
+  /** @param {Event} event */
+  function toggleNotifications(event) {
+    // The box is checked only once the browser has granted permission.
+    /** @type {HTMLInputElement} */ (event.target).checked = false;
+    notificationChoice.value = "off";
+    if (!isOn) enableNotifications();
+  }
+
+  function toggleSound() {
+    isSoundOn.value = !isSoundOn.value;
+    if (isSoundOn.value) playSound();
+  }
+
+  async function test() {
+    setOutcome("");
+    push.setValue(null);
+    await sendTestNotification();
+    setOutcome("Sent. If nothing appears, check this device’s notification settings.");
+  }
+
+  /** @type {(setting: {value: boolean}, label: string) => unknown} */
+  const option = (setting, label) => html`<label class="choice-row">
+    <input type="checkbox" checked=${isOn && setting.value} disabled=${!isOn} onChange=${() => (setting.value = !setting.value)} />${label}
+  </label>`;
+  const failure = push.value?.error && `The last notification is delayed: ${push.value.error}.`;
+  return html`<fieldset class="choices notification-settings">
+    <legend>Notifications on this device</legend>
+    <label class="choice-row">
+      <input type="checkbox" checked=${isOn} disabled=${!supportsNotifications} onChange=${toggleNotifications} />
+      Show notifications
+    </label>
+    ${option(isPushOn, "Also when gossipchat is closed")}
+    <p class="small dim">This uses your browser’s push service, which learns when you are notified, but not about what.</p>
+    ${option(showsPrivateText, "Show the text of private messages")}
+    <label class="choice-row"><input type="checkbox" checked=${isSoundOn.value} onChange=${toggleSound} />Play a sound while this page is open</label>
+    <div class="stack">
+      <div><${Button} icon="bell" aria-busy=${isBusy} onClick=${() => run(test)}>${isBusy ? "Sending…" : "Send a test notification"}<//></div>
+      <${ErrorMessage} text=${error || pushProblem.value || failure || null} />
+      <p class="small dim" role="status">${outcome || "Use the bell in a room to choose which messages notify you."}</p>
+    </div>
+  </fieldset>`;
+}
+
+/** Take the same path as a real notification, and throw an error that says what went wrong. */
+async function sendTestNotification() {
+  if (!supportsNotifications) throw new Error(UNSUPPORTED);
+  if (Notification.permission === "denied")
+    throw new Error("Your browser is blocking notifications. Allow them in its site settings.");
+  if (!areNotificationsOn()) throw new Error("Turn on notifications first.");
+  if (!isPushOn.value) {
+    const body = "Notifications work while this page is open.";
+    return showNotification({ title: "gossipchat", body, message: "", conversation: "", count: 0 });
+  }
+  await applyPushSettings();
+  if (pushProblem.value) throw new Error(pushProblem.value);
+  await request("send_test_push");
 }

@@ -4,7 +4,10 @@ import { greeting, refusal } from "../api/client.js";
 import { showToast } from "../ui/toast.js";
 import { effect } from "../vendor/preact.js";
 
-const prefix = () => `${greeting.peek()?.person} `;
+/** The key of the person who was last signed in, for when the node cannot be reached. */
+const PERSON_KEY = "person";
+
+const prefix = () => `${greeting.peek()?.person ?? localStorage.getItem(PERSON_KEY)} `;
 
 /**
  * Return a stored value, or null.
@@ -54,6 +57,14 @@ export function onStoredByOtherTab(callback) {
     if (key?.startsWith(prefix())) callback(key.slice(prefix().length));
   });
 }
+
+effect(() => {
+  try {
+    if (greeting.value?.person) localStorage.setItem(PERSON_KEY, greeting.value.person);
+  } catch {
+    // `store` reports that the storage is full, once that matters.
+  }
+});
 
 // Drafts are private, so they must not outlive the session.
 effect(() => {

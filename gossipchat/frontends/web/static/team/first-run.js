@@ -6,7 +6,8 @@ import { load, store } from "../state/storage.js";
 import { runsNode, team, teamName } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { Logo } from "../ui/icons.js";
-import { computed, html, signal } from "../vendor/preact.js";
+import { TextField } from "../ui/text-field.js";
+import { computed, html, signal, useState } from "../vendor/preact.js";
 
 const SKIPPED_KEY = "welcome skipped";
 
@@ -59,22 +60,42 @@ export function SignInPage({ refusal }) {
         member confirms that this browser wasn’t signed out since.
       </p>
       <p>To sign in now, run <code>gossipchat web</code> on the computer that runs gossipchat.</p>
+      <${CodeForm} />
     <//>`;
   }
   const title = {
-    invalid_link: "This link has expired or has already been used",
+    invalid_link: "This link or code didn’t work",
     signed_out: "You have been signed out",
   }[refusal];
   return html`<${Notice} title=${title ?? "Sign in to gossipchat"}>
+    ${refusal === "invalid_link" && html`<p>It is mistyped, has expired or has already been used.</p>`}
+    <${CodeForm} />
     <p>
       On the computer that runs gossipchat, run <code>gossipchat web</code> to sign in there,
       or <code>gossipchat web --link</code> to get a link for this browser.
     </p>
     <p>
-      On a phone, scan the code under <b>People → Sign in on a phone</b> on your computer. If you
+      On a phone, get a code under <b>People → Sign in on a phone</b> where you are signed in. If you
       have an account on a colleague’s computer, ask them for a new link.
     </p>
   <//>`;
+}
+
+/** An installed app cannot open a link on iOS, and does not share Safari's session. */
+function CodeForm() {
+  const [text, setText] = useState("");
+
+  /** @param {Event} event */
+  function signIn(event) {
+    event.preventDefault();
+    // A new fragment reloads the page, as if the link had been opened.
+    location.hash = text.slice(text.lastIndexOf("#") + 1).replace(/[^a-z0-9]/gi, "") || "-";
+  }
+
+  return html`<form class="stack" onSubmit=${signIn}>
+    <${TextField} label="Sign-in code or link" value=${text} onValue=${setText} required autocapitalize="none" autocorrect="off" spellcheck=${false} />
+    <${Button} type="submit" variant="primary">Sign in<//>
+  </form>`;
 }
 
 function RemovedPage() {

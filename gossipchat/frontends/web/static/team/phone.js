@@ -111,5 +111,6 @@ function LinkTicket({ link }) {
       <p class="row small dim"><${Icon} name="clock" />Single use · expires in an hour</p>
       <${CopyButton} text=${link.url} label="Copy link" />
     </div>
+    <p>In the installed app, enter this code instead: <span class="secret sign-in-code">${link.url.split("#")[1]}</span></p>
     ${link.fingerprint && certificate}`;
 }

@@ -1,0 +1,17 @@
+"""A notification, as clients and push services receive it."""
+
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.types import Result
+
+
+class NotificationInfo(Result, frozen=True, kw_only=True):
+    """A notification about one or more unread messages, ready to be shown."""
+
+    title: str
+    body: str
+    message: str
+    """The ID of the message to open, which is the latest one."""
+    conversation: ConversationId
+    """That message's conversation."""
+    count: int
+    """The number of messages. Counting stops at about 100 in each conversation."""

@@ -1,0 +1,234 @@
+"""Run a ``Notifier`` for each recipient of one local person's notifications."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from gossipchat.chat.model import notifier
+from gossipchat.chat.model.conversation import NotifyLevel
+from gossipchat.chat.model.conversation_info import ConversationInfo
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.notification_info import NotificationInfo
+from gossipchat.errors import GossipChatError
+from gossipchat.identity.person import PersonKind
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, deferred
+from gossipchat.node.messaging.access import Access
+from gossipchat.node.messaging.conversations import ConversationList
+from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.reading import Reading
+from gossipchat.node.people.choices import NOTIFY
+from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.do_not_disturb import DoNotDisturb
+from gossipchat.node.people.preferences import Preferences
+from gossipchat.store.reader import Reader
+from gossipchat.store.rows import Level
+from gossipchat.store.unread import UnreadQuery, is_mention, unread_between
+from gossipchat.types import escape_invisible
+
+log = Logger()
+
+
+class PersonNotifications:
+    """
+    The source of one person's notifications. See ``PersonView.notifications``.
+
+    Nothing is computed unless there is a recipient.
+    """
+
+    def __init__(
+        self,
+        reactor: IReactorTime,
+        *,
+        people: PeopleService,
+        messages: MessageService,
+        access: Access,
+        preferences: Preferences,
+        conversations: ConversationList,
+        reading: Reading,
+        do_not_disturb: DoNotDisturb,
+        watch_messages: Callable[[Callable[[ChatMessage], None]], Unsubscribe],
+    ) -> None:
+        self._reactor = reactor
+        self._people = people
+        self._messages = messages
+        self._access = access
+        self._preferences = preferences
+        self._conversations = conversations
+        self._reading = reading
+        self._do_not_disturb = do_not_disturb
+        self._watch_messages = watch_messages
+
+    def add_recipient(
+        self,
+        deliver: Callable[[NotificationInfo], object],
+        *,
+        shows_private_text: bool,
+        handled: int | None = None,
+        on_progress: Callable[[], object] = lambda: None,
+    ) -> Recipient:
+        """
+        Start notifying a recipient, until the caller calls ``Recipient.stop``.
+
+        Args:
+            deliver: Delivers a notification. It may return a Deferred. If it fails with
+                a ``GossipChatError``, it is retried while the messages are unread.
+            shows_private_text: See ``Notifier``.
+            handled: See ``Notifier``.
+            on_progress: Called when ``Notifier.handled`` is worth saving.
+        """
+        recipient = Recipient(
+            notifier.Notifier(
+                self._access.person,
+                handled=handled,
+                shows_private_text=shows_private_text,
+            ),
+            self._reactor,
+            messages=self._messages,
+            find_unread=self._find_unread,
+            deliver=deliver,
+            on_progress=on_progress,
+        )
+
+        def handle_message(message: ChatMessage) -> None:
+            arrived = notifier.MessageArrived(
+                message=message,
+                is_mention=is_mention(message, self._access.person),
+                level=self._preferences.choices.get(NOTIFY, message.conversation),
+            )
+            recipient.feed(arrived)
+
+        recipient.subscriptions.append(self._watch_messages(handle_message))
+        return recipient
+
+    def defer_to_other_clients(self, recipient: Recipient, session: str) -> None:
+        """Make a recipient wait while the person reads outside the given session."""
+
+        def handle_reading(reader: str | None) -> None:
+            if reader != session:
+                recipient.feed(notifier.ReadElsewhere())
+
+        recipient.subscriptions.append(self._preferences.readers.add(handle_reading))
+
+    @deferred
+    async def _find_unread(self, request: notifier.FindUnread) -> notifier.UnreadFound:
+        found = [
+            notifier.UnreadConversation(
+                replace(info, name=escape_invisible(info.name)),
+                await self._unread_in(info, request),
+            )
+            for info in await self._conversations.refresh(request.conversations)
+            if info.newest >= request.first and (info.unread or info.unread_threads)
+        ]
+        return notifier.UnreadFound(
+            conversations=found, do_not_disturb=self._do_not_disturb.is_on
+        )
+
+    async def _unread_in(
+        self, info: ConversationInfo, request: notifier.FindUnread
+    ) -> list[notifier.UnreadMessage]:
+        devices = self._access.devices
+
+        def find(reader: Reader, query: UnreadQuery) -> list[ChatMessage]:
+            return unread_between(
+                reader,
+                replace(query, devices=devices),
+                request.first,
+                request.last,
+                only_mentions=info.notify is not NotifyLevel.ALL,
+            )
+
+        messages = []
+        for level in Level:
+            messages += await self._reading.query(info.conversation, find, level)
+        return list(map(self._describe, messages))
+
+    def _describe(self, message: ChatMessage) -> notifier.UnreadMessage:
+        sender = self._people.get(message.sender)
+        # A reply in a thread counts as unread only if the person follows the thread.
+        is_followed = message.thread is not None
+        return notifier.UnreadMessage(
+            n=message.n,
+            position=message.position,
+            sender=sender.id,
+            nick=sender.nick,
+            is_from_bot=sender.kind is PersonKind.BOT,
+            excerpt=message.as_parent().excerpt_text(
+                lambda person: self._people.get(person).nick
+            ),
+            is_for_person=is_followed or is_mention(message, self._access.person),
+        )
+
+
+class Recipient:
+    """
+    Carry out the effects of one ``Notifier``. See ``add_recipient``.
+
+    Attributes:
+        notifier: The state machine.
+        subscriptions: The sources of its events, which end with ``stop``.
+    """
+
+    def __init__(
+        self,
+        machine: notifier.Notifier,
+        reactor: IReactorTime,
+        *,
+        messages: MessageService,
+        find_unread: Callable[[notifier.FindUnread], Deferred[notifier.UnreadFound]],
+        deliver: Callable[[NotificationInfo], object],
+        on_progress: Callable[[], object],
+    ) -> None:
+        self.notifier = machine
+        self.subscriptions: list[Unsubscribe] = []
+        self._reactor = reactor
+        self._messages = messages
+        self._find_unread = find_unread
+        self._deliver = deliver
+        self._on_progress = on_progress
+        self._timer = CoalescedCall(reactor, self._handle_timer)
+        self._last_backfill_at = 0.0
+        self._is_stopped = False
+
+    def feed(self, event: notifier.Event) -> None:
+        """Pass an event to the state machine, and carry out its effects."""
+        if self._is_stopped:
+            return
+        for effect in self.notifier.handle(event, self._reactor.seconds()):
+            match effect:
+                case notifier.StartTick(delay):
+                    self._last_backfill_at = self._messages.last_backfill_at
+                    self._timer.schedule(delay)
+                case notifier.FindUnread():
+                    self._find_unread(effect).addCallbacks(self.feed, self._fail)
+                case notifier.SendNotification(notification):
+                    delivery = maybeDeferred(partial(self._deliver, notification))
+                    delivery.addCallbacks(self._handle_delivered, self._fail)
+                case notifier.SaveProgress():
+                    self._on_progress()
+
+    def stop(self) -> None:
+        """Stop notifying the recipient. This is idempotent."""
+        self._is_stopped = True
+        self._timer.cancel()
+        for unsubscribe in self.subscriptions:
+            unsubscribe()
+
+    def _handle_timer(self) -> None:
+        is_backfilling = self._messages.last_backfill_at > self._last_backfill_at
+        self.feed(notifier.Tick(is_backfilling=is_backfilling))
+
+    def _handle_delivered(self, _: object) -> None:
+        self.feed(notifier.Delivered())
+
+    def _fail(self, failure: Failure) -> None:
+        # The status reports a failing disk, and the push service its own failures.
+        if not isinstance(failure.value, GossipChatError):
+            log.failure("could not deliver a notification", failure=failure)
+        self.feed(notifier.Failed())

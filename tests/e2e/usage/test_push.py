@@ -1,0 +1,121 @@
+"""Real nodes send Web Push messages to a stand-in that checks their signatures."""
+
+import shutil
+from collections.abc import Iterator
+
+import pytest
+
+from testbed.lab import Lab, Row
+from testbed.lab.browser import WEB_UI_OPTIONS
+from testbed.lab.push import Phone, PushService
+from testbed.team_builder import TeamBuilder
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture
+def service(lab: Lab) -> Iterator[PushService]:
+    with PushService(lab) as service:
+        yield service
+
+
+def error_of(response: Row) -> str:
+    assert response["error"]["kind"] != "internal"
+    return str(response["error"]["text"])
+
+
+def bodies(phone: Phone) -> list[str]:
+    return [notification["body"] for notification in phone.notifications]
+
+
+def test_bad_subscriptions_are_refused_and_failures_are_explained(
+    lab: Lab, service: PushService
+) -> None:
+    options = (*WEB_UI_OPTIONS, "--nick", "anna")
+    anna = lab.start("anna", *options, *service.trust("anna"))
+    phone = service.subscribe(anna)
+
+    def test_fails() -> str:
+        return error_of(phone.request("send_test_push"))
+
+    plain = phone.endpoint.replace("https", "http")
+    assert "https://" in error_of(phone.subscribe(endpoint=plain))
+    assert "keys" in error_of(phone.subscribe(p256dh="AAAA"))
+    assert "ok" in phone.request("send_test_push")
+    assert bodies(phone) == ["Notifications work on this device."]
+
+    other_key = service.subscribe(lab.start("bert", *WEB_UI_OPTIONS)).channel.key
+    key = phone.channel.key
+    phone.channel.key = other_key
+    assert "status 401" in test_fails()
+    phone.channel.key = key
+
+    service.status = 307
+    service.headers = {"Location": f"{service.url}/elsewhere"}
+    assert "status 307" in test_fails()
+    assert "/elsewhere" not in service.requests
+    service.headers = {f"X-{number}": "x" * 1000 for number in range(100)}
+    assert "cannot reach" in test_fails()
+    service.headers = {}
+
+    service.status = 410
+    assert "no longer knows" in test_fails()
+    assert phone.request("push")["ok"]["endpoint"] == ""
+    service.status = None
+
+    phone.subscribe(endpoint=f"https://{lab.host}:1/x")
+    assert "refused" in test_fails()
+
+    anna.stop()
+    del lab.command_prefixes["anna"]
+    anna.restart()
+    phone.subscribe()
+    assert "certificate is not trusted" in test_fails()
+
+    # The subscription was accepted earlier, so this is the check before connecting.
+    anna.stop()
+    anna.options = anna.options[:-1]
+    anna.restart()
+    assert "private address" in test_fails()
+    for host in ("localhost", "10.0.0.1", "[::ffff:127.0.0.1]", "2130706433"):
+        endpoint = f"https://{host}/x"
+        assert "private address" in error_of(phone.subscribe(endpoint=endpoint))
+    assert phone.request("push")["ok"]["endpoint"] == phone.endpoint
+    assert phone.endpoint.rpartition("/")[2] not in anna.log.read_text()
+
+
+@pytest.mark.promise("sessions")
+def test_notification_survives_an_outage_and_a_crash_but_not_its_session(
+    lab: Lab, service: PushService
+) -> None:
+    options = (*WEB_UI_OPTIONS, *service.trust("anna"))
+    anna, bert = lab.start_team(TeamBuilder.of("anna", "bert"), options=options)
+    phone = service.subscribe(anna)
+    stolen = service.subscribe(anna)
+    saved = anna.data_dir / "push.json"
+    assert saved.stat().st_mode & 0o777 == 0o600
+
+    service.status = 503
+    bert.say("the password is swordfish", "@anna")
+    lab.wait_for(lambda: "status 503" in phone.request("push")["ok"]["error"])
+    anna.kill()
+    service.status = None
+    anna.restart()
+    lab.wait_for_each([phone, stolen], lambda each: bodies(each) == ["New message"])
+
+    anna.stop()
+    backup = shutil.copytree(anna.data_dir, lab.home / "backup")
+    anna.restart()
+    anna.request("revoke_session", session=stolen.session)
+    assert stolen.endpoint not in saved.read_text()
+    anna.say("this follows the revocation")
+    lab.wait_for(lambda: bert.texts() and bert.entries() >= anna.entries())
+    anna.stop()
+    shutil.rmtree(anna.data_dir)
+    shutil.copytree(backup, anna.data_dir)
+
+    bert.say("@anna after the restore")
+    anna.restart()
+    lab.wait_for(lambda: "@anna after the restore" in bodies(phone))
+    lab.wait_for(lambda: stolen.endpoint not in saved.read_text())
+    assert bodies(stolen) == ["New message"]
