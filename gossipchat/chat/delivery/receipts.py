@@ -113,6 +113,7 @@ class Receipts:
         """The keys in ``_members`` by name, except for the local one."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
         self._reports_to = lru_cache(maxsize=256)(self._is_counted)
+        self._count_absent = lru_cache(maxsize=1)(self._count_absent_people)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
         self.pending_requests: dict[Hashable, Tally] = {}
         self._unreported: dict[AuthorKey, FeedId] = {}
@@ -153,7 +154,7 @@ class Receipts:
             if key != self._local_key and not self._state.people.is_admitted(key):
                 self._unindex(key)
                 del self._members[key]
-                self._clear_caches()
+        self._clear_caches()
 
     def _unindex(self, key: AuthorKey) -> None:
         """Remove a key from ``_keys_by_name``, if it is listed there."""
@@ -374,6 +375,23 @@ class Receipts:
     def _clear_caches(self) -> None:
         self._counted.cache_clear()
         self._reports_to.cache_clear()
+        self._count_absent.cache_clear()
+
+    def _count_absent_people(self) -> int:
+        """
+        Count the people who have stopped all of their nodes, in a team with a server.
+
+        A message that only the server has is still waiting for them, and must not be
+        shown as delivered.
+        """
+        roster = self._state.people.roster
+        if roster is None or not roster.servers:
+            return 0
+        return sum(
+            all(proof.device not in self._members for proof in person.devices)
+            for person in roster.people.values()
+            if person.primary is not None and not person.is_server
+        )
 
     def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
         """
@@ -427,8 +445,11 @@ class Receipts:
         have = filter(tally.has.get, counted)
         names = [self._members[key].name for key in have if key in self._members]
         if tally.room is None:
+            absent = self._count_absent()
             return Receipt(
-                have=tuple(names), of=len(counted), members=len(self._members)
+                have=tuple(names),
+                of=len(counted) + absent,
+                members=len(self._members) + absent,
             )
         return Receipt(
             have=tuple(sorted(names)),

@@ -38,6 +38,7 @@ class RoomAccess:
 
     def require_account(self, person: PersonId) -> AccountId:
         """Return a person's account on this node, or raise RefusedError."""
+        self._state.people.require_person(person)
         account = self._state.people.local_account(person)
         if account is None:
             nick = self._state.people.get(person).nick

@@ -1,5 +1,6 @@
 """Determine how devices get into a running member's cluster."""
 
+from gossipchat.errors import RefusedError
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.team.admission_mode import AdmissionMode
 
@@ -14,3 +15,12 @@ def admission_mode_of(member: RunningMember) -> AdmissionMode:
     if member.knows_other_members():
         return AdmissionMode.SHARED_KEY
     return AdmissionMode.ALONE
+
+
+def refuse_on_new_server(member: RunningMember) -> None:
+    """Raise ``RefusedError`` if a member is a server that is not in a team yet."""
+    if member.settings.server and member.peer.team is None:
+        raise RefusedError(
+            "this node is a server; create the team on your own computer, and run"
+            " `gossipchat server add` there with the code that the server printed"
+        )

@@ -62,7 +62,7 @@ from gossipchat.node.datadir.starting_point import (
 from gossipchat.node.datadir.team_files import write_team
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.runtime.member import RunningMember
-from gossipchat.node.team.admission import admission_mode_of
+from gossipchat.node.team.admission import admission_mode_of, refuse_on_new_server
 from gossipchat.node.team.join_client import JoinClient
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode, fingerprint_of
@@ -176,6 +176,7 @@ class Enrollment:
             The team's name.
         """
         node = self._node
+        refuse_on_new_server(node)
         if admission_mode_of(node) is AdmissionMode.SHARED_KEY:
             raise RefusedError(SHARED_KEY_CLUSTER)
         if admission_mode_of(node) is AdmissionMode.TEAM:
@@ -369,6 +370,7 @@ class Enrollment:
         return self._is_removed() or len(self._node.team.roster.devices) == 1
 
     def _require_free_to_join(self, code: JoinCode, *, may_leave: bool) -> None:
+        refuse_on_new_server(self._node)
         mode = admission_mode_of(self._node)
         if mode is AdmissionMode.ALONE:
             return

@@ -35,7 +35,7 @@ from gossipchat.node.config.settings import TEAM_DIRECTORY, is_loopback
 from gossipchat.node.datadir.data_dir import write_json
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.runtime.member import RunningMember
-from gossipchat.node.team.admission import admission_mode_of
+from gossipchat.node.team.admission import admission_mode_of, refuse_on_new_server
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.events import AddStatementsRequest
 from gossipchat.team.inviter import Inviter, IssuedInvite
@@ -146,6 +146,7 @@ class InviteManager:
             RefusedError: This device cannot invite.
             StoreError: The invite cannot be saved.
         """
+        refuse_on_new_server(self._member)
         mode = admission_mode_of(self._member)
         if mode is AdmissionMode.ALONE:
             raise NoTeamError("this node is not in a team yet; create one first")

@@ -1,5 +1,9 @@
 """Add, use, lose and replace a team's server, with real processes."""
 
+import os
+import re
+import shutil
+import socket
 from pathlib import Path
 from random import Random
 
@@ -8,8 +12,27 @@ from msgspec.structs import replace
 
 from gossipchat.client.files import upload_file
 from gossipchat.errors import RefusedError
+from gossipchat.net.joins import JOIN_MARKER
 from gossipchat.team.join_code import JoinCode
-from testbed.lab import Lab, NodeProcess
+from gossipchat.team.join_messages import (
+    DenialReason,
+    JoinApproval,
+    JoinDenial,
+    JoinExchange,
+    JoinOffer,
+    ServerApproval,
+    ServerResponse,
+)
+from gossipchat.types import AuthorKey
+from gossipchat.wire.frames import (
+    MAX_EVIDENCE_BYTES,
+    MAX_FRAME_BYTES,
+    InviteQuery,
+    InviteReply,
+    encode_frame,
+    take_frame,
+)
+from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
 from testbed.lab.invites import found_team
 from testbed.lab.nat import NatLab
 from testbed.lab.remote_team import deliver, wait_for_message
@@ -35,7 +58,7 @@ def test_team_behind_nat_adds_a_server_and_survives_its_loss(internet: NatLab) -
     cleo = team.cleo
 
     check_server_is_not_a_person(team)
-    restart_without_options(team.server)
+    restore_and_start_without_options(team.server)
     exchange_without_meeting(anna, cleo, team.server)
 
     # The server is destroyed, and the office keeps chatting.
@@ -59,8 +82,12 @@ def test_team_behind_nat_adds_a_server_and_survives_its_loss(internet: NatLab) -
 
     # For a replacement without a domain, she needs its address.
     second.destroy()
-    third = start_server(internet, "hub3")
+    third = start_server(internet, "hub3", "--name=hub2")
     add_server(anna, third)
+    ambiguous = anna.run_in_process("server", "remove", "hub2").stderr
+    (offline,) = re.findall(r"(hub2~\w+) \(offline\)", ambiguous)
+    anna.run_json("server", "remove", offline)
+    assert [row["online"] for row in anna.run_json("server", "list")] == [True]
     missed = anna.say("the new address is on the wiki")
     cleo.run_json("join", internet.host_of("hub3"))
     wait_for_message([cleo], missed)
@@ -78,15 +105,23 @@ def check_server_is_not_a_person(team: TeamWithServer) -> None:
         assert nicks == ["anna", "cleo"]
     assert "no user named hub" in cleo.run_in_process("say", "@hub", "hi").stderr
     assert "is a server" in team.server.run_in_process("say", "lobby", "hi").stderr
+    with pytest.raises(RefusedError, match="is a server"):
+        team.server.request("create_room", room="secret", private=True)
+    wait_for_message(
+        [cleo], team.server.request("say", room="lobby", text="up", nick="bot")["id"]
+    )
 
     recovery_key = (team.anna.data_dir / "recovery-key.txt").read_bytes().split()[-1]
     files = filter(Path.is_file, team.server.data_dir.rglob("*"))
     assert not any(recovery_key in path.read_bytes() for path in files)
 
 
-def restart_without_options(server: ServerProcess) -> None:
+def restore_and_start_without_options(server: ServerProcess) -> None:
     before = server.stream("servers")
     assert server.stop() == 0
+    backup = shutil.copytree(server.data_dir, server.lab.home / "backup")
+    shutil.rmtree(server.data_dir)
+    backup.rename(server.data_dir)
     server.options = ()
     server.start()
     assert server.status()["name"] == "hub"
@@ -113,6 +148,8 @@ def exchange_without_meeting(
         lambda: anna.request("fetch_file", target=file_id)["copies"] == 1,
         "the server has the file",
     )
+    receipt = anna.request("receipt", target=file_id)
+    assert (sorted(receipt["have"]), receipt["of"]) == (["anna", "hub"], 3)
     anna.stop()
 
     cleo.start()
@@ -147,7 +184,10 @@ def test_bad_server_codes_are_explained_and_change_nothing(lab: Lab) -> None:
     assert_refused(anna, replace(parsed, secret=bytes(16)).format(), "no longer valid")
     assert_refused(anna, replace(parsed, inviter=bytes(16)).format(), "is not the one")
     assert_refused(anna, replace(parsed, addresses=(unused_port,)).format(), "firewall")
+    assert "this node is a server" in server.run_in_process("invite").stderr
     assert_refused(bert, code, "only the team's owner and admins")
+
+    assert send_large_forged_approval(parsed) == JoinDenial(reason=DenialReason.INVALID)
 
     with server.restarting():
         added = paste_server_code(anna, code)
@@ -167,3 +207,25 @@ def test_bad_server_codes_are_explained_and_change_nothing(lab: Lab) -> None:
     misplaced = lab.run("gossipchat", "server", "run", f"--data={anna.data_dir}")
     assert misplaced.returncode == 1
     assert "belongs to a person's device" in misplaced.stderr
+
+
+def send_large_forged_approval(code: JoinCode) -> ServerResponse:
+    """Return a server's response to as much evidence as an old team can have."""
+    offer = JoinOffer(
+        recovery_public_key=AuthorKey(bytes(32)),
+        team_name="",
+        person=None,
+        inviter_handle="",
+    )
+    approval = JoinApproval(
+        statements=(bytes(MAX_EVIDENCE_BYTES),), handle="", addresses=()
+    )
+    exchange = JoinExchange(code, os.urandom)
+    payload = exchange.encrypt(ServerApproval(offer=offer, approval=approval))
+    query = InviteQuery(inviter=code.inviter, payload=payload)
+    with socket.create_connection(code.addresses[0], DEFAULT_TIMEOUT) as connection:
+        connection.sendall(JOIN_MARKER + encode_frame(query))
+        with connection.makefile("rb") as stream:
+            reply = take_frame(bytearray(stream.read()), MAX_FRAME_BYTES)
+    assert isinstance(reply, InviteReply)
+    return exchange.decrypt_from_server(reply.payload)

@@ -159,7 +159,7 @@ function SetupBanners() {
     ${
       canInvite.value &&
       hasMembers.value &&
-      devices.value.length === 1 &&
+      devices.value.filter(({ isServer }) => !isServer).length === 1 &&
       html`<${Banner} icon="people" isInfo actions=${action("Invite someone", inviteSomeone)}>
       <b>Your team is ready.</b> You’re the only one here so far.
     <//>`
