@@ -258,6 +258,20 @@ def _decode_join(data: bytes, request: bytes, code: bytes, reply_key: bytes) -> 
     return [message, exchange.decrypt(data)]
 
 
+def _decode_server_join(
+    data: bytes, request: bytes, code: bytes, reply_key: bytes
+) -> object:
+    """Decrypt a request as a new server does, and the response as the admin."""
+    parsed = JoinCode.parse_server_code(code.decode())
+    server = AuthorKey(parsed.inviter)
+    message = EncryptedJoinRequest.parse(request).decrypt_as_server(
+        parsed.secret, server
+    )
+    exchange = JoinExchange(parsed, random_bytes=lambda size: reply_key)
+    exchange.encrypt(message)
+    return [message, exchange.decrypt_from_server(data)]
+
+
 DECODERS: dict[str, Callable[..., object]] = {
     "packet": _decode_packet,
     "stream": _decode_stream,
@@ -271,6 +285,7 @@ DECODERS: dict[str, Callable[..., object]] = {
     "cluster-key": _decode_cluster_key,
     "invite-code": _decode_invite_code,
     "join": _decode_join,
+    "server-join": _decode_server_join,
 }
 
 
@@ -296,12 +311,15 @@ TYPES: dict[str, set[str]] = {
     "frame": _names(frames.Frame),
     "hello-mac": {"HelloMac"},
     "transfer": _names(TransferMessage),
-    "batch": _members(EntryKind) | _names(bodies.SendableBody) | {"Attachment"},
+    "batch": _members(EntryKind)
+    | _names(bodies.SendableBody)
+    | {"Attachment", "ServerProfile"},
     "plaintext": _members(ItemKind)
     | {"MessagePayload", "RoomSnapshot", "SharedRoomKeys"},
     "statement": _names(get_type_hints(RosterStatement)["body"]),
     "cluster-key": {"ClusterKey"},
     "invite-code": {"JoinCode"},
     "join": _names(JoinerMessage, InviterMessage),
+    "server-join": {"ServerOffer", "JoinApplication", "ServerApproval", "ServerJoined"},
 }
 """The types of message that each format can carry. Each of them needs a capture."""

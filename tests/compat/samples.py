@@ -9,15 +9,22 @@ from msgspec.structs import replace
 from gossipchat.chat.model.entries import BroadcastPayload, EntryKind, Revocation
 from gossipchat.files import messages as files
 from gossipchat.files.reference import FileRef
+from gossipchat.identity.person import PersonKind
+from gossipchat.identity.roster.statements import public_key_of
+from gossipchat.identity.statements import NameStatement, ServerProfile
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.net.connections import team_key
 from gossipchat.net.discovery import Beacon
+from gossipchat.team import join_messages
+from gossipchat.team.join_code import JoinCode, fingerprint_of
+from gossipchat.team.joiner import apply_to_join
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire import datagrams, frames, memberlist
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import encode_stream
+from testbed.simulator.encryption import encryption_key_for
 from tests.compat.captures import Capture
 
 # Fields have different values, so that a test notices if two of them change places.
@@ -127,3 +134,50 @@ def build_samples() -> Iterator[Capture]:
     body = msgpack.encode(Revocation(ids=("0123456789ab",)))
     revocation = replace(entry, kind=EntryKind.REVOCATION, body=body)
     yield Capture.of("batch", author.compose([revocation]).encoded)
+
+    profile = ServerProfile(
+        address="example.com:7946", web_url="https://example.com/", warnings=("late",)
+    )
+    name = NameStatement(number=1, handle="hub", kind=PersonKind.SERVER, server=profile)
+    announcement = replace(entry, kind=EntryKind.PERSON, body=name.encode())
+    yield Capture.of("batch", author.compose([announcement]).encoded)
+    yield from _server_join()
+
+
+def _server_join() -> Iterator[Capture]:
+    """Encode both round trips with which an admin adds a server."""
+    key = Ed25519PrivateKey.from_private_bytes(2 * KEY)
+    code = JoinCode(
+        inviter=fingerprint_of(public_key_of(key)),
+        secret=KEY,
+        addresses=(ADDRESS,),
+        is_for_server=True,
+    )
+    offer = join_messages.JoinOffer(
+        recovery_public_key=ANNA, team_name="Lab", person=None, inviter_handle=""
+    )
+    application = apply_to_join(
+        offer, key, encryption_key_for(key), "hub", b"header", is_server=True
+    )
+    approval = join_messages.JoinApproval(
+        statements=(b"grant",), handle="", addresses=()
+    )
+
+    def capture(
+        message: join_messages.ServerRequest, response: join_messages.ServerResponse
+    ) -> Capture:
+        request = join_messages.JoinExchange(code, lambda size: BERT).encrypt(message)
+        data = join_messages.EncryptedJoinRequest.parse(request).respond(response, key)
+        return Capture.of(
+            "server-join",
+            data,
+            request=request,
+            code=code.format().encode(),
+            reply_key=BERT,
+        )
+
+    yield capture(join_messages.ServerOffer(offer=offer), application)
+    yield capture(
+        join_messages.ServerApproval(offer=offer, approval=approval),
+        join_messages.ServerJoined(),
+    )

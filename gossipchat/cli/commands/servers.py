@@ -45,7 +45,7 @@ def run_server(node_options: tuple[str, ...]) -> None:
 @pass_session
 def add_server(session: NodeSession) -> None:
     """
-    Add a server to your team, with the code that it printed.
+    Add a server with the code that it printed.
 
     The code is read from standard input. This node connects to the server, so it can be
     behind NAT. From then on, new invite codes work from anywhere. Only the owner and

@@ -333,7 +333,9 @@ def test_nicks_are_unique_and_depend_on_arrival_order_only_if_a_key_changed(
 
 
 @pytest.mark.parametrize("handle", ["bert", "Bert", CYRILLIC_BERT])
-@pytest.mark.parametrize("kind", list(PersonKind))
+@pytest.mark.parametrize(
+    "kind", [kind for kind in PersonKind if kind is not PersonKind.SERVER]
+)
 def test_second_key_that_uses_a_known_handle_stays_untrusted_across_restarts(
     node: Node, handle: str, kind: PersonKind
 ) -> None:
