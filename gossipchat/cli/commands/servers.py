@@ -65,7 +65,11 @@ def add_server(session: NodeSession) -> None:
 @command(SERVER, "list", example="gossipchat server list")
 @pass_session
 def list_servers(session: NodeSession) -> None:
-    """List your team's servers. Admins also see their warnings."""
+    """
+    List your team's servers.
+
+    Admins also see the servers' warnings.
+    """
     session.print_table(schema.ServersRequest(), _servers_table)
 
 
