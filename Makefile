@@ -183,7 +183,7 @@ clean:
 
 # Install the same versions of the dependencies that the tests run with.
 .venv/installed: .venv/made setup.py pyproject.toml gossipchat/VERSION tools/requirements/test.txt
-	$(BIN)/python -m pip install -q -c tools/requirements/test.txt -e .
+	$(BIN)/python -m pip install -q -c tools/requirements/test.txt -e '.[server]'
 	$(BIN)/python -m pip install -q -c tools/requirements/test.txt --only-binary :all: google-re2 \
 		|| echo "google-re2 has no wheel for this system: query filters will be limited."
 	@touch $@

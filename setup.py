@@ -81,6 +81,9 @@ setup(
         # google-re2 has no wheel for musl, where compiling it would fail the install,
         # and no environment marker tells musl from glibc. It is therefore optional.
         "serf": ["google-re2>=1.1.20251105"],
+        # Only a server gets a certificate. acme brings in requests and its
+        # dependencies.
+        "server": ["acme>=5.12"],
     },
     entry_points={"console_scripts": ["gossipchat=gossipchat.cli.main:main"]},
     classifiers=[

@@ -91,8 +91,6 @@ SERVER_OPTIONS = tuple(
 )
 """The options that a server saves in the data directory."""
 
-SERVER_DEFAULTS = {"listen": ALL_INTERFACES, "reachable": "yes", "irc": "none"}
-
 OPPOSITE_OPTIONS = (("no-certificate", "accept-terms"),)
 """A flag cannot be turned off, so one of a pair makes a server forget the other."""
 
@@ -363,7 +361,7 @@ def build_settings(
     if options.get("server") is True:
         given = {**saved, **command_line}
         server_options = {name: given[name] for name in SERVER_OPTIONS if name in given}
-        options = SERVER_DEFAULTS | options
+        options = _server_defaults() | options
 
     is_overridden = bool(os.environ.get(DATA_DIR_ENV_VAR))
     values: dict[str, Any] = {
@@ -418,9 +416,14 @@ def _make_chat_frontends(
     if settings.web != "none":
         from gossipchat.frontends.web.server import WebFrontend
 
-        yield WebFrontend(
+        web = WebFrontend(
             node, settings.web, settings.data, reactor, public_url=settings.web_url
         )
+        yield web
+        if settings.wants_certificate:
+            from gossipchat.frontends.web.certificates.service import CertificateService
+
+            yield CertificateService(service.member, web)
 
 
 def _make_common_frontends(api: LocalApi) -> Iterator[IService]:
@@ -486,6 +489,14 @@ def _check_config(config: dict[str, Any], path: Path) -> dict[str, Any]:
     if not all(isinstance(value, str) for value in config.get("tag", {}).values()):
         raise UsageError("tag values must be strings in quotes")
     return config
+
+
+def _server_defaults() -> dict[str, Any]:
+    # The import is deferred so that --help and usage errors are fast.
+    from gossipchat.net.addresses import is_ipv6_only
+
+    listen = "[::]" if is_ipv6_only() else ALL_INTERFACES
+    return {"listen": listen, "reachable": "yes", "irc": "none"}
 
 
 def _split_irc_table(

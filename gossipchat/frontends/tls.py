@@ -22,15 +22,31 @@ def load_tls_options(path: Path) -> CertificateOptions:
     """
     if not path.exists():
         replace_file(path, _generate_self_signed_pem(), sync=True)
-    pem = path.read_bytes()
+    return parse_tls_options(path.read_bytes())
+
+
+def parse_tls_options(pem: bytes) -> CertificateOptions:
+    """
+    Parse a private key, its certificate and any intermediates.
+
+    Raises:
+        ValueError, OpenSSL.crypto.Error, OpenSSL.SSL.Error: The content is invalid.
+    """
     certificate = PrivateCertificate.loadPEM(pem)
     intermediates = x509.load_pem_x509_certificates(pem)[1:]
-    return CertificateOptions(
+    options = CertificateOptions(
         privateKey=certificate.privateKey.original,
         certificate=certificate.original,
         extraCertChain=list(map(X509.from_cryptography, intermediates)),
         acceptableProtocols=list(APPLICATION_PROTOCOLS),
     )
+    options.getContext()  # Report a key that does not match its certificate now.
+    return options
+
+
+def generate_key_pem() -> bytes:
+    """Generate a private key that every browser and authority accepts."""
+    return _to_pem(ec.generate_private_key(ec.SECP256R1()))
 
 
 def _generate_self_signed_pem() -> bytes:
@@ -52,9 +68,12 @@ def _generate_self_signed_pem() -> bytes:
         .add_extension(usage, critical=False)
         .sign(key, hashes.SHA256())
     )
-    key_pem = key.private_bytes(
+    return _to_pem(key) + certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def _to_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+    return key.private_bytes(
         encoding=serialization.Encoding.PEM,
         format=serialization.PrivateFormat.PKCS8,
         encryption_algorithm=serialization.NoEncryption(),
     )
-    return key_pem + certificate.public_bytes(serialization.Encoding.PEM)

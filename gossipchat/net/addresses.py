@@ -7,7 +7,6 @@ import struct
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from threading import Thread
 
 import ifaddr
 from msgspec import Struct
@@ -15,6 +14,7 @@ from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.interfaces import IReactorFromThreads
 
 from gossipchat.errors import AddressUnavailableError, UsageError
+from gossipchat.net.daemon_thread import call_in_daemon_thread
 from gossipchat.types import Address
 
 DOCUMENTATION_ADDRESSES = {4: "192.0.2.1", 6: "2001:db8::1"}
@@ -95,24 +95,16 @@ def resolve(
     """
     Resolve a host name without blocking the reactor. See ``resolve_blocking``.
 
-    A lookup can take 30 seconds or more if the DNS server does not respond, and it
-    cannot be canceled. In the reactor's thread pool, such lookups would starve other
-    work and delay shutdown, so each one gets its own daemon thread. To keep the number
-    of threads bounded, wait for the result before resolving the same name again.
+    A lookup can take 30 seconds or more if the DNS server does not respond, so each one
+    gets its own thread. To keep the number of threads bounded, wait for the result
+    before resolving the same name again.
     """
     if canonical_ip(host):
         return execute(resolve_blocking, host, port)
-    result: Deferred[tuple[Address, ...]] = Deferred()
-
-    def look_up() -> None:
-        lookup = execute(resolve_blocking, host, port)
-        reactor.callFromThread(lookup.chainDeferred, result)
-
     try:
-        Thread(target=look_up, name="dns-lookup", daemon=True).start()
+        return call_in_daemon_thread(reactor, resolve_blocking, host, port)
     except RuntimeError:
         return fail(UsageError(f"cannot resolve {host!r}: unable to start a thread"))
-    return result
 
 
 def resolve_blocking(host: str, port: int) -> tuple[Address, ...]:

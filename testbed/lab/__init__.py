@@ -12,6 +12,7 @@ This package exports the most commonly used names. Import the rest from these mo
 - ``irc_clients``: runs third-party IRC clients.
 - ``namespaces``: runs nodes in network namespaces that can be partitioned.
 - ``nat``: puts those namespaces behind home routers.
+- ``pebble``: runs a certificate authority.
 - ``processes``: inspects processes and skews their clocks.
 - ``push``: a stand-in for a browser vendor's push service.
 - ``serf``: runs Serf agents.

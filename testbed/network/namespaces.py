@@ -270,11 +270,11 @@ def create_namespace(name: str) -> None:
     ip("-n", name, "link", "set", "lo", "up")
 
 
-def connect_in(namespace: str, port: int, timeout: float) -> socket.socket:
-    """Open a TCP connection to a port on a namespace's loopback interface."""
-    return call_in(
-        namespace, lambda: socket.create_connection(("127.0.0.1", port), timeout)
-    )
+def connect_in(
+    namespace: str, port: int, timeout: float, host: str = "127.0.0.1"
+) -> socket.socket:
+    """Open a TCP connection from a namespace, by default to its loopback interface."""
+    return call_in(namespace, lambda: socket.create_connection((host, port), timeout))
 
 
 _T = TypeVar("_T")

@@ -18,7 +18,7 @@ from gossipchat.client.formatting import escape_controls, format_table
 @command(
     SERVER,
     "run",
-    example="gossipchat server run --domain chat.example.com",
+    example="gossipchat server run --domain chat.example.com --accept-terms",
     cls=NodeOptionsCommand,
 )
 @node_options_argument
@@ -29,6 +29,9 @@ def run_server(node_options: tuple[str, ...]) -> None:
     A server relays for people behind NAT, and holds messages and files while their
     computers are off. It is not a person: it has no nick and no role, and cannot read
     direct messages or private rooms. Open port 7946 for TCP and UDP in its firewall.
+
+    For phones, the server gets a certificate from Let's Encrypt and renews it, if you
+    pass --accept-terms and open TCP ports 80 and 443.
 
     Until it has joined a team, the server prints a code that works once. An admin
     pastes it into `gossipchat server add`, or into "Add a server" in the web UI.

@@ -116,6 +116,7 @@ class WebFrontend(Service):
         self._port: IListeningPort | None = None
         self._lan_port: IListeningPort | None = None
         self._default_url = ""
+        self._is_certified = False
         self.is_fixed = False
         self.factory = BrowserFactory(
             self._load_site, ConnectionSlots(WEB_LIMITS, reactor)
@@ -188,9 +189,26 @@ class WebFrontend(Service):
     def fingerprint(self) -> str:
         """The SHA-256 hash of the web UI's self-signed TLS certificate, if in use."""
         certificate = None if self.factory.tls is None else self.factory.tls.certificate
-        if certificate is None or self._public_url or not self.is_open:
+        is_self_signed = not (self._public_url or self._is_certified)
+        if certificate is None or not is_self_signed or not self.is_open:
             return ""
         return certificate.digest("sha256").decode()
+
+    def use_certificate(self, name: str, tls: CertificateOptions | None) -> None:
+        """
+        Serve the web UI under a public name. Open connections are not affected.
+
+        Args:
+            name: The domain or IP address for sign-in links.
+            tls: An authority's certificate for that name, or None if there is none yet.
+        """
+        if self._port is None or (tls is None and self.factory.tls is None):
+            return
+        address: Any = self._port.getHost()
+        self._default_url = _url("https", name, address.port)
+        self._node.web_url = self._default_url
+        self._is_certified = tls is not None
+        self.factory.tls = tls or _load_certificate(self._data_dir / CERTIFICATE_FILE)
 
     def open(self) -> None:
         """
@@ -457,14 +475,12 @@ def _load_certificate(path: Path) -> CertificateOptions:
     from gossipchat.frontends.tls import load_tls_options
 
     try:
-        options = load_tls_options(path)
-        options.getContext()  # Report a key that does not match its certificate now.
+        return load_tls_options(path)
     except (OSError, ValueError, crypto.Error, SSL.Error) as exc:
         raise RefusedError(
             f"cannot load the web UI's certificate {path}: {exc}; it must contain a"
             " private key and a certificate, or delete it to get a self-signed one"
         ) from None
-    return options
 
 
 def _address_for_others(listen_host: str) -> str:
@@ -479,4 +495,6 @@ def _address_for_others(listen_host: str) -> str:
 
 def _url(scheme: str, host: str, port: int) -> str:
     bracketed = f"[{host}]" if ":" in host else host
+    if (scheme, port) == ("https", 443):
+        return f"https://{bracketed}/"
     return f"{scheme}://{bracketed}:{port}/"

@@ -5,9 +5,11 @@ Each option is a field of ``NodeSettings``. The command line, ``--help``, the ke
 the configuration file and the reference page are all derived from those fields.
 """
 
+import ipaddress
 import os
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
@@ -19,6 +21,8 @@ from gossipchat.types import split_host_port
 DEFAULT_RPC_PORT = 7373
 
 WEB_URL = re.compile(r"https://(?P<host>[\w.:\[\]-]+)(?P<path>/[\w./~-]*)?", re.ASCII)
+
+DOMAIN_NAME = re.compile(r"([a-z0-9][a-z0-9-]*\.)*[a-z][a-z0-9-]*")
 
 HostPort = tuple[str, int]
 """A host name or IP address, and a port."""
@@ -149,6 +153,28 @@ def parse_web_url(name: str, text: str) -> str:
     # Browsers normalize their Origin header in the same way.
     host = match["host"].lower().removesuffix(":443")
     return f"https://{host}{(match['path'] or '').rstrip('/')}/"
+
+
+def parse_domain(name: str, text: str) -> str:
+    """Normalize a DNS name or an IP address to the form that a certificate has."""
+    with suppress(ValueError):
+        return str(ipaddress.ip_address(text))
+    domain = text.lower().removesuffix(".")
+    if not DOMAIN_NAME.fullmatch(domain):
+        raise UsageError(
+            f"--{name} {text}: expected a name such as chat.example.com, without a"
+            " scheme or a port; write an international name in its xn-- form"
+        )
+    return domain
+
+
+def parse_https_url(name: str, text: str) -> str:
+    """Accept an HTTPS address as it is written."""
+    if not WEB_URL.fullmatch(text):
+        raise UsageError(
+            f"--{name} {text}: expected an address such as https://HOST/dir"
+        )
+    return text
 
 
 def parse_proxy(name: str, text: str) -> ProxyConfig | None:

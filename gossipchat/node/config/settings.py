@@ -23,7 +23,9 @@ from gossipchat.node.config.options import (
     NodeOption,
     OptionGroup,
     parse_address,
+    parse_domain,
     parse_endpoint,
+    parse_https_url,
     parse_pair,
     parse_path,
     parse_proxy,
@@ -38,6 +40,8 @@ from gossipchat.types import DEFAULT_PORT, escape_invisible, log_level
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
+
+LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
 SAVED_OPTIONS_FILE = "options.json"
 """The file in the data directory where a server, or creating or joining a team, saves
@@ -376,8 +380,32 @@ class NodeSettings:
         metadata=NodeOption(
             "domain",
             OptionGroup.SERVER,
-            help="The server's DNS name.",
+            help="The server's DNS name, for its links and its"
+            " [certificate](../how-to/get-a-certificate.md).",
             argument="NAME",
+            parse=parse_domain,
+            default="none, so that the advertised IP address is used",
+        ).as_metadata(),
+    )
+    accept_terms: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "accept-terms",
+            OptionGroup.SERVER,
+            help="Agree to the certificate authority's terms of service. Without this,"
+            " the server requests no certificate.",
+        ).as_metadata(),
+    )
+    acme_directory: str = field(
+        default=LETS_ENCRYPT,
+        metadata=NodeOption(
+            "acme-directory",
+            OptionGroup.SERVER,
+            help="The ACME directory of the certificate authority. If this host does"
+            " not trust its HTTPS certificate, set `$REQUESTS_CA_BUNDLE`.",
+            argument="URL",
+            parse=parse_https_url,
+            default="that of Let's Encrypt",
         ).as_metadata(),
     )
     no_certificate: bool = field(
@@ -385,7 +413,9 @@ class NodeSettings:
         metadata=NodeOption(
             "no-certificate",
             OptionGroup.SERVER,
-            help="Do not request a certificate.",
+            help="Do not request a certificate, and do not warn about that. The web UI"
+            " then uses `web.pem` in the data directory, which is self-signed unless"
+            " you replace it.",
         ).as_metadata(),
     )
     no_chat: bool = field(
@@ -613,6 +643,13 @@ class NodeSettings:
         return self.discover
 
     @property
+    def wants_certificate(self) -> bool:
+        """Whether the node is a server whose web UI should get its own certificate."""
+        has_other_tls = self.web_url or (self.web or "").startswith("ssl:")
+        is_declined = self.no_certificate or self.web == "none" or has_other_tls
+        return self.server and not is_declined
+
+    @property
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
         is_team = self.data_dir and is_in_team(self.data_dir)
@@ -629,10 +666,21 @@ class NodeSettings:
             "--web": self.web not in (None, "none"),
             **{f"[{table}]": self.overrides.get(table) for table in CHAT_TABLES},
         }
+        acme = {
+            "--accept-terms": self.accept_terms,
+            "--acme-directory": self.acme_directory != LETS_ENCRYPT,
+        }
+        server = {"--domain": self.domain, "--no-certificate": self.no_certificate}
         rules: list[tuple[str, bool, Mapping[str, object]]] = [
             ("with --no-chat", self.no_chat, {**chat, **irc, **web}),
             ("with --irc none", self.irc == "none", irc),
             ("with --web none", self.web == "none", web),
+            ("except on a server", not self.server, {**server, **acme}),
+            (
+                "with --no-certificate, --web-url, --web none or --web ssl:",
+                self.server and not self.wants_certificate,
+                acme,
+            ),
             ("without --rpc-addr", not self.rpc_addr, {"--rpc-auth": self.rpc_auth}),
         ]
         return [

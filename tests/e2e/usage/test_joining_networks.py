@@ -5,6 +5,7 @@ import pytest
 from testbed.lab import NodeProcess
 from testbed.lab.invites import found_team, invite, start_alone
 from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.servers import add_server, start_server
 from testbed.network.interfaces import HOST_INTERFACE, ip
 from testbed.network.packet_filter import nft
 
@@ -40,11 +41,13 @@ def test_hosts_with_only_ipv6_form_a_team_and_an_ipv4_host_is_told_why_it_cannot
 ) -> None:
     set_address(wired, "anna", "2001:db8:5::1/64", "nodad")
     set_address(wired, "bert", "2001:db8:5::2/64", "nodad")
+    set_address(wired, "hub", "2001:db8:5::3/64", "nodad")
 
     anna = found_team(wired, "anna")
     bert = invite(anna, "bert")
 
     assert_can_chat(anna, bert)
+    add_server(anna, start_server(wired, "hub"))
     problem = first_problem(start_alone(wired, "cleo"), anna.request("invite")["code"])
     assert problem.startswith("The code has only IPv6 addresses")
 

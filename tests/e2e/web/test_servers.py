@@ -26,6 +26,7 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         click(ui, "Add server")
         ui.wait_for_text("Added the server hub")
 
+        ui.wait_for_text("hub needs attention: port 443 is in use", ".server-banner")
         activate(ui, "Connected 2 of 2 devices")
         ui.wait_for_text("server", ".device-table .owner + .dim")
         click(ui, "Lab", "Servers")

@@ -25,6 +25,8 @@ from gossipchat.tap import build_settings
             {"web": "none", "web-url": "https://example.com"},
             ["--web-url has no effect with --web none"],
         ),
+        ({"domain": "example.com"}, ["--domain has no effect except on a server"]),
+        ({"server": True, "domain": "example.com", "accept-terms": True}, []),
         ({"rpc-auth": "secret"}, ["--rpc-auth has no effect without --rpc-addr"]),
         ({"rpc-auth": "secret", "rpc-addr": "127.0.0.1", "nick": "anna"}, []),
     ],

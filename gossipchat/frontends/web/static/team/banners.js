@@ -41,7 +41,7 @@ export function TeamBanners() {
       <b>This device was removed from the team.</b> It can’t send or receive messages.
     <//>`;
   }
-  return html`<${PartitionBanner} /><${ClockBanner} /><${RosterReport} /><${AccountBanners} /><${SetupBanners} />`;
+  return html`<${PartitionBanner} /><${ClockBanner} /><${ServerBanner} /><${RosterReport} /><${AccountBanners} /><${SetupBanners} />`;
 }
 
 /** @param {{conversation: ConversationInfo}} props */
@@ -112,6 +112,19 @@ function ClockBanner() {
   if (!text || text === dismissed) return null;
   return html`<${Banner} icon="warning" class="clock-banner" actions=${action("Got it", () => setDismissed(text))}>
     <b>Clocks disagree.</b> ${safeName(text)}
+  <//>`;
+}
+
+/** Show an admin one of the servers' warnings, such as an expiring certificate, at a time. */
+function ServerBanner() {
+  const [dismissed, setDismissed] = useState(/** @type {string[]} */ ([]));
+  const [warning] = (team.value?.servers ?? [])
+    .flatMap(({ name, warnings }) => warnings.map((text) => ({ name, text })))
+    .filter(({ text }) => !dismissed.includes(text));
+  if (!warning) return null;
+  const dismiss = action("Got it", () => setDismissed([...dismissed, warning.text]));
+  return html`<${Banner} icon="warning" class="server-banner" actions=${dismiss}>
+    <b>The server <bdi>${safeName(warning.name)}</bdi> needs attention:</b> ${safeName(warning.text)}.
   <//>`;
 }
 

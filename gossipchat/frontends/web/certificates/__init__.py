@@ -1,0 +1,1 @@
+"""Obtain and renew a server's certificate through ACME (RFC 8555)."""
