@@ -57,6 +57,7 @@ from gossipchat.store.store import Store
 from gossipchat.team_peer import ROSTER_FOLLOWERS
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import SendDatagram
+from testbed.databases import create_database
 from testbed.simulator.encryption import encryption_key_for
 
 _NO_TRANSFERS = SimpleNamespace(buffers=MemoryCap[int]("transfer_buffers", 1))
@@ -314,6 +315,8 @@ class InlineStorage(ChatStorage):
         super().__init__(member.settings)
         self._reactor = member.reactor
         self.transfers = cast(Any, _NO_TRANSFERS)
+        if not path.exists():
+            create_database(path)
         self.store = InlineStore(path)
         self.stored = self.store.open(wall_ms, member.key)
 

@@ -9,7 +9,7 @@ import os
 import shlex
 import shutil
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
@@ -52,12 +52,19 @@ CHROMIUM_ARGUMENTS = (
     "--disable-features=InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,"
     "WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,PreloadTopChromeWebUI,"
     "SpareRendererForSitePerProcess,OptimizationHints,Translate,"
-    "AutofillServerCommunication",
+    "AutofillServerCommunication,BackForwardCache",
     "--disable-component-extensions-with-background-pages",
     "--disable-component-update",
     "--disable-extensions",
     "--disable-field-trial-config",
     "--disable-software-rasterizer",
+    # Pages live for seconds, which repays neither a process for each page and service,
+    # nor the optimizing compiler. This saves another fifth of the CPU time.
+    "--disable-site-isolation-trials",
+    "--process-per-site",
+    "--in-process-gpu",
+    "--enable-features=NetworkServiceInProcess2",
+    "--js-flags=--max-opt=1",
 )
 
 SKIP_WELCOME = """
@@ -67,11 +74,14 @@ SKIP_WELCOME = """
 
 DISABLE_SERVICE_WORKERS = "delete Navigator.prototype.serviceWorker"
 
+COLOR_RULES = ("color-contrast", "link-in-text-block")
+"""The rules of axe-core whose results depend on the theme."""
+
 RUN_AXE = """
-    const done = arguments[0];
+    const [rules, done] = arguments;
     const describe = ({ id, nodes }) =>
         nodes.map((node) => `${id} at ${node.target}: ${node.failureSummary}`);
-    axe.run({ resultTypes: ["violations"] }).then(
+    axe.run({ resultTypes: ["violations"], runOnly: rules ?? undefined }).then(
         ({ violations }) => done(violations.flatMap(describe)),
         (error) => done([String(error)]),
     );
@@ -267,14 +277,14 @@ class Browser:
             "Emulation.setTouchEmulationEnabled", {"enabled": False}
         )
 
-    def assert_accessible(self) -> None:
-        """Assert that axe-core finds no violations on the page as it is now."""
+    def assert_accessible(self, rules: Sequence[str] | None = None) -> None:
+        """Assert that axe-core finds no violations of the rules (by default, all)."""
         if not AXE_CORE.exists() and not os.environ.get("CI"):
             warnings.warn("accessibility not checked: run `npm ci`", stacklevel=1)
             return
         if not self.driver.execute_script("return 'axe' in window"):
             self.driver.execute_script(AXE_CORE.read_text("utf-8"))
-        violations = self.driver.execute_async_script(RUN_AXE)
+        violations = self.driver.execute_async_script(RUN_AXE, rules)
         assert not violations, "\n".join(violations)
 
     def assert_accessible_in_all_layouts(self) -> None:
@@ -282,7 +292,7 @@ class Browser:
         Run axe-core in the dark, phone and light layouts, and stay in the light one.
         """
         self.set_theme("dark")
-        self.assert_accessible()
+        self.assert_accessible(COLOR_RULES)
         self.set_theme("light")
         self.emulate_phone()
         self.assert_accessible()

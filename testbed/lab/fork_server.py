@@ -1,12 +1,12 @@
 """
-Fork nodes from an interpreter that has already imported their code.
+Fork nodes and commands from an interpreter that has already imported their code.
 
 Importing takes about a second of CPU time, which is most of what a node costs in a
 typical test. ``forking`` runs this file as a script, with a socket as its standard
-input. Each request carries two file descriptors: the node's log, and a pipe on which
-the node's process ID and, later, its exit status are reported.
+input. Each request carries four file descriptors: the child's standard streams, and a
+pipe on which its process ID and, later, its exit status are reported.
 
-A forked node runs twistd from the top level of this script, so it shuts down, runs its
+A child runs its program from the top level of this script, so it shuts down, runs its
 exit handlers and restarts itself like any other.
 """
 
@@ -19,31 +19,41 @@ import pkgutil
 import signal
 import socket
 import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 PRELOADED_PACKAGES = ("gossipchat.node", "gossipchat.api", "gossipchat.frontends")
 PRELOADED_MODULES = (
+    "gossipchat.cli.commands",
+    "gossipchat.cli.main",
     "gossipchat.tap",
     "twisted.internet.epollreactor",
     "twisted.scripts.twistd",
 )
 
+ENTRY_POINTS = {
+    "gossipchat": "gossipchat.cli.main:main",
+    "twistd": "twisted.scripts.twistd:run",
+}
+
 MAX_REQUEST_BYTES = 1 << 16
 
 
 def main() -> None:
-    """Serve requests until the socket is closed, and run twistd in each child."""
+    """Serve requests until the socket is closed, and run a program in each child."""
     preload()
     request = serve(socket.socket(fileno=os.dup(0)))
     if request is None:
         return
     sys.argv[:] = request["argv"]
     sys.orig_argv[:] = [sys.executable, *sys.argv]
-    importlib.import_module("twisted.scripts.twistd").run()
+    pkgutil.resolve_name(ENTRY_POINTS[Path(sys.argv[0]).name])()
 
 
 def preload() -> None:
-    """Import everything that a node is likely to need."""
+    """Import everything that a node or a command is likely to need."""
     for name in PRELOADED_MODULES:
         importlib.import_module(name)
     for name in PRELOADED_PACKAGES:
@@ -56,11 +66,11 @@ def preload() -> None:
 
 
 def serve(requests: socket.socket) -> dict[str, Any] | None:
-    """Return the request in each forked node, and None when the server should exit."""
+    """Return the request in each child, and None when the server should exit."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # Let the kernel reap the children.
     with requests:
         while True:
-            encoded, descriptors, _, _ = socket.recv_fds(requests, MAX_REQUEST_BYTES, 2)
+            encoded, descriptors, _, _ = socket.recv_fds(requests, MAX_REQUEST_BYTES, 4)
             if not encoded:
                 return None
             if os.fork() == 0:
@@ -69,11 +79,11 @@ def serve(requests: socket.socket) -> dict[str, Any] | None:
                 os.close(descriptor)
 
     request: dict[str, Any] = json.loads(encoded)
-    log, reports = descriptors
+    *streams, reports = descriptors
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     if pid := os.fork():
         report_exit(pid, reports)
-    enter_surroundings(request, log)
+    enter_surroundings(request, streams)
     # Tests may use the ID to find the node's namespace, so report it only now.
     os.write(reports, b"%d\n" % os.getpid())
     os.close(reports)
@@ -81,7 +91,7 @@ def serve(requests: socket.socket) -> dict[str, Any] | None:
 
 
 def report_exit(pid: int, reports: int) -> None:
-    """Wait for a node, report its exit status, and end this process."""
+    """Wait for a child, report its exit status, and end this process."""
     try:
         _, status = os.waitpid(pid, 0)
         os.write(reports, b"%d\n" % os.waitstatus_to_exitcode(status))
@@ -89,17 +99,16 @@ def report_exit(pid: int, reports: int) -> None:
         os._exit(0)
 
 
-def enter_surroundings(request: dict[str, Any], log: int) -> None:
-    """Give this process the files, environment and network of a newly started node."""
+def enter_surroundings(request: dict[str, Any], streams: Sequence[int]) -> None:
+    """Give this process the files, environment and network of a newly started one."""
     os.setsid()
-    null = os.open(os.devnull, os.O_RDONLY)
-    for source, target in ((null, 0), (log, 1), (log, 2)):
+    for target, source in enumerate(streams):
         os.dup2(source, target)
-    os.close(null)
-    os.close(log)
+        os.close(source)
     os.chdir(request["directory"])
     os.environ.clear()
     os.environ.update(request["environment"])
+    time.tzset()
     if request["namespace"]:
         libc = ctypes.CDLL(None, use_errno=True)
         with open(request["namespace"], "rb") as namespace:

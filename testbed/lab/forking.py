@@ -1,4 +1,4 @@
-"""Start nodes quickly, through the server in ``fork_server``."""
+"""Start nodes and commands quickly, through the server in ``fork_server``."""
 
 import atexit
 import json
@@ -13,18 +13,22 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from tempfile import TemporaryFile
 from typing import IO
+
+from testbed.lab.output import CommandResult
+from testbed.lab.waiting import COMMAND_TIMEOUT
 
 SERVER_SCRIPT = Path(__file__).with_name("fork_server.py")
 
 
 class ForkedProcess:
     """
-    A forked twistd process, which can be controlled like a ``subprocess.Popen``.
+    A forked process, which can be controlled like a ``subprocess.Popen``.
 
     Args:
-        argv: The command line, starting with the path of twistd.
-        output: The file for stdout and stderr.
+        argv: The command line, starting with the path of twistd or gossipchat.
+        streams: The files for stdin, stdout and stderr.
         directory: The working directory.
         environment: The environment variables.
         namespace: The path of the network namespace to enter, if any.
@@ -34,10 +38,10 @@ class ForkedProcess:
         self,
         argv: Sequence[str],
         *,
-        output: IO[bytes],
+        streams: Sequence[IO[bytes]],
         directory: Path,
         environment: Mapping[str, str],
-        namespace: Path | None,
+        namespace: Path | None = None,
     ) -> None:
         request = {
             "argv": argv,
@@ -46,7 +50,7 @@ class ForkedProcess:
             "namespace": namespace and str(namespace),
         }
         read_end, write_end = os.pipe()
-        descriptors = [output.fileno(), write_end]
+        descriptors = [*(stream.fileno() for stream in streams), write_end]
         socket.send_fds(_server(), [json.dumps(request).encode()], descriptors)
         os.close(write_end)
         self._reports = open(read_end, "rb", buffering=0)  # noqa: SIM115
@@ -56,10 +60,10 @@ class ForkedProcess:
         assert first_report, "the fork server has exited; see its standard error"
         self.pid = int(first_report)
 
-    def poll(self) -> int | None:
-        """Return the exit status, or None if the process is still running."""
+    def poll(self, timeout: float = 0) -> int | None:
+        """Return the exit status, or None if the process does not exit in time."""
         with self._lock:
-            if self.returncode is None and self._has_report():
+            if self.returncode is None and self._has_report(timeout):
                 self._read_exit_status()
         return self.returncode
 
@@ -79,15 +83,38 @@ class ForkedProcess:
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)
 
-    def _has_report(self) -> bool:
+    def _has_report(self, timeout: float) -> bool:
         poller = select.poll()
         poller.register(self._reports, select.POLLIN)
-        return bool(poller.poll(0))
+        return bool(poller.poll(timeout * 1000))
 
     def _read_exit_status(self) -> int:
         with self._reports:
             self.returncode = int(self._reports.readline())
         return self.returncode
+
+
+def run_forked(
+    argv: Sequence[str], *, stdin: str, directory: Path, environment: Mapping[str, str]
+) -> CommandResult:
+    """Run a forked command to completion, with files as its standard streams."""
+    with TemporaryFile() as source, TemporaryFile() as out, TemporaryFile() as errors:
+        source.write(stdin.encode())
+        source.seek(0)
+        process = ForkedProcess(
+            argv,
+            streams=(source, out, errors),
+            directory=directory,
+            environment=environment,
+        )
+        status = process.poll(COMMAND_TIMEOUT)
+        if status is None:
+            process.kill()
+            process.wait()
+            raise subprocess.TimeoutExpired(argv, COMMAND_TIMEOUT)
+        out.seek(0)
+        errors.seek(0)
+        return CommandResult(status, out.read().decode(), errors.read().decode())
 
 
 @cache

@@ -21,7 +21,7 @@ from pathlib import Path
 from random import SystemRandom
 from typing import IO
 
-from testbed.lab.forking import ForkedProcess
+from testbed.lab.forking import ForkedProcess, run_forked
 from testbed.lab.node import TWISTD_FOREGROUND, MemberProcess, NodeProcess, Process
 from testbed.lab.output import CommandResult
 from testbed.lab.processes import (
@@ -58,9 +58,10 @@ class Lab:
     A group of test processes with a private temporary directory and loopback address.
 
     Attributes:
-        forks_nodes: Whether nodes are forked from an interpreter that has already
-            imported their code, where that is possible. This saves a second each, but
-            distorts a node's start time and memory, and hides what it imports.
+        forks_nodes: Whether nodes and their client commands are forked from an
+            interpreter that has already imported their code, where that is possible.
+            This saves up to a second each, but distorts a process's start time and
+            memory, and hides what it imports.
     """
 
     def __init__(self, record_timing: Callable[[str, float], None]) -> None:
@@ -257,6 +258,23 @@ class Lab:
         )
         return CommandResult(result.returncode, result.stdout, result.stderr)
 
+    def run_client(self, *words: str, stdin: str = "") -> CommandResult:
+        """Run ``gossipchat WORDS`` like ``run``, but forked if the lab allows it."""
+        if not self.forks_nodes:
+            return self.run("gossipchat", *words, stdin=stdin)
+        return run_forked(
+            [find_program("gossipchat"), *words],
+            stdin=stdin,
+            directory=self.home,
+            environment=self.environment(),
+        )
+
+    def spawn_client(self, *words: str, output: IO[bytes]) -> Process:
+        """Start ``gossipchat WORDS`` like ``spawn``, but forked if the lab allows."""
+        if not self.forks_nodes:
+            return self.spawn("gossipchat", *words, output=output)
+        return self._fork(("gossipchat", *words), output, namespace=None)
+
     def spawn(
         self, *command: str, output: IO[bytes] | int, stdin: int | None = None
     ) -> subprocess.Popen[bytes]:
@@ -285,14 +303,19 @@ class Lab:
         )
         if not (self.forks_nodes and can_fork):
             return self.spawn(*self.command_prefix(name), *command, output=output)
-        namespace = self.namespace_of(name)
-        process = ForkedProcess(
-            [find_program(command[0]), *command[1:]],
-            output=output,
-            directory=self.home,
-            environment=self.environment(),
-            namespace=NAMESPACE_DIR / namespace if namespace else None,
-        )
+        return self._fork(command, output, self.namespace_of(name))
+
+    def _fork(
+        self, command: Sequence[str], output: IO[bytes], namespace: str | None
+    ) -> ForkedProcess:
+        with open(os.devnull, "rb") as no_input:
+            process = ForkedProcess(
+                [find_program(command[0]), *command[1:]],
+                streams=(no_input, output, output),
+                directory=self.home,
+                environment=self.environment(),
+                namespace=NAMESPACE_DIR / namespace if namespace else None,
+            )
         self._processes.append(process)
         return process
 

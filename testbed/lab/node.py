@@ -190,7 +190,7 @@ class NodeProcess(MemberProcess):
 
     def run_cli(self, *words: str) -> CommandResult:
         """Run ``gossipchat WORDS`` against this node in a subprocess."""
-        return self.lab.run("gossipchat", *words, "--data", str(self.data_dir))
+        return self.lab.run_client(*words, "--data", str(self.data_dir))
 
     def run_in_process(self, *words: str) -> CommandResult:
         """Run ``gossipchat WORDS`` against this node without starting a subprocess."""
@@ -213,14 +213,14 @@ class NodeProcess(MemberProcess):
     def say_many(self, lines: Iterable[str], *words: str) -> list[Row]:
         """Pipe lines to ``gossipchat say WORDS -``, which sends each as a message."""
         command = (
-            "gossipchat",
             "say",
             *(words or ["lobby"]),
             "-",
             "--json",
             f"--data={self.data_dir}",
         )
-        result = self.lab.run(*command, stdin="".join(f"{line}\n" for line in lines))
+        stdin = "".join(f"{line}\n" for line in lines)
+        result = self.lab.run_client(*command, stdin=stdin)
         assert result.returncode == 0, result.stderr
         return result.rows
 
@@ -289,16 +289,9 @@ class NodeProcess(MemberProcess):
     def follow(self, *words: str) -> Follower:
         """Start ``gossipchat WORDS --follow --json`` in the background."""
         path = self.lab.home / f"{self.name}-{words[0]}-{time.monotonic_ns()}.log"
-        command = (
-            "gossipchat",
-            *words,
-            "--follow",
-            "--json",
-            "--data",
-            str(self.data_dir),
-        )
+        command = (*words, "--follow", "--json", "--data", str(self.data_dir))
         with path.open("wb") as output:
-            self.lab.spawn(*command, output=output)
+            self.lab.spawn_client(*command, output=output)
         return Follower(path)
 
     def memory(self) -> int:

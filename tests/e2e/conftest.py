@@ -66,8 +66,7 @@ def new_lab(lab_type: type[LabT], request: pytest.FixtureRequest) -> LabT:
 
 def may_fork_nodes(request: pytest.FixtureRequest) -> bool:
     """Return False for the tests whose nodes must start exactly as a user's do."""
-    markers = {marker.name for marker in request.node.iter_markers()}
-    return sys.platform == "linux" and markers.isdisjoint({"cold_start", "daily"})
+    return sys.platform == "linux" and not request.node.get_closest_marker("cold_start")
 
 
 def assert_clean(lab: Lab) -> None:

@@ -42,6 +42,7 @@ def test_cluster_stays_connected_after_the_first_node_goes_away(
 
 @pytest.mark.promise("no-essential-node")
 @pytest.mark.daily
+@pytest.mark.cold_start
 def test_chain_of_nodes_keeps_chatting_after_the_middle_node_crashes(
     lab: Lab,
 ) -> None:

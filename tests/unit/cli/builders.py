@@ -3,14 +3,17 @@
 import json
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from pathlib import Path
 from typing import Any
 
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
+from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
+from testbed.lab.forking import run_forked
 from tests.unit.frontends.conftest import ServedNode
 
 GOSSIPCHAT = (sys.executable, "-m", "gossipchat.cli")
@@ -106,11 +109,29 @@ def start(*args: str, program: tuple[str, ...] = GOSSIPCHAT) -> Command:
 
 async def run(*args: str, stdin: str | None = None) -> Command:
     """Run ``gossipchat`` with the given arguments and wait for it to exit."""
+    if sys.platform == "linux":
+        return await _run_forked(args, stdin or "")
     command = start(*args)
     if stdin is not None:
         command.write(stdin)
     command.transport.closeStdin()
     await command.ended
+    return command
+
+
+async def _run_forked(args: Sequence[str], stdin: str) -> Command:
+    """Skip the imports, which are nine tenths of what a command costs."""
+    result = await deferToThread(
+        run_forked,
+        ["gossipchat", *args],
+        stdin=stdin,
+        directory=Path.cwd(),
+        environment=ENVIRONMENT,
+    )
+    command = Command()
+    command.output = result.stdout.encode()
+    command.errors = result.stderr.encode()
+    command.status = result.returncode
     return command
 
 

@@ -376,6 +376,7 @@ def test_memory_flood_test_covers_every_kind_of_message() -> None:
 
 @pytest.mark.promise("key-holders")
 @pytest.mark.full
+@pytest.mark.xdist_group("floods")  # Each worker would start its own fork server.
 @pytest.mark.parametrize("kind", FLOODS)
 def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(kind: str) -> None:
     # tracemalloc sees the whole process. In this one, that includes pytest's threads,

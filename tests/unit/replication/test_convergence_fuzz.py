@@ -8,7 +8,6 @@ writer thread does. Each seed replays exactly.
 """
 
 import copy
-import sqlite3
 from collections import deque
 from pathlib import Path
 from random import Random
@@ -20,12 +19,12 @@ from gossipchat.effects import BatchesArrived, BatchesPersisted, Rename
 from gossipchat.log.batch import Batch
 from gossipchat.replication import events
 from gossipchat.replication.events import Event, Load, Loaded, SendFrames
-from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import read_state
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Frame, decode_frame, encode_frame
+from testbed.databases import memory_database
 from tests.unit.replication.builders import (
     FEED,
     ReplicationHarness,
@@ -76,8 +75,7 @@ class Node:
     def __init__(self, number: int, cache_bytes: int) -> None:
         self.number = number
         self._cache_bytes = cache_bytes
-        self.database = sqlite3.connect(":memory:", isolation_level=None)
-        self.database.executescript(SCHEMA)
+        self.database = memory_database()
         self._tables = LogTables(self.database, next_n=1, local_author=None)
         self._reader = Reader(self.database, Path("memory"))
         self._writes: deque[BatchesArrived | Rename] = deque()

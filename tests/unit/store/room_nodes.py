@@ -5,7 +5,6 @@ Tests pass batches between the nodes explicitly, which gives them control of the
 """
 
 import os
-import sqlite3
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import count
@@ -48,10 +47,10 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Load, Loaded, Salvaged
 from gossipchat.replication.machine import Replication
 from gossipchat.store import startup
-from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, Reference, RoomName
+from testbed.databases import memory_database
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.room_statements import entry_of, sign_under
@@ -107,8 +106,7 @@ class Node:
             self.roster = team.roster
             self._person = team.person(handle)
         self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
-        self.database = sqlite3.connect(":memory:", isolation_level=None)
-        self.database.executescript(SCHEMA)
+        self.database = memory_database()
         self.reader = Reader(self.database, Path())
         self.tables = LogTables(self.database, 1, self.key)
         self.effects: list[Any] = []

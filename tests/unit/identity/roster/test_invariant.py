@@ -16,6 +16,9 @@ from gossipchat.identity.roster.statements import RosterStatement, Team
 from tests.unit.identity.roster.histories import History
 from tests.unit.identity.roster.oracle import ADMIN, OWNER, Oracle, Outcome
 
+# Each worker would otherwise build its own cache of histories.
+shares_histories = pytest.mark.xdist_group("roster histories")
+
 CI_HISTORIES = 250
 
 Evaluate = Callable[[Team, Iterable[RosterStatement]], TeamRoster]
@@ -117,6 +120,7 @@ def check_seeds(seeds: range, build: Callable[[int], Trial]) -> None:
 
 @pytest.mark.promise("admins")
 @pytest.mark.full
+@shares_histories
 def test_roster_matches_the_reference_implementation_in_random_histories() -> None:
     check_seeds(range(CI_HISTORIES), cached_trial)
 
@@ -176,6 +180,7 @@ PLANTED_BUGS = {
 
 
 @pytest.mark.full
+@shares_histories
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 def test_random_roster_histories_catch_a_planted_bug(bug: str, tmp_path: Path) -> None:
     """The bug is planted in a private copy of the module."""

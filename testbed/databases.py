@@ -1,0 +1,43 @@
+"""
+Empty chat databases, copied from a template.
+
+Creating the schema takes longer than most tests that need a database.
+"""
+
+import sqlite3
+from contextlib import closing
+from functools import cache
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from gossipchat.store import database
+
+
+def memory_database() -> sqlite3.Connection:
+    """Return a new database in memory, with the store's tables."""
+    connection = sqlite3.connect(":memory:", isolation_level=None)
+    _memory_template().backup(connection)
+    return connection
+
+
+def create_database(path: Path) -> None:
+    """Create the file that a store would create when it is first opened."""
+    database.create(path)
+    path.write_bytes(_file_template())
+
+
+@cache
+def _memory_template() -> sqlite3.Connection:
+    template = sqlite3.connect(":memory:", isolation_level=None)
+    template.executescript(database.SCHEMA)
+    return template
+
+
+@cache
+def _file_template() -> bytes:
+    with TemporaryDirectory() as directory:
+        path = Path(directory, "template.db")
+        database.create(path)
+        with closing(database.connect(path)) as connection:
+            database.prepare(connection, path)
+        return path.read_bytes()
