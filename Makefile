@@ -65,10 +65,15 @@ test-full: .venv/fully-tested optional-web-tools
 test-exclusive: .venv/tested
 	@$(PYTEST) -n 0 -m "not soak and exclusive" tests/e2e $(PYTEST_ARGS)
 
+# With SAMPLE set, skip the slow modules that use no facility of the platform themselves.
+PORTABLE := invites partition person_view revocations team_admin three_nodes
+TRIAL_TESTS := $(if $(SAMPLE),$(filter-out $(PORTABLE:%=tests.integration.test_%), \
+	$(subst /,.,$(basename $(wildcard tests/integration/test_*.py)))),tests.integration)
+
 # Trial reports success when it finds no tests, so check that some of them ran.
 test-as-macos: TRIAL_ENV := PYTHONPATH="$(CURDIR)/tests/as_macos"
 test-trial test-as-macos: .venv/tested
-	$(TRIAL_ENV) $(BIN)/trial --temp-directory=.venv/trial tests.integration \
+	$(TRIAL_ENV) $(BIN)/trial --temp-directory=.venv/trial $(TRIAL_TESTS) \
 		| tee .venv/trial.log
 	@grep -qE '^PASSED \(.*successes=[1-9]' .venv/trial.log
 
@@ -109,7 +114,7 @@ endif
 docs: .venv/documented
 	$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs/site . build/docs
 
-soak: .venv/tested
+soak: .venv/with-dask
 	@$(PYTEST) -m soak $(PYTEST_ARGS)
 
 chaos: .venv/tested
@@ -195,8 +200,11 @@ clean:
 	@touch $@
 
 # Dask is large and only one test imports it, so it is not byte-compiled.
-.venv/fully-tested: .venv/tested tools/requirements/dask.txt tools/requirements/serfclient.txt
+.venv/with-dask: .venv/tested tools/requirements/dask.txt
 	$(BIN)/python -m pip install -q --no-compile -r tools/requirements/dask.txt
+	@touch $@
+
+.venv/fully-tested: .venv/tested tools/requirements/serfclient.txt
 	$(BIN)/python -m pip install -q --upgrade --no-deps --target .venv/serfclient \
 		-r tools/requirements/serfclient.txt
 	@touch $@
@@ -223,6 +231,6 @@ node_modules/installed: package.json package-lock.json
 .venv/windows/ready: .venv/made tools/setup-windows tools/requirements/test.txt
 	tools/setup-windows $(@D) $(BIN)/python
 
-.venv/benched: .venv/fully-tested tools/requirements/bench.txt
+.venv/benched: .venv/fully-tested .venv/with-dask tools/requirements/bench.txt
 	$(BIN)/python -m pip install -q -r tools/requirements/bench.txt
 	@touch $@

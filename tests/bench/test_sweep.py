@@ -31,7 +31,7 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.full
+@pytest.mark.soak
 def test_sweep_on_a_dask_cluster_gives_the_same_results_as_a_local_sweep(
     tmp_path: Path,
 ) -> None:

@@ -175,6 +175,7 @@ class FileTests(NodeTestCase):
 
         await wait_until(lambda: not any(map(files_on, nodes)))
 
+    @pytest.mark.full
     async def test_uploading_ten_times_the_quota_does_not_evict_files_of_other_members(
         self,
     ) -> None:

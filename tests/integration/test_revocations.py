@@ -354,6 +354,7 @@ class RevocationTests(NodeTestCase):
         await say(bert.node, "back")
         await wait_for_history(self.anna, 1)
 
+    @pytest.mark.full
     @pytest.mark.promise("revocation")
     async def test_revocation_survives_a_crash_after_any_of_its_writes(self) -> None:
         """Each write is atomic, so a crash leaves every file either old or new."""
@@ -380,6 +381,7 @@ class RevocationTests(NodeTestCase):
             self.assertTrue(await accepts_token(self.kept_token, self.anna))
             await self.service.stopService()
 
+    @pytest.mark.full
     @pytest.mark.promise("revocation")
     async def test_revocation_on_a_full_disk_fails_and_is_saved_when_there_is_room(
         self,
@@ -420,6 +422,7 @@ class RevocationTests(NodeTestCase):
             self.assertEqual(await self.working(), unwritten, written)
             await self.service.stopService()
 
+    @pytest.mark.full
     @pytest.mark.promise("revocation")
     async def test_restored_node_accepts_no_old_credential_until_it_has_caught_up(
         self,
@@ -444,6 +447,7 @@ class RevocationTests(NodeTestCase):
         await self.wait_until_nothing_works()
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
 
+    @pytest.mark.full
     async def test_node_that_cannot_notice_a_snapshot_relearns_its_revocations(
         self,
     ) -> None:
@@ -461,6 +465,7 @@ class RevocationTests(NodeTestCase):
         await self.wait_until_nothing_works()
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
 
+    @pytest.mark.full
     async def test_corrupt_backup_revives_nothing(self) -> None:
         await self.set_up_anna()
         await self.service.stopService()

@@ -12,6 +12,7 @@ from queue import Queue
 from typing import Any
 from unittest import skipUnless
 
+import pytest
 from twisted.logger import LogEvent, globalLogPublisher
 
 from gossipchat import Change, ChangeKind, Cluster, IncomingQuery
@@ -380,6 +381,7 @@ class BlockingTests(ThreadedTestCase):
         owners = {second.owner(str(number)) for number in range(100)}
         self.assertEqual(owners, {"seed", "web"})
 
+    @pytest.mark.full
     def test_member_leaves_when_its_program_exits(self) -> None:
         alice = self.start("alice")
         changes = watch(alice)
@@ -393,6 +395,7 @@ class BlockingTests(ThreadedTestCase):
         self.assertIs(next_change(changes, "bob"), ChangeKind.JOINED)
         self.assertIs(next_change(changes, "bob"), ChangeKind.LEFT)
 
+    @pytest.mark.full
     def test_signal_handler_can_stop_the_member_at_any_point_of_a_call(self) -> None:
         """The member's thread must never need a lock that the caller is holding."""
         result = run_python("-c", PROGRAM_THAT_IS_INTERRUPTED)
@@ -400,6 +403,7 @@ class BlockingTests(ThreadedTestCase):
         self.assertEqual((result.returncode, result.stderr), (0, ""))
         self.assertGreater(int(result.stdout), 20)
 
+    @pytest.mark.full
     @skipUnless(hasattr(os, "fork"), "this platform cannot fork")
     def test_forked_child_cannot_use_or_stop_the_inherited_member_or_hold_its_port(
         self,
@@ -460,6 +464,7 @@ class AsyncioTests(ThreadedTestCase):
         port = unused_port()
         asyncio.run(asyncio.wait_for(cancel_and_continue(), WAIT_TIMEOUT))
 
+    @pytest.mark.full
     def test_library_works_in_two_successive_event_loops_without_warnings(self) -> None:
         result = run_python(
             "-W", "default", "-W", IGNORE_SPARE_DESCRIPTOR, "-c", WELL_BEHAVED_PROGRAM
@@ -477,6 +482,7 @@ class AsyncioTests(ThreadedTestCase):
         self.assertEqual(result.stdout, "")
         self.assertEqual(result.returncode, 1)
 
+    @pytest.mark.full
     def test_documented_example_passes_with_default_pytest_settings(self) -> None:
         example = str(EXAMPLES / "test_registry.py")
 

@@ -169,6 +169,7 @@ def test_sdist_contains_the_files_that_packagers_need_and_installs(
     sandbox.assert_commands_work()
 
 
+@pytest.mark.soak  # The other tests run in an editable installation.
 def test_editable_install_provides_working_commands(sandbox: Sandbox) -> None:
     """The plugin is not copied to site-packages, but twistd must still find it."""
     sandbox.install("-e", sandbox.source_dir)

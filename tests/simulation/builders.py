@@ -23,16 +23,16 @@ DEAD = Status.DEAD
 LEFT = Status.LEFT
 
 
-def seeds(count: int, *, in_ci: int | None = None) -> pytest.MarkDecorator:
+def seeds(count: int, *, in_ci: int = 2) -> pytest.MarkDecorator:
     """
     Parametrize a test with the first few random seeds.
 
-    ``make test`` runs the first seed, and ``make test-full`` runs the others. The
+    ``make test`` runs the first seed, and ``make test-full`` the next ones. The
     environment can select different seeds.
 
     Args:
         count: The number of seeds.
-        in_ci: How many of them CI runs, if not all. The rest are left to ``make soak``.
+        in_ci: How many of them CI runs. The rest are left to ``make soak``.
     """
     single_seed = os.environ.get("GOSSIPCHAT_SEED")
     if single_seed:
@@ -40,7 +40,7 @@ def seeds(count: int, *, in_ci: int | None = None) -> pytest.MarkDecorator:
     other_count = os.environ.get("GOSSIPCHAT_SEEDS")
     if other_count:
         return pytest.mark.parametrize("seed", range(int(other_count)))
-    in_ci = in_ci or count
+    in_ci = min(in_ci, count)
     full = [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, in_ci)]
     soak = [pytest.param(seed, marks=pytest.mark.soak) for seed in range(in_ci, count)]
     return pytest.mark.parametrize("seed", [0, *full, *soak])

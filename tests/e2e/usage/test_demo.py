@@ -21,7 +21,6 @@ def child_pids_once_started(lab: Lab, demo_pid: int) -> list[int]:
     return child_pids(demo_pid) if len(sockets) == 3 else []
 
 
-@pytest.mark.daily
 def test_scripted_demo_passes_all_of_its_checks(lab: Lab) -> None:
     """The tour itself verifies the outcome of a crash, a partition and a heal."""
     result = lab.run("gossipchat", "demo", "--script")

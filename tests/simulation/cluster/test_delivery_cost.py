@@ -91,6 +91,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
     return counts
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("messages", "senders", "burst", "budget"),
     [
@@ -114,7 +115,6 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             CLUSTER_SIZE,
             {"calls": 320, "events": 2.1, "verifications": 0.4, "commits": 0.47},
             id="simultaneous-senders",
-            marks=pytest.mark.full,
         ),
         pytest.param(
             80,

@@ -241,6 +241,7 @@ def test_sender_that_restarts_finishes_replicating_its_file() -> None:
 # --- Downloads ------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("file-recovery")
 @pytest.mark.parametrize("victim", ["n0", "n1"])
 @pytest.mark.parametrize("loses_power", [False, True])
@@ -324,6 +325,7 @@ def test_canceled_download_stops_and_later_continues_where_it_was() -> None:
 # --- Slow uplinks ---------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("file-recovery")
 @seeds(1)
 @pytest.mark.parametrize(
@@ -414,6 +416,7 @@ def test_file_travels_between_members_behind_nat(
     assert (relay_bytes > file.size) == is_forwarded
 
 
+@pytest.mark.full
 def test_relay_with_a_slow_uplink_stays_responsive_while_it_forwards() -> None:
     cluster = start_homes()
     cluster.network.bottlenecks["relay"] = Bottleneck(FIVE_MBIT, max_delay=2)
@@ -600,6 +603,7 @@ def test_relay_limits_what_it_buffers_and_refuses_a_forged_origin() -> None:
     assert MAX_BACKLOG_BYTES / 2 < peak <= MAX_BACKLOG_BYTES
 
 
+@pytest.mark.full
 @pytest.mark.promise("files")
 def test_member_cannot_make_every_node_store_a_replica_of_its_file() -> None:
     cluster = start_cluster(seed=0, size=13)

@@ -92,6 +92,7 @@ def fork_feed(
     wait_for_convergence(cluster)
 
 
+@pytest.mark.full
 @seeds(2)
 @pytest.mark.parametrize(
     ("trunk", "left", "right"), [(0, 25, 25), (3, 4, 19), (2, 5, 3), (1, 330, 300)]

@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import pytest
+
 from gossipchat.membership.events import SendPacket
 from gossipchat.peer import Effect
 from gossipchat.replication.events import SendFrames
@@ -14,6 +16,7 @@ SIZE = 16
 JOINERS = 8
 
 
+@pytest.mark.full
 def test_members_that_join_together_cause_no_receipts_and_few_frames() -> None:
     cluster = SimulatedCluster(seed=1)
     names = cluster.start_converged(SIZE)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.membership import events
@@ -118,6 +119,7 @@ def measure_event(node: SimulatedNode, event: events.Event) -> int:
     return count_lines(lambda: node.running_peer.handle(event, node.moment))
 
 
+@pytest.mark.full
 def test_cost_of_one_membership_event_does_not_grow_with_cluster_size() -> None:
     small = measure_life_cycle(SMALL_SIZE)
     large = measure_life_cycle(LARGE_SIZE)

@@ -91,6 +91,7 @@ def test_restarted_node_rejoins_under_the_same_name(seed: int, downtime: float) 
     assert cluster.membership_converged()
 
 
+@pytest.mark.full
 @seeds(3)
 def test_restart_of_one_node_does_not_make_the_other_members_refute(seed: int) -> None:
     """Every member must handle every refutation, which overloads a large cluster."""

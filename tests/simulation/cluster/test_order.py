@@ -35,6 +35,7 @@ def has_delivered(node: SimulatedNode, text: str) -> bool:
     return text in delivered_texts(node)
 
 
+@pytest.mark.full
 @pytest.mark.promise("replies")
 @seeds(2)
 def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
@@ -149,6 +150,7 @@ def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> Non
     assert all(delivered_texts(node) == [] for node in cluster.nodes.values())
 
 
+@pytest.mark.full
 @pytest.mark.promise("detection")
 @seeds(2)
 def test_packet_loss_and_reordering_cause_no_lost_messages_or_false_positives(

@@ -34,7 +34,14 @@ def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
 
 
 @pytest.mark.promise("durability")
-@pytest.mark.parametrize("size", [5, 16, pytest.param(32, marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "size",
+    [
+        5,
+        pytest.param(16, marks=pytest.mark.full),
+        pytest.param(32, marks=pytest.mark.soak),
+    ],
+)
 def test_established_broadcast_trees_keep_duplicates_below_five_percent(
     size: int,
 ) -> None:
@@ -114,6 +121,7 @@ def test_late_joiner_backfills_the_history_with_few_duplicates(seed: int) -> Non
     assert duplicate_ratio([joiner]) < 0.1
 
 
+@pytest.mark.full
 @pytest.mark.promise("durability")
 @seeds(2)
 def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> None:
@@ -143,7 +151,8 @@ def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> N
     assert cluster.run_until(caught_up(cluster, "joiner"), timeout=120)
 
 
-@seeds(2)
+@pytest.mark.full
+@seeds(2, in_ci=1)
 def test_node_on_a_slow_link_does_not_delay_other_nodes(seed: int) -> None:
     cluster = start_cluster(seed, size=5)
     cluster.links.bandwidth_limits["n4"] = 20_000
@@ -253,6 +262,7 @@ def test_truncated_batch_closes_the_link_and_is_fetched_after_reconnecting(
     assert sender.key in receiver.running_peer.replication.links()
 
 
+@pytest.mark.full
 @seeds(3)
 def test_ring_successor_behind_a_firewall_is_asked_to_dial_back(seed: int) -> None:
     """

@@ -55,6 +55,7 @@ def wait_for_result(node: SimulatedNode, request_id: object) -> object:
     return result
 
 
+@pytest.mark.full
 @seeds(5)
 def test_user_events_reach_every_node_exactly_once_despite_packet_loss(
     seed: int,
@@ -184,6 +185,7 @@ def test_running_node_that_joins_another_cluster_gets_none_of_its_past_events(
     assert user_events_at(cluster, "left") == []
 
 
+@pytest.mark.full
 @seeds(3)
 def test_node_that_missed_a_key_rotation_is_locked_out_until_it_gets_the_key(
     seed: int,
@@ -240,6 +242,7 @@ def test_tag_change_reaches_every_node_despite_packet_loss(seed: int) -> None:
         assert member.key == node.key
 
 
+@pytest.mark.full
 @seeds(3)
 def test_coordinates_estimate_round_trip_time_within_a_factor_of_three(
     seed: int,

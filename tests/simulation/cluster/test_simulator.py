@@ -107,6 +107,7 @@ def run_trace_script(*arguments: str, hash_seed: int = 0) -> str:
     return subprocess.check_output(command, env=environment, text=True)
 
 
+@pytest.mark.full
 def test_scenario_replays_identically_with_different_python_hash_seeds() -> None:
     """This fails if the order of any effects depends on iterating over a set."""
     first = run_trace_script("1", "--size=8", hash_seed=1)
@@ -134,6 +135,7 @@ def test_direct_message_has_the_same_ciphertext_when_a_seed_is_replayed() -> Non
     assert run() == run()
 
 
+@pytest.mark.full
 def test_trace_script_draws_a_labeled_svg_timeline(tmp_path: Path) -> None:
     path = tmp_path / "timeline.svg"
 
@@ -144,6 +146,7 @@ def test_trace_script_draws_a_labeled_svg_timeline(tmp_path: Path) -> None:
     assert svg.count("<text") >= 6
 
 
+@pytest.mark.full
 def test_chaos_script_runs_only_the_selected_kinds_of_scenario() -> None:
     command = [*CHAOS, "--seeds=1", "--kinds=flat,team"]
 
@@ -153,6 +156,7 @@ def test_chaos_script_runs_only_the_selected_kinds_of_scenario() -> None:
     assert summary[1:] == ["    flat: 1 ran, 0 failed", "    team: 1 ran, 0 failed"]
 
 
+@pytest.mark.full
 def test_chaos_script_stops_its_workers_and_prints_a_summary_on_sigterm() -> None:
     command = [*CHAOS, "--seeds=100000"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:

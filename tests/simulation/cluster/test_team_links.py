@@ -53,6 +53,7 @@ def was_listed_at_own_address(cluster: SimulatedCluster, name: str) -> bool:
     )
 
 
+@pytest.mark.full
 def test_seed_may_briefly_exceed_its_inbound_link_limit_when_many_devices_join() -> (
     None
 ):
@@ -115,6 +116,7 @@ def test_members_behind_nat_survive_the_removal_of_one_of_their_relays() -> None
     assert accusations(team) == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_behind_nat", [False, True])
 def test_laptop_that_slept_through_three_removals_is_back_within_five_seconds(
     is_behind_nat: bool,
@@ -133,6 +135,7 @@ def test_laptop_that_slept_through_three_removals_is_back_within_five_seconds(
     assert cluster.run_until(team.has_converged, timeout=5), [*team.disagreements()]
 
 
+@pytest.mark.full
 def test_whole_team_makes_about_one_attempt_per_second_to_dial_offline_devices() -> (
     None
 ):

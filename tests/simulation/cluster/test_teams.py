@@ -75,6 +75,7 @@ def grind_keys(attacker: SimulatedNode, count: int) -> list[ClusterKey]:
     return sorted(keys, key=lambda key: key.id)
 
 
+@pytest.mark.full
 @seeds(2)
 def test_removal_closes_links_and_changes_the_key_without_any_suspicion(
     seed: int,
@@ -141,6 +142,7 @@ def test_groups_that_each_heard_that_the_other_has_left_find_each_other(
     )
 
 
+@pytest.mark.full
 @pytest.mark.promise("removal")
 @pytest.mark.promise("team-recovery")
 @seeds(2)
@@ -187,6 +189,7 @@ def test_removed_device_rejoins_if_its_remover_was_concurrently_removed(
     assert outsiders(team) == {"n2"}
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-recovery")
 @seeds(2)
 def test_device_that_was_offline_through_three_removals_is_back_within_5_seconds(
@@ -287,6 +290,7 @@ def test_member_who_gives_each_node_a_different_key_does_not_split_the_team(
     assert_settles(team, within=5)
 
 
+@pytest.mark.full
 @seeds(1)
 def test_attacker_cannot_cause_false_positives_by_repeatedly_changing_the_cluster_key(
     seed: int,

@@ -77,6 +77,7 @@ def test_remote_node_tracks_500_users_through_login_restart_and_logout() -> None
     assert people(remote).all() == people(local).all()
 
 
+@pytest.mark.full
 @seeds(4)
 def test_user_lists_converge_after_restarts_partitions_and_clock_changes(
     seed: int,

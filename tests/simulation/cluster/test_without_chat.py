@@ -58,7 +58,14 @@ def test_replication_frames_are_only_exchanged_between_nodes_with_chat(
 
 
 @pytest.mark.promise("detection")
-@pytest.mark.parametrize("size", [6, 32, pytest.param(64, marks=pytest.mark.full)])
+@pytest.mark.parametrize(
+    "size",
+    [
+        6,
+        pytest.param(32, marks=pytest.mark.full),
+        pytest.param(64, marks=pytest.mark.soak),
+    ],
+)
 def test_all_nodes_in_a_mixed_cluster_detect_a_crash_within_half_a_second(
     size: int,
 ) -> None:
@@ -78,6 +85,7 @@ def test_all_nodes_in_a_mixed_cluster_detect_a_crash_within_half_a_second(
     assert members_reported_as(cluster, DEAD) == set(victims)
 
 
+@pytest.mark.full
 def test_partition_of_a_mixed_cluster_heals_within_five_seconds() -> None:
     """Each side of the partition has nodes with chat and nodes without it."""
     cluster, with_chat, without_chat = start_mixed_cluster(32)
@@ -90,6 +98,7 @@ def test_partition_of_a_mixed_cluster_heals_within_five_seconds() -> None:
     assert cluster.run_until(cluster.membership_converged, timeout=5)
 
 
+@pytest.mark.full
 def test_dead_ephemeral_node_is_reaped_within_minutes_but_a_regular_member_is_not() -> (
     None
 ):

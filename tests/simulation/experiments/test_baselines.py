@@ -134,6 +134,7 @@ def test_long_partition_heals_only_if_serf_reconnection_is_enabled(seed: int) ->
     assert with_reconnect.converged < 60
 
 
+@pytest.mark.full
 def test_lifeguard_reduces_false_positives_by_at_least_three_quarters() -> None:
     """
     The faulty members run for only a millisecond between pauses, which makes them

@@ -72,6 +72,7 @@ def test_member_unreachable_for_just_under_two_seconds_is_not_declared_dead(
     assert harness.membership_converged()
 
 
+@pytest.mark.full
 @seeds(1)
 @pytest.mark.parametrize("loss", [0.25, 0.4])
 def test_heavy_packet_loss_causes_no_false_positives(seed: int, loss: float) -> None:
@@ -117,6 +118,7 @@ def test_isolated_member_rejoins_within_two_periods_after_the_partition_ends(
     assert not harness.observations_of(DEAD, since=healed_at)
 
 
+@pytest.mark.full
 @seeds(2)
 def test_members_that_stall_repeatedly_cause_no_false_positives(
     seed: int,

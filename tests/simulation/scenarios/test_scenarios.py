@@ -177,17 +177,20 @@ def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
 
 
+@pytest.mark.full
 @seeds(20, in_ci=5)
 def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(RestoreScenario(seed))
 
 
+@pytest.mark.full
 @pytest.mark.promise("clocks")
 @seeds(10, in_ci=4)
 def test_random_wrong_clocks_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(ClockScenario(seed))
 
 
+@pytest.mark.full
 @seeds(6)
 def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(OverloadScenario(seed))
@@ -197,26 +200,31 @@ def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 
 
+@pytest.mark.full
 @seeds(10, in_ci=4)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))
 
 
+@pytest.mark.full
 @seeds(2)
 def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FileScenario(seed))
 
 
+@pytest.mark.full
 @seeds(8, in_ci=4)
 def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed))
 
 
+@pytest.mark.full
 @seeds(3)
 def test_random_failures_of_one_relay_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=RELAY_SCRIPT))
 
 
+@pytest.mark.full
 @seeds(4)
 def test_random_pauses_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed, size=8, script=PAUSE_SCRIPT))
@@ -250,6 +258,7 @@ def test_file_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) 
     assert_no_violations(FileScenario(seed))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", TEAM_SCRIPT_REGRESSIONS)
 def test_team_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed, script=TEAM_SCRIPT))

@@ -40,6 +40,7 @@ def test_typing_indicator_in_a_public_room_is_shown_unless_the_person_is_muted()
     assert typing_seen_by(watcher) == []
 
 
+@pytest.mark.full
 def test_typing_indicator_is_not_sent_to_a_room_with_too_many_devices() -> None:
     node = FakeNode()
     others = [node.add_user(f"u{n}", f"n{n}", "big") for n in range(MAX_RECIPIENTS + 1)]

@@ -118,6 +118,7 @@ def test_slow_reader_receives_only_the_latest_state_of_each_member() -> None:
     assert [change["status"] for change in changes] == ["dead"]
 
 
+@pytest.mark.full
 def test_slow_reader_receives_every_message() -> None:
     """Messages that do not fit in the queue are read back from the store."""
     node = FakeNode()
@@ -248,6 +249,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.full
 @given(
     steps=STEPS,
     stored_count=st.integers(0, 300),

@@ -350,6 +350,7 @@ def test_privacy_test_covers_every_field_that_names_a_conversation_or_message(
     assert all(probe.keys() <= fields for probe in PROBES[name])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", schema.REQUESTS)
 def test_request_reveals_nothing_about_another_persons_private_conversations(
     name: str,

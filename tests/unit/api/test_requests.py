@@ -128,6 +128,7 @@ REQUEST_NAMES = [
 ]
 
 
+@pytest.mark.full
 @given(
     request_name=st.sampled_from(REQUEST_NAMES),
     fields=st.dictionaries(

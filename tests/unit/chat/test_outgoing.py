@@ -152,6 +152,7 @@ def test_reason_for_kicking_or_hiding_is_limited_to_400_bytes() -> None:
         assert "reason is too long" in ann.rejection(replace(body, reason="x" * 401))
 
 
+@pytest.mark.full
 def test_queue_of_long_messages_is_limited_by_size() -> None:
     ann = FakeChatNode(say_rate=0)
     text = "x" * MAX_TEXT_BYTES

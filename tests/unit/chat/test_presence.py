@@ -460,6 +460,7 @@ PROFILES = st.builds(
 )
 
 
+@pytest.mark.full
 @given(st.lists(st.tuples(st.integers(0, 3), PROFILES), max_size=12), st.randoms())
 def test_presence_is_the_same_for_any_arrival_order(
     updates: list[tuple[int, Profile]], rng: Random

@@ -134,6 +134,7 @@ def test_room_rules_are_the_same_for_any_arrival_order(
     assert visible_state(shuffled) == visible_state(rules_after(*bodies))
 
 
+@pytest.mark.full
 @given(st.lists(ARBITRARY_CHANGES, max_size=4))
 def test_malformed_mode_changes_are_ignored(changes: list[ModeChange]) -> None:
     body = ModeChanges(changes=tuple(changes))

@@ -5,6 +5,8 @@ import stat
 from html.parser import HTMLParser
 from pathlib import Path
 
+import pytest
+
 from gossipchat.cli.export import PAGE_LENGTH
 from tests.unit.cli.builders import run_on
 from tests.unit.frontends.conftest import ServedNode
@@ -28,6 +30,7 @@ class Page(HTMLParser):
         self.text += data
 
 
+@pytest.mark.full
 async def test_json_export_has_every_conversation_in_its_current_state(
     served: ServedNode, tmp_path: Path
 ) -> None:

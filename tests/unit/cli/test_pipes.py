@@ -40,6 +40,7 @@ async def test_say_sends_each_input_line_without_waiting_for_the_next(
     assert [row["id"] for row in command.rows] == stored_ids(served)
 
 
+@pytest.mark.full
 async def test_say_sends_a_long_input_in_order_and_skips_blank_lines(
     served: ServedNode,
 ) -> None:
@@ -133,6 +134,7 @@ async def test_idle_follow_command_exits_silently_when_its_output_is_closed(
     assert follower.errors == b""
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "args",
     [
@@ -171,6 +173,7 @@ async def test_follow_command_exits_with_status_130_on_ctrl_c(
     assert follower.errors == b""
 
 
+@pytest.mark.full
 async def test_follow_command_prints_stored_and_new_messages_exactly_once(
     served: ServedNode,
 ) -> None:

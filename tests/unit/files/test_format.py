@@ -67,6 +67,7 @@ def test_file_chunk_is_rejected_at_another_position_or_with_another_key() -> Non
             decrypt_chunk(key, number, chunk)
 
 
+@pytest.mark.full
 def test_corruption_invalidates_only_the_affected_chunk_or_index_page_of_a_file() -> (
     None
 ):

@@ -159,6 +159,7 @@ async def test_response_to_a_leave_request_is_delivered_before_the_service_stops
     assert responses == [{"id": 1, "ok": {}}]
 
 
+@pytest.mark.full
 async def test_stopping_aborts_a_client_that_is_not_reading(served: ServedNode) -> None:
     stuck = raw_connection(served.path)
     stuck.sendall(b'{"v":1,"id":1,"do":"tail","since":0}\n')
@@ -176,6 +177,7 @@ async def test_stopping_aborts_a_client_that_is_not_reading(served: ServedNode) 
     assert served.node.watchers == 0
 
 
+@pytest.mark.full
 async def test_half_closed_client_receives_all_responses_before_the_node_closes(
     served: ServedNode,
 ) -> None:
@@ -229,6 +231,7 @@ async def test_status_request_succeeds_at_the_connection_limit(
     assert "the node is running, but has reached its limit of 128 clients" in error_text
 
 
+@pytest.mark.full
 async def test_streaming_client_sees_no_gaps_or_duplicates_while_messages_arrive(
     served: ServedNode,
 ) -> None:

@@ -304,6 +304,7 @@ STATEMENTS = st.builds(
 )
 
 
+@pytest.mark.full
 @given(st.lists(st.tuples(st.integers(1, 3), STATEMENTS), max_size=12), st.randoms())
 def test_nicks_are_unique_and_depend_on_arrival_order_only_if_a_key_changed(
     updates: list[tuple[int, NameStatement]], rng: Random

@@ -132,6 +132,7 @@ plausible_coordinates = st.builds(
 )
 
 
+@pytest.mark.full
 @given(st.lists(st.tuples(plausible_coordinates, st.floats(0, 10)), max_size=30))
 def test_local_coordinate_stays_valid_for_arbitrary_peer_coordinates(
     samples: list[tuple[Coordinate, float]],

@@ -291,6 +291,7 @@ actions = st.one_of(
 """Messages to receive, requests to handle, and numbers of seconds to wait."""
 
 
+@pytest.mark.full
 @given(st.lists(actions, max_size=25))
 def test_live_members_are_never_forgotten_and_cached_values_stay_correct(
     script: list[Any],

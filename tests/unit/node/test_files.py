@@ -183,6 +183,7 @@ def test_deletion_from_a_linked_device_removes_complete_and_partial_copies(
     assert count_files(bert) == 0
 
 
+@pytest.mark.full
 def test_deletion_removes_the_thumbnail_too(devices: Devices) -> None:
     anna, bert = devices.laptop, devices.bert
     sent = result_of(send_file(anna.owner, LOBBY, photo()))

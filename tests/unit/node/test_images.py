@@ -82,6 +82,7 @@ def test_photo_arrives_upright_and_without_its_location(
     assert len(stored_files(node.member.settings.data)) == 2
 
 
+@pytest.mark.full
 def test_image_sent_as_an_original_is_unchanged_but_gets_an_upright_thumbnail(
     node: FakeNode,
 ) -> None:

@@ -159,6 +159,7 @@ def test_new_device_can_read_a_message_from_a_sender_who_is_unaware_of_it(
     assert phone.texts(direct) == ["from the other side"]
 
 
+@pytest.mark.full
 def test_key_transfer_to_a_new_device_resumes_after_a_crash_without_repeats(
     team: Devices,
 ) -> None:
@@ -718,6 +719,7 @@ def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
 # --- Everything together --------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 50))]
 )

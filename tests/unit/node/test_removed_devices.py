@@ -81,6 +81,7 @@ def nicks(node: TeamNode) -> list[str]:
 # --- Replication ----------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_newcomer_gets_only_the_messages_that_a_device_sent_before_its_removal(
     team: InlineTeam,
 ) -> None:
@@ -113,6 +114,7 @@ def test_newcomer_gets_only_the_messages_that_a_device_sent_before_its_removal(
     assert erik.driver.counts["dropped.after_removal"] == 0
 
 
+@pytest.mark.full
 def test_newcomer_fetches_a_removed_devices_long_feed_in_few_round_trips(
     team: InlineTeam,
 ) -> None:
@@ -190,6 +192,7 @@ def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_remova
     assert len(erik.peer.replication.feeds_of(rewrite.feed)) == 1
 
 
+@pytest.mark.full
 @pytest.mark.promise("removal")
 @pytest.mark.parametrize("forks", [1, MAX_BRANCHES + 1])
 @pytest.mark.parametrize("has_real_entries", [True, False])
@@ -226,6 +229,7 @@ def test_forks_received_before_a_removal_are_replaced_by_the_real_history(
     assert admit_newcomer(team, via="bert").texts() == expected
 
 
+@pytest.mark.full
 def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
     team: InlineTeam,
 ) -> None:
@@ -323,6 +327,7 @@ def test_corrupt_batch_in_a_removed_devices_history_is_fetched_again(
     assert not feed.corrupt
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [*range(4), 17, 34])
 def test_nodes_agree_on_a_removed_devices_history_despite_forgeries(
     seed: int,
@@ -555,6 +560,7 @@ def test_private_room_message_sent_after_its_authors_removal_is_discarded(
     assert bert.texts("&plans") == ["kept"]
 
 
+@pytest.mark.full
 def test_message_flood_from_a_removed_device_is_discarded_in_small_steps(
     team: InlineTeam,
 ) -> None:

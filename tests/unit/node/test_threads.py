@@ -124,6 +124,7 @@ def test_only_those_who_wrote_or_were_mentioned_get_unread_counts(
     assert listed(anna) == [(first, 2)]
 
 
+@pytest.mark.full
 def test_linked_devices_agree_although_an_unread_thread_runs_through_the_room(
     team: Devices,
 ) -> None:

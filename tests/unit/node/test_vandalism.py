@@ -223,6 +223,7 @@ def check_removal_undoes_vandalism(seed: int) -> None:
     assert [member["id"] for member in members] == [team.builder.person("bert")]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_removal_undoes_everything_that_a_vandal_did_after_a_time(seed: int) -> None:
     check_removal_undoes_vandalism(seed)

@@ -264,6 +264,7 @@ class Fuzzer:
             pass
 
 
+@pytest.mark.full
 @pytest.mark.promise("durability")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_all_nodes_store_each_entry_once_and_agree_on_its_id(seed: int) -> None:
@@ -280,6 +281,7 @@ def test_all_nodes_store_each_entry_once_and_agree_on_its_id(seed: int) -> None:
         node.check_database()
 
 
+@pytest.mark.full
 @pytest.mark.promise("restores")
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nodes_with_retention_replicate_all_unexpired_entries_without_duplicates(

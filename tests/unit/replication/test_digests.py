@@ -83,6 +83,7 @@ feed_lengths = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(1, 3
 feed_days = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(0, 600))
 
 
+@pytest.mark.full
 @given(feed_lengths, feed_lengths, feed_lengths, feed_days, feed_days)
 def test_digest_exchange_lets_each_side_discover_every_entry_that_it_lacks(
     shared: FeedLengths,

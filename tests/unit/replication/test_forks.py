@@ -286,6 +286,7 @@ def test_branch_that_a_neighbor_stores_under_another_id_is_fetched_only_once() -
 # --- Hostile authors ------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_attached", [True, False])
 def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     is_attached: bool,

@@ -288,6 +288,7 @@ class Fuzzer:
         return tips
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_inventory_stays_consistent_under_random_forks_and_disk_faults(
     seed: int,

@@ -158,6 +158,7 @@ def branch_id(first_batch: Batch) -> FeedId:
     return branch_of(FEED, first_batch.first, first_batch.tip)
 
 
+@pytest.mark.full
 @given(st.data())
 def test_branch_ids_do_not_depend_on_the_order_of_arrival(data: st.DataObject) -> None:
     """Batches are delivered repeatedly, as they would be after digest exchanges."""

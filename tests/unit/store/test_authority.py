@@ -244,6 +244,7 @@ class History:
         return endings is not None and position <= max(endings, default=position)
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-members")
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 2**32))

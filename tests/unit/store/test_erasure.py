@@ -124,6 +124,7 @@ def assert_is_erased_from_files(store: BlockingStore) -> None:
     assert not is_in_files(store)
 
 
+@pytest.mark.full
 def test_deletion_erases_the_name_of_a_file_without_a_caption_from_the_index(
     store: BlockingStore,
 ) -> None:

@@ -178,6 +178,8 @@ EXHAUSTIVE_SEARCHES: dict[str, Callable[[Reader], object]] = {
 }
 
 
+@pytest.mark.full
+@pytest.mark.xdist_group("histories")
 @pytest.mark.parametrize("name", QUERIES)
 def test_query_does_the_same_work_in_a_longer_history(
     histories: Histories, name: str
@@ -200,6 +202,7 @@ def test_restart_reads_no_more_of_a_longer_history(histories: Histories) -> None
     assert long < 1.3 * short
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not IO_COUNTERS.exists(), reason="requires Linux's I/O counters")
 def test_deleting_a_message_reads_no_more_of_a_longer_history(
     histories: Histories,

@@ -243,6 +243,7 @@ def test_pages_by_arrival_number_are_slices_of_all_messages(
             assert store.reader.messages(room, None, limit) == messages[-limit:]
 
 
+@pytest.mark.full
 def test_history_pages_are_slices_of_the_display_order(
     store: BlockingStore, all_messages: list[ChatMessage]
 ) -> None:

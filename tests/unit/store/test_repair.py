@@ -108,6 +108,7 @@ def test_invalid_utf8_in_one_message_does_not_hide_the_others(
     assert store.texts() == ["1", "\ufffdA", "3"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("corruption", CORRUPTION_MISSED_AT_STARTUP)
 def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
     store: BlockingStore, batches: list[Batch], corruption: str

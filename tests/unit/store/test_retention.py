@@ -49,6 +49,7 @@ def unpadded_texts(store: BlockingStore) -> list[str]:
     return [text.removesuffix(PADDING) for text in store.texts()]
 
 
+@pytest.mark.full
 def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> None:
     store.write_earlier(make_entry("word old"))
     store.start_next_shard()
@@ -65,6 +66,7 @@ def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> 
     assert store.search("word") == ["word new", "word newer"]
 
 
+@pytest.mark.full
 def test_age_limit_deletes_old_messages_and_their_index_entries(
     store: BlockingStore,
 ) -> None:

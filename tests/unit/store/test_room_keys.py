@@ -165,6 +165,7 @@ def test_keys_with_the_same_id_in_several_branches_each_decrypt_their_messages()
 # --- Sharing the history --------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_newest_first", [False, True])
 def test_invitee_can_read_all_of_a_history_with_many_keys_and_pass_it_on(
     is_newest_first: bool,
@@ -184,6 +185,7 @@ def test_invitee_can_read_all_of_a_history_with_many_keys_and_pass_it_on(
     assert len(written(ann, EntryKind.ROOM_HISTORY)) == 3
 
 
+@pytest.mark.full
 def test_sharing_resumes_after_a_crash_and_is_not_repeated_afterward() -> None:
     ann, bob, _, dan, _ = family("bob join; sync")
     batches, texts = write_with_new_keys(bob, MANY_KEYS)
@@ -393,6 +395,7 @@ def invent_former_devices(team: TeamBuilder, name: str, count: int) -> None:
             team.statements.append(statement)
 
 
+@pytest.mark.full
 def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
     """Dan, who is not in the room, copies a key for each device and grant of Bob's."""
     office = Office("bob say one; sync")
@@ -484,6 +487,7 @@ def test_member_cannot_obtain_another_rooms_key_by_publishing_its_hash() -> None
     assert (envelope.sum,) not in rows
 
 
+@pytest.mark.full
 def test_replacement_device_gets_all_keys_from_a_device_that_was_itself_sent_them() -> (
     None
 ):

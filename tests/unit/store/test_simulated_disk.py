@@ -117,6 +117,7 @@ def test_simulated_disk_and_store_give_the_same_results(
             assert have_same_contents(disk, store)
 
 
+@pytest.mark.full
 def test_store_that_is_killed_retains_a_prefix_of_its_writes(tmp_path: Path) -> None:
     """The prefix includes every acknowledged write, and possibly a few more."""
     seed = 6

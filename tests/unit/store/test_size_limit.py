@@ -225,6 +225,7 @@ def files_containing(directory: Path, text: str) -> list[str]:
 # --- Accounting -----------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "flood", [*FLOODS.values(), FORMATTING_FLOOD], ids=[*FLOODS, "formatting"]
 )
@@ -325,6 +326,7 @@ def test_identities_that_flood_at_the_same_rate_do_not_make_the_store_refuse_oth
     assert store.texts() == ["before", "after"]
 
 
+@pytest.mark.full
 def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) -> None:
     """Ann has more than an equal share."""
     reports: list[AuthorsPaused] = []
@@ -386,6 +388,7 @@ def test_store_reports_that_it_is_nearly_full_before_it_deletes_anything(
     assert floors == []
 
 
+@pytest.mark.full
 def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None:
     store.write("honest")
     store.enforce(max_bytes=LIMIT)
@@ -399,6 +402,7 @@ def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None
 # --- The size of the directory --------------------------------------------------------
 
 
+@pytest.mark.full
 def test_database_file_shrinks_when_max_bytes_is_lowered(store: BlockingStore) -> None:
     """
     The two authors that store the most lose their oldest messages, until both store the
@@ -421,6 +425,7 @@ def test_database_file_shrinks_when_max_bytes_is_lowered(store: BlockingStore) -
     assert 0.4 < sum(number % 3 == 0 for number in numbers) / len(numbers) < 0.6
 
 
+@pytest.mark.full
 def test_remote_writes_are_refused_while_a_reader_keeps_the_wal_from_shrinking(
     store: BlockingStore,
 ) -> None:
@@ -517,6 +522,7 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
 # --- Erasure --------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("limits")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_text_deleted_by_retention_is_erased_from_every_file(

@@ -108,6 +108,7 @@ def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence
     assert store.restart().last_n == 1501
 
 
+@pytest.mark.full
 def test_number_of_rooms_is_limited_in_the_room_list(
     store: BlockingStore,
 ) -> None:

@@ -156,6 +156,7 @@ def test_invalid_request_does_not_fail_others_in_the_same_transaction(
     assert store.raw.ok
 
 
+@pytest.mark.full
 def test_store_recovers_from_a_locked_database_and_retries_a_failed_feed_rename(
     store: BlockingStore,
 ) -> None:
@@ -215,6 +216,7 @@ def test_writes_fail_while_the_database_or_wal_is_missing(
     assert store.raw.ok
 
 
+@pytest.mark.full
 def test_wal_is_checkpointed_during_continuous_writes(store: BlockingStore) -> None:
     texts = ["x" * 8000] * 16
     for _ in range(240):

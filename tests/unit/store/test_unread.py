@@ -132,6 +132,7 @@ def random_entry(rng: Random, store: BlockingStore) -> Entry:
     )
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
     store: BlockingStore, seed: int

@@ -111,6 +111,7 @@ async def test_script_stops_if_it_fails_to_switch_rooms(
     assert [message.text for message in served.node.stored_messages] == ["hello"]
 
 
+@pytest.mark.full
 async def test_dumb_terminal_does_not_send_lines_typed_after_a_failed_query_command(
     served: ServedNode,
 ) -> None:
@@ -124,6 +125,7 @@ async def test_dumb_terminal_does_not_send_lines_typed_after_a_failed_query_comm
     assert [message.text for message in served.node.stored_messages] == ["hello"]
 
 
+@pytest.mark.full
 async def test_every_piped_line_is_sent_before_the_command_exits(
     served: ServedNode,
 ) -> None:

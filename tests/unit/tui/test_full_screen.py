@@ -406,6 +406,7 @@ def test_muted_person_stays_muted_after_changing_nick() -> None:
     assert ui.status_bar == "1 #lobby Only you"
 
 
+@pytest.mark.full
 def test_scrolling_through_a_long_history_skips_no_messages() -> None:
     """
     The number of loaded messages must also stay bounded during scrolling.
@@ -480,6 +481,7 @@ def test_late_message_is_inserted_in_order() -> None:
     assert last == "<bob> last"
 
 
+@pytest.mark.full
 def test_muting_a_spammer_reveals_the_messages_before_the_flood() -> None:
     node = node_with_history("before")
     for _ in range(2 * PAGE_SIZE):
@@ -604,6 +606,7 @@ def test_panels_fit_a_narrow_screen() -> None:
     assert " ".join(ui.body).split()[-3:] == ["room", "or", "command"]
 
 
+@pytest.mark.full
 def test_selecting_a_search_result_shows_the_message_in_context() -> None:
     texts = numbered_texts(400)
     texts[77] = "needle"

@@ -51,6 +51,7 @@ def settle(ui: ScreenDriver) -> None:
         ui.refresh()
 
 
+@pytest.mark.full
 def test_bar_steps_through_late_messages_and_the_notice_opens_them(
     team: Devices,
 ) -> None:
@@ -253,6 +254,7 @@ class Run:
         return total
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("seed", "steps"),
     [

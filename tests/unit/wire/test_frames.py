@@ -43,6 +43,7 @@ def have(*ranges: tuple[int, int]) -> Have:
     return Have((FeedRanges.of(FeedId(KEY, 1), ranges),))
 
 
+@pytest.mark.full
 @given(st.lists(strategies.link_frames, max_size=5), st.randoms(use_true_random=False))
 def test_frames_round_trip_when_received_in_arbitrary_chunks(
     sent: list[Frame], rng: Random

@@ -52,6 +52,7 @@ def flood(server: Server, messages: list[str]) -> None:
         result_of(server.node.owner.send(LOBBY, Say(text=text)))
 
 
+@pytest.mark.full
 @settings(max_examples=30)
 @given(
     piece=st.text(alphabet="a \né🙂", min_size=1, max_size=300).filter(str.strip),
@@ -108,6 +109,7 @@ def test_line_break_in_a_tag_name_cannot_forge_a_line(server: Server) -> None:
     assert not [line for line in anna.receive() if "KILL" in line]
 
 
+@pytest.mark.full
 def test_burst_of_messages_is_relayed_completely_over_several_reactor_turns(
     server: Server,
 ) -> None:
@@ -124,6 +126,7 @@ def test_burst_of_messages_is_relayed_completely_over_several_reactor_turns(
     assert first_turn + texts(anna.receive()) == sent
 
 
+@pytest.mark.full
 def test_message_from_an_irc_client_overtakes_a_flood_and_is_delivered_once(
     server: Server,
 ) -> None:
@@ -217,6 +220,7 @@ def test_client_that_never_reads_its_responses_times_out(server: Server) -> None
     assert server.network.output_totals.queued_bytes == 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "last"),
     [
@@ -325,6 +329,7 @@ def test_commands_per_reactor_turn_are_limited_across_all_clients(
     assert all(client.receive() for client in clients)
 
 
+@pytest.mark.full
 def test_flood_of_users_is_bounded_and_displaces_nobody_from_the_directory(
     server: Server,
 ) -> None:

@@ -84,6 +84,7 @@ def probes(command: str, secrets: Secrets) -> list[str]:
     return lines
 
 
+@pytest.mark.full
 @pytest.mark.promise("clients")
 @pytest.mark.parametrize("spy", ["guest", "account", "owner"])
 def test_no_command_reveals_another_persons_conversations(spy: str) -> None:

@@ -51,6 +51,7 @@ def test_arbitrary_input_either_parses_or_raises_decode_error(line: bytes) -> No
         assert request is None or request.command
 
 
+@pytest.mark.full
 @given(st.dictionaries(st.from_regex(r"\A\+?[a-z]{1,8}\Z"), st.text(max_size=20)))
 def test_tags_survive_a_round_trip(tags: dict[str, str]) -> None:
     assert parse_tags(format_tags(tags)) == tags

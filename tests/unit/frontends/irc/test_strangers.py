@@ -146,6 +146,7 @@ def test_operator_password_guesses_are_limited_across_connections() -> None:
     assert 1 <= rejected <= FREE_FAILURES + 2
 
 
+@pytest.mark.full
 def test_account_creation_is_rate_limited_per_source_address() -> None:
     server = Server(registration="open")
     for number in range(20):

@@ -657,6 +657,7 @@ async def test_invalid_endpoint_raises_an_error_that_names_the_option(
         web.make_frontend(endpoint).startService()
 
 
+@pytest.mark.full
 def test_importing_the_service_does_not_import_twisted_web() -> None:
     """Importing twisted.web takes 6 MB, and most nodes never serve the web UI."""
     script = (

@@ -203,6 +203,7 @@ def check_history(history: RoomHistory, evaluate: Evaluate) -> None:
     assert evaluate(ROOM, attacked.counting.values()).people == roster.people
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_only_admins_affect_membership_in_random_room_histories() -> None:
     for seed in range(CI_HISTORIES):
