@@ -51,7 +51,7 @@ setup(
             "frontends/web/static/*",
             "frontends/web/static/*/*",
             "frontends/web/static/*/*/*",
-            "tui/emoji.json",
+            "emoji.json",
         ]
     },
     install_requires=[

@@ -44,6 +44,10 @@ class ConfigError(UsageError):
         super().__init__(f"{setting} = {value!r}, but it {requirement}")
 
 
+class TooLargeError(UsageError):
+    """A message exceeds the size limit."""
+
+
 class AddressUnavailableError(UsageError):
     """
     The address is not assigned to this host.

@@ -11,6 +11,7 @@ from gossipchat.api.handlers import (
     people,
     reading,
     team,
+    webhooks,
 )
 from gossipchat.api.slash import typed_input
 
@@ -25,4 +26,5 @@ HANDLERS = Handlers(
     reading.HANDLERS,
     team.HANDLERS,
     typed_input.HANDLERS,
+    webhooks.HANDLERS,
 )

@@ -138,6 +138,8 @@ class MessageRenderer:
             time=iso_time(message.wall_ms),
             arrived=iso_time(message.arrived_ms),
             sort_key=message.sort_key,
+            is_alert=message.is_alert,
+            is_delayed=message.is_delayed_alert,
             is_own=sender.id == view.id,
             is_mention=view.is_mention(message),
             is_muted=view.is_muted(message),

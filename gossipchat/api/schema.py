@@ -18,6 +18,7 @@ from gossipchat.api.requests.notifications import *
 from gossipchat.api.requests.people import *
 from gossipchat.api.requests.reading import *
 from gossipchat.api.requests.team import *
+from gossipchat.api.requests.webhooks import *
 from gossipchat.chat.model.bodies import MessageKind as MessageKind
 from gossipchat.chat.model.conversation import ConversationId as ConversationId
 from gossipchat.chat.model.conversation_info import ConversationInfo as ConversationInfo

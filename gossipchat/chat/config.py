@@ -38,6 +38,14 @@ class ChatConfig:
     say_burst: int = field(default=20, metadata={"least": 1})
     """Number of messages that a person can send in a burst after an idle period."""
 
+    alert_interval: float = 5.0
+    """Seconds between a webhook's alerts once its burst is used up. A sender that is
+    stuck in a loop then needs about a year to use up its node's allowance."""
+
+    alert_burst: int = 3000
+    """Number of alerts that a webhook can post in a burst. ``say_rate = 0`` turns this
+    limit off too."""
+
     user_grace: float = field(default=30.0, metadata={"least": 0})
     """Seconds for which the people on a dead node stay listed as unreachable."""
 

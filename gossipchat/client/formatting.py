@@ -263,7 +263,8 @@ def format_annotations(message: schema.Message) -> str:
         "in a thread": message.thread is not None and message.target is None,
         "edited": message.edited,
         "pinned": bool(message.pinned_by),
-        "late": is_noticeably_late(message),
+        "delayed": message.is_delayed,
+        "late": is_noticeably_late(message) and not message.is_delayed,
         "from a forked log": message.fork,
         "arrived out of order": message.gap,
     }

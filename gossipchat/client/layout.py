@@ -45,6 +45,7 @@ CODE_BLOCK_PREFIX = "| "
 
 _STYLE_OF: dict[type, Style] = {
     spans.Bold: Style.BOLD,
+    spans.Heading: Style.BOLD,
     spans.Italic: Style.ITALIC,
     spans.Underline: Style.UNDERLINE,
     spans.Strikethrough: Style.STRIKETHROUGH,
@@ -101,6 +102,9 @@ def _lay_out_span(span: Span, style: Fragment) -> list[Line]:
         return _prefixed(lines, CODE_BLOCK_PREFIX, CODE_BLOCK_PREFIX)
     if isinstance(span, spans.Quote):
         return _prefixed(lines, QUOTE_PREFIX, QUOTE_PREFIX)
+    if isinstance(span, spans.Card):
+        bar = replace(_decoration(f"{spans.CARD_BAR} "), color=span.severity.irc_color)
+        return [[bar, *line] for line in lines]
     if isinstance(span, spans.Hyperlink) and _hides_url(span):
         lines[-1].append(_decoration(f" <{span.url}>"))
     return lines

@@ -27,11 +27,22 @@ MAX_HTTP_REQUEST_BYTES = 16 * 1024
 """Maximum size of a request, including its headers and body. Browsers send the cookies
 of every other program on localhost, which can take several kilobytes."""
 
+MAX_POST_BYTES = 128 * 1024
+"""Maximum size of a request to a webhook. JSON can be several times as large as the
+longest message."""
+
 INVALID_HOST = "Invalid Host header. Use localhost, 127.0.0.1 or [::1]."
 
 _LOCAL_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
 _WEBSOCKET_KEY = re.compile(rb"[A-Za-z0-9+/=]+")
 _PUT = b"PUT "
+_POST = b"POST"
+
+_TOO_LARGE_TEXT = b"The request is too large (at most %d bytes).\n" % MAX_POST_BYTES
+_TOO_LARGE = (
+    b"HTTP/1.1 413 Content Too Large\r\nContent-Type: text/plain\r\n"
+    b"Content-Length: %d\r\nConnection: close\r\n\r\n%b"
+) % (len(_TOO_LARGE_TEXT), _TOO_LARGE_TEXT)
 
 RequestHandler = Callable[[Any], None]
 
@@ -50,6 +61,7 @@ class SingleRequestChannel(HTTPChannel):
     def __init__(self, handle: RequestHandler) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
         self.requestFactory = partial(_InMemoryRequest, handle)
+        self._max_bytes = MAX_HTTP_REQUEST_BYTES
         self._received_bytes = 0
         self._was_reset = False
 
@@ -68,7 +80,7 @@ class SingleRequestChannel(HTTPChannel):
         if self._was_reset:
             return
         self._received_bytes += len(data)
-        if self._received_bytes > MAX_HTTP_REQUEST_BYTES:
+        if self._received_bytes > self._max_bytes:
             self.transport.abortConnection()
             return
         try:
@@ -87,7 +99,8 @@ class StreamingPutChannel(SingleRequestChannel):
     """
     An HTTP channel that dispatches a PUT request as soon as its headers arrive.
 
-    The handler can then refuse the request without reading its body.
+    The handler can then refuse the request without reading its body. A POST request
+    may be larger than other requests, and its sender is told if it is too large.
 
     Attributes:
         consume_body: Receives the body of a PUT request, of any size. If the handler
@@ -99,6 +112,7 @@ class StreamingPutChannel(SingleRequestChannel):
         self.consume_body: Callable[[bytes], None] = lambda _: None
         self._first_bytes = b""
         self._is_in_body = False
+        self._is_dispatched = False
 
     def dataReceived(self, data: bytes) -> None:
         """
@@ -107,6 +121,9 @@ class StreamingPutChannel(SingleRequestChannel):
         That body is exempt from the size limit on requests.
         """
         self._first_bytes = (self._first_bytes + data[: len(_PUT)])[: len(_PUT)]
+        if self._first_bytes == _POST:
+            self._receive_post(data)
+            return
         if self._first_bytes != _PUT:
             super().dataReceived(data)
             return
@@ -124,6 +141,22 @@ class StreamingPutChannel(SingleRequestChannel):
         if self._first_bytes == _PUT:
             self._is_in_body = True
             self.length = 0
+
+    def allContentReceived(self) -> None:
+        """Pass a complete request to the handler."""
+        self._is_dispatched = True
+        super().allContentReceived()  # type: ignore[no-untyped-call]
+
+    def _receive_post(self, data: bytes) -> None:
+        self._max_bytes = MAX_POST_BYTES
+        if self._is_dispatched or self._received_bytes + len(data) <= MAX_POST_BYTES:
+            super().dataReceived(data)
+            return
+        # The rest is discarded until the client or the connection's deadline closes it.
+        # Closing with unread input would reset the connection, and lose the response.
+        if self._received_bytes <= MAX_POST_BYTES:
+            self.transport.write(_TOO_LARGE)
+        self._received_bytes += len(data)
 
 
 class AnonymousHttpFactory(FrontendFactory):

@@ -53,6 +53,7 @@ from gossipchat.node.team.invites import InviteManager
 from gossipchat.node.team.servers import Servers
 from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.node.web_access import WebAccess
+from gossipchat.node.webhooks import Webhooks
 from gossipchat.replication.events import BatchesErased
 from gossipchat.store.read_sets import forget_guests, forget_person
 from gossipchat.store.reader import Reader
@@ -97,6 +98,7 @@ class ChatNode:
         revocations: Revokes sessions, passwords and invites, and saves them.
         servers: The team's servers.
         host_requests: Asks other nodes of the team to do something, and answers them.
+        webhooks: The secret URLs at which other programs post alerts.
         team_admin: Changes the team's roster. It is None outside a team.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
@@ -247,6 +249,8 @@ class ChatNode:
         )
         member.watch_members(self.partitions.handle_member)
         member.resources.on_close(self.partitions.stop)
+        self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
+        self.webhooks.serve(self.host_requests)
         if member.peer.chat.people.roster is not None:
             self._share_preferences()
         if member.peer.team is not None:
@@ -364,6 +368,7 @@ class ChatNode:
 
     def _handle_room_changed(self, room: PrivateRoom) -> None:
         self._preferences.handle_rooms_changed()
+        self.webhooks.handle_rooms_changed()
         self._refreshes.mark_changed(room)
         if is_group(room):
             # Another room of the same people may have become a duplicate.

@@ -104,6 +104,7 @@ def search(
     scope: Scope,
     limit: int,
     sender: PersonId | None = None,
+    excluded: PersonId | None = None,
 ) -> list[ChatMessage]:
     """
     Find the newest messages whose current text and file name contain all terms.
@@ -114,6 +115,7 @@ def search(
         scope: The conversations to search.
         limit: The maximum number of results.
         sender: If given, search only this person's messages.
+        excluded: If given, leave out this person's messages.
 
     Returns:
         The matching messages with their matches marked, oldest first.
@@ -124,7 +126,7 @@ def search(
     # Without a snapshot, a shard could be emptied between the two halves of the search.
     with reader.database:
         reader.database.execute("BEGIN")
-        found = _Matches(reader.database, terms, scope, sender)
+        found = _Matches(reader.database, terms, scope, sender, excluded)
         # A few spare candidates nearly always make up for those that were edited.
         for count in (2 * max(limit, 0), MAX_CANDIDATES):
             candidates = found.newest(count)
@@ -146,6 +148,7 @@ class _Matches:
         terms: Sequence[Term],
         scope: Scope,
         sender: PersonId | None,
+        excluded: PersonId | None,
     ) -> None:
         self._database = database
         self._condition, self._parameters = scope_filter(scope)
@@ -153,6 +156,8 @@ class _Matches:
             self._condition += " AND sender = :sender"
             self._parameters["sender"] = sender
         query = _build_fts_query(terms, _filter_words(database, scope, sender))
+        if excluded is not None:
+            query = f'({query}) NOT filters: "from{excluded}"'
         self._parameters["query"] = query
         unindexed = list(_search_unindexed(database, query))
         self._parameters["unindexed"] = json.dumps(unindexed)

@@ -30,5 +30,5 @@ def matching_emoji(word: str) -> list[tuple[str, str]]:
 
 @cache
 def _emoji_by_name() -> dict[str, str]:
-    table = files(__package__).joinpath("emoji.json").read_text(encoding="utf-8")
+    table = files("gossipchat").joinpath("emoji.json").read_text(encoding="utf-8")
     return dict(json.loads(table))

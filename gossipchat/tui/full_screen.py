@@ -377,7 +377,11 @@ class FullScreenSession(ChatSession):
         """Go to the first unread message in this conversation."""
         self.panel = None
         self._reading.begin_step()
-        self.timeline.jump_to_first_unread()
+        self.timeline.jump_to_first_unread(is_stepping=True)
+
+    def toggle_storms(self) -> None:
+        """Show every alert of this conversation's storms, or collapse them again."""
+        self.timeline.expands_storms = not self.timeline.expands_storms
 
     def refresh_delivery_status(self) -> None:
         """
@@ -1077,6 +1081,12 @@ KEY_BINDINGS = (
         "Catch up after a partition",
         keys=("meta o",),
         action=FullScreenSession.open_partition,
+    ),
+    KeyBinding(
+        "Alt-E",
+        "Expand or collapse alert storms",
+        keys=("meta e",),
+        action=FullScreenSession.toggle_storms,
     ),
     KeyBinding(
         "Alt-A",

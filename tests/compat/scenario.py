@@ -16,6 +16,7 @@ from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
 from testbed.lab.invites import found_team, start_alone
 from testbed.lab.irc import PASSWORD, Irc, connect_as_owner, sasl
 from testbed.lab.teams import wait_for_common_key
+from testbed.lab.webhooks import add_webhook, post, storm_alert
 from tests.compat.contents import upload
 from tests.unit.frontends.web.clients import WebSocketClient
 
@@ -123,6 +124,7 @@ def _use_public_rooms(anna: NodeProcess, bert: NodeProcess, cara: NodeProcess) -
     bert.request("redact", target=mistake)
     cara.request("me", room="lobby", text="waves")
     anna.request("notice", room="lobby", text="build passed", nick="ci")
+    post(anna, add_webhook(anna, "#lobby", nick="ci"), storm_alert(1))
 
     anna.request("create_room", room="ops", topic="Operations")
     anna.request("mode", room="#ops", text="+t")

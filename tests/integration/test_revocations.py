@@ -33,6 +33,7 @@ from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_dir import replace_file
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.people.revocations import SIGNED_OUT_WARNING, SUSPENDED_WARNING
+from gossipchat.node.webhooks import AddWebhook, Destination, RemoveWebhook
 from gossipchat.store.database import set_mark
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.retention import Retention
@@ -48,6 +49,7 @@ DATABASE = "gossipchat.db"
 CREDENTIALS = "credentials.json"
 INVITES = "team/invites.json"
 ROSTER = "team/state.msgpack"
+WEBHOOKS = "webhooks.json"
 
 
 class Grant(NamedTuple):
@@ -151,6 +153,21 @@ async def invite_of_a_session(_: object, node: ChatNode) -> Grant:
     return Grant(partial(is_open, invite), partial(revoke_session, phone))
 
 
+async def webhook(_: object, node: ChatNode) -> Grant:
+    node.member.frontends["web"] = "http://127.0.0.1:8080/"
+    addition = AddWebhook(destination=Destination(name="#alerts"), nick="alerts")
+    added = await node.host_requests.ask(node.member.key, addition)
+    removal = RemoveWebhook(id=added.webhook.id)
+
+    async def is_accepted(node: ChatNode) -> bool:
+        found = node.webhooks.find(added.secret.encode())
+        return found is not None and not node.revocations.is_suspended(found.id)
+
+    return Grant(
+        is_accepted, lambda node: node.host_requests.ask(node.member.key, removal)
+    )
+
+
 def edit_roster(edit: RosterEdit, node: ChatNode) -> Awaitable[object]:
     assert node.team_admin is not None
     return node.team_admin.edit(edit, keep=())
@@ -239,6 +256,7 @@ KINDS = {
     "session of a session": Kind(session_of_a_session, {DATABASE, CREDENTIALS}),
     "password of a session": Kind(password_of_a_session, {DATABASE, CREDENTIALS}),
     "invite of a session": Kind(invite_of_a_session, {DATABASE, CREDENTIALS, INVITES}),
+    "webhook": Kind(webhook, {DATABASE, WEBHOOKS}),
     "team member": Kind(team_member, {ROSTER}),
     "own device": Kind(partial(device, "anna-laptop"), {ROSTER}),
     "someone else's device": Kind(partial(device, "gina-laptop"), {ROSTER}),
@@ -370,6 +388,9 @@ class RevocationTests(NodeTestCase):
             # The roster is saved before the database's next commit.
             if DATABASE in written:
                 written.add(ROSTER)
+            # These two files are independent, so one choice can cover both.
+            if INVITES in written:
+                written.add(WEBHOOKS)
             newer = tuple(after / name for name in written)
             self.restore(is_noticed=False, newer=newer)
             await self.start_anna()
@@ -390,7 +411,8 @@ class RevocationTests(NodeTestCase):
         save_roster = self.anna.storage.store.before_commit
         self.anna.storage.store.before_commit = refuse_commit
         obstacles = [
-            self.data / f"{name}.new" for name in (CREDENTIALS, INVITES, ROSTER)
+            self.data / f"{name}.new"
+            for name in (CREDENTIALS, INVITES, ROSTER, WEBHOOKS)
         ]
         for obstacle in obstacles:
             obstacle.mkdir()
@@ -399,7 +421,9 @@ class RevocationTests(NodeTestCase):
             for _ in range(2):
                 with self.assertRaises(GossipChatError, msg=name) as caught:
                     await grant.revoke(self.anna)
-                self.assertNotRegex(str(caught.exception), "no (session|open|account)")
+                self.assertNotRegex(
+                    str(caught.exception), "no (session|open|account|webhook)"
+                )
         self.assertEqual(await self.working(), RIGHTS)
         self.assertIn("may be lost", self.anna.revocations.warnings()[0])
 
@@ -413,7 +437,7 @@ class RevocationTests(NodeTestCase):
 
         for written, unwritten in (
             ((DATABASE, ROSTER), set()),
-            ((CREDENTIALS, INVITES, ROSTER), IN_ROOMS),
+            ((CREDENTIALS, INVITES, ROSTER, WEBHOOKS), IN_ROOMS),
         ):
             self.restore(
                 is_noticed=False, newer=tuple(after / name for name in written)

@@ -118,6 +118,10 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     summary: str = ""
     """For a change to a room's topic or rules, a sentence to show instead of the sender
     and the text, such as "anna invited bert"."""
+    is_alert: bool = False
+    """Whether the message came in through a webhook."""
+    is_delayed: bool = False
+    """Whether it is an alert that took more than ten seconds to reach this node."""
     is_own: bool = False
     is_mention: bool = False
     """Whether the message mentions or answers the reader, or is direct."""

@@ -20,6 +20,7 @@ from gossipchat.chat.model.bodies import (
     Trait,
     Void,
     Written,
+    alert_of,
     text_of,
 )
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
@@ -136,7 +137,7 @@ def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
 def formatting_of(body: Body) -> Spans | None:
     """Parse the text of a body, or return None if it is plain or has no markup."""
     if isinstance(body, MarkedUp):
-        return parse_markup(body.text, body.mentions)
+        return parse_markup(body.text, body.mentions, alert_of(body))
     return None
 
 

@@ -28,6 +28,7 @@ from gossipchat.chat.model.bodies import (
     Body,
     Edit,
     MessageKind,
+    Notice,
     Reaction,
     Redaction,
     Say,
@@ -304,6 +305,8 @@ def empty_body(body: Body) -> Body:
     """Return a message body with its text and other erasable content removed."""
     if isinstance(body, Say):
         return Say(text="", thread=body.thread)
+    if isinstance(body, Notice):
+        return Notice(text="", thread=body.thread)
     if isinstance(body, Written):
         return replace(body, text="", mentions={}, reply_to=None)
     if isinstance(body, Edit):

@@ -22,7 +22,7 @@ from gossipchat.chat.core.events import (
     WriteRequest,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import MarkedUp, Redaction, Trait
+from gossipchat.chat.model.bodies import MarkedUp, Redaction, Trait, alert_of
 from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
@@ -138,7 +138,8 @@ class Drafter:
         check_target(request.body)
         body = validate_body(request.body, self._max_text_bytes)
         if isinstance(body, MarkedUp):
-            body = replace(body, mentions=find_mentions(body.text, self._people.nicks))
+            mentions = find_mentions(body.text, self._people.nicks, alert_of(body))
+            body = replace(body, mentions=mentions)
         return replace(request, body=body)
 
     def _prepare_message(self, request: SendRequest) -> Pending:

@@ -25,7 +25,7 @@ from gossipchat.chat.core.shared_items import (
     read_room_keys,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import MarkedUp, attachment_of
+from gossipchat.chat.model.bodies import MarkedUp, alert_of, attachment_of
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
@@ -61,6 +61,9 @@ ITEM_MICROSECONDS = 5
 
 STATEMENT_MICROSECONDS = 250
 """Estimated CPU time for applying a name statement."""
+
+MARK_MICROSECONDS = 15
+"""Estimated CPU time for applying one of an alert's marks."""
 
 ATTACHMENT_MICROSECONDS = 100
 """Estimated CPU time for sanitizing an attachment's name."""
@@ -354,6 +357,9 @@ def _markup_microseconds(message: ChatMessage) -> int:
     if not isinstance(body, MarkedUp):
         return 0
     cost = 0 if attachment_of(body) is None else ATTACHMENT_MICROSECONDS
+    if alert := alert_of(body):
+        cost += MARK_MICROSECONDS * len(alert.marks)
+        cost += alert.value_bytes // PLAIN_CHARACTERS_PER_MICROSECOND
     if not may_have_markup(body.text, body.mentions):
         return cost + len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
     return (

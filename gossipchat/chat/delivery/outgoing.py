@@ -47,6 +47,7 @@ from gossipchat.chat.model.bodies import (
     Amendment,
     Invitation,
     Written,
+    alert_of,
     attachment_of,
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom
@@ -80,6 +81,14 @@ MAX_RATE_LIMITED_PEOPLE = 10_000
 SINGLE_MESSAGE_COST = 0.8
 """Tokens spent on a batch of one message. It is less than one, so that a sender at
 exactly the signing rate gradually refills the bucket and stops being delayed."""
+
+ALERT_BATCH_COST = 0.1
+"""Tokens spent on a batch that has only alerts. A sender that waits for each answer
+needs a batch for every alert, and could otherwise post only a dozen per second. The
+burst of alerts limits how long this can go on."""
+
+BYTES_PER_ALERT_TOKEN = 1000
+"""A larger alert counts as several, because the limit protects every node's disk."""
 
 MAX_HOLD_AFTER_START = 5.0
 """Seconds after a restart for which automatic entries wait for a neighbor."""
@@ -166,10 +175,11 @@ class LocalFeed:
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []
         """The entries of the batch that is being written."""
-        self._send_limiters = BoundedDict[PersonId, TokenBucket](
+        self._send_limiters = BoundedDict[tuple[PersonId, bool], TokenBucket](
             MAX_RATE_LIMITED_PEOPLE
         )
-        """Each local person's rate limiter. The least recently active is evicted."""
+        """The rate limiters by sender, and by whether they are for alerts. The least
+        recently active is evicted."""
 
     def start(self) -> None:
         """
@@ -212,10 +222,14 @@ class LocalFeed:
         limiter = self._check_rate_limit(request)
         if isinstance(request, SendRequest):
             self._deletion_headers.check(request)
-        self._push(self._drafter.prepare(request))
+        pending = self._drafter.prepare(request)
+        self._push(pending)
         self._hold_until = -inf
         if limiter is not None:
-            limiter.spend(self._state.now)
+            size_cost = (
+                pending.size / BYTES_PER_ALERT_TOKEN if _is_alert(request) else 0
+            )
+            limiter.spend(self._state.now, max(1.0, size_cost))
 
     def enqueue_entries(self, drafts: Iterable[EntryDraft]) -> None:
         """Queue entries that the node generates itself, without a request."""
@@ -247,8 +261,7 @@ class LocalFeed:
         if not ready and not must_introduce:
             return None, rejections
 
-        cost = SINGLE_MESSAGE_COST if len(ready) == 1 else 1.0
-        self.signing_limiter.spend(state.now, cost)
+        self.signing_limiter.spend(state.now, _signing_cost(ready))
         if is_first_batch:
             introduction = msgpack.encode(state.introduction)
             draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
@@ -299,10 +312,15 @@ class LocalFeed:
             # Recreating a room invites all of its members in one burst, and a room
             # limits its membership changes itself.
             return None
-        limiter = self._send_limiters.get(request.sender)
+        is_alert = _is_alert(request)
+        if is_alert:
+            rate = 1 / self._config.alert_interval
+            burst = self._config.alert_burst
+        key = (request.sender, is_alert)
+        limiter = self._send_limiters.get(key)
         if limiter is None:
             limiter = TokenBucket(burst=burst, interval=1 / rate)
-        self._send_limiters.put(request.sender, limiter)
+        self._send_limiters.put(key, limiter)
         wait = limiter.time_until_token(self._state.now)
         if wait:
             nick = self._state.people.get(request.sender).nick
@@ -444,6 +462,16 @@ def _must_last(pending: Pending) -> bool:
         return isinstance(request.conversation, PublicRoom)
     draft = pending.draft
     return isinstance(draft, PermanentDraft) or draft.kind is EntryKind.REVOCATION
+
+
+def _signing_cost(ready: Sequence[ReadyEntry]) -> float:
+    if ready and all(_is_alert(entry.content) for entry in ready):
+        return ALERT_BATCH_COST
+    return SINGLE_MESSAGE_COST if len(ready) == 1 else 1.0
+
+
+def _is_alert(request: WriteRequest | None) -> bool:
+    return isinstance(request, SendRequest) and alert_of(request.body) is not None
 
 
 def _key_to_exceed(item: ReadyEntry) -> int:

@@ -16,6 +16,7 @@ from typing import Annotated, Self, get_args
 
 from msgspec import Meta, Struct, field
 
+from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.identity.person import CheckedPersonId
 from gossipchat.log.tips import CutoffTip
@@ -129,6 +130,9 @@ class Emote(_Written, frozen=True, kw_only=True, tag=MessageKind.EMOTE.value):
 
 class Notice(_Written, frozen=True, kw_only=True, tag=MessageKind.NOTICE.value):
     """An automated message that expects no answer."""
+
+    alert: Alert | None = None
+    """Set if the message came in through a webhook. Its text is then not Markdown."""
 
 
 class Topic(_Body, frozen=True, kw_only=True, tag=MessageKind.TOPIC.value):
@@ -303,6 +307,11 @@ HISTORY_KINDS = tuple(kind for kind in MessageKind if kind.has(Trait.IN_HISTORY)
 def attachment_of(body: Body) -> Attachment | None:
     """Return the file that is attached to a body, if there is one."""
     return body.attachment if isinstance(body, Say) else None
+
+
+def alert_of(body: Body) -> Alert | None:
+    """Return the layout of a body that came in through a webhook, or else None."""
+    return body.alert if isinstance(body, Notice) else None
 
 
 def text_of(body: Body) -> str:

@@ -21,6 +21,7 @@ from gossipchat.chat.model.bodies import (
     Trait,
     Void,
     Written,
+    alert_of,
     attachment_of,
     text_of,
 )
@@ -35,6 +36,9 @@ from gossipchat.chat.model.spans import Spans, Text, mentioned_people
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import displayed_time
 from gossipchat.types import EntryId, Reference, SortPosition
+
+NOTICEABLE_DELAY_MS = 10_000
+"""Delay above which an alert is marked, because it may no longer be current."""
 
 _REACTION_BYTES = 100
 _PARENT_BYTES = 1000
@@ -120,6 +124,16 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return attachment_of(self.body)
 
     @property
+    def is_alert(self) -> bool:
+        """Whether the message came in through a webhook, and has not been deleted."""
+        return alert_of(self.body) is not None
+
+    @property
+    def is_delayed_alert(self) -> bool:
+        """Whether this is an alert that took noticeably long to reach this node."""
+        return self.is_alert and self.arrived_ms - self.wall_ms > NOTICEABLE_DELAY_MS
+
+    @property
     def target(self) -> Reference | None:
         """The message that an ``Amendment``, such as an edit, applies to."""
         return self.body.target if isinstance(self.body, Amendment) else None
@@ -174,6 +188,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             size += _ITEM_BYTES * len(self.replies.people)
         if self.attachment is not None:
             size += _ATTACHMENT_BYTES
+        if alert := alert_of(self.body):
+            size += 2 * (_ITEM_BYTES * len(alert.marks) + alert.value_bytes)
         return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
 
     def as_parent(self) -> ReplyParent:

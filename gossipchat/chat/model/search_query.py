@@ -54,6 +54,8 @@ class SearchQuery(Struct, frozen=True, kw_only=True):
     terms: tuple[Term, ...] = ()
     sender: str | None = None
     """The nick after ``from:``."""
+    excluded_sender: str | None = None
+    """The nick after ``-from:``, which keeps a bot from burying what people wrote."""
     conversation: str | None = None
     """The room or ``@NICK`` after ``in:``."""
 
@@ -72,7 +74,7 @@ def parse_query(text: str) -> SearchQuery:
     for match in _TERM.finditer(text.replace("\0", " ")):
         word = match["word"] or ""
         name, colon, value = word.partition(":")
-        if colon and name in ("from", "in"):
+        if colon and name in ("from", "-from", "in"):
             if not value or name in filters:
                 raise UsageError(
                     f"the '{name}:' filter is empty or repeated; use it once, with no"
@@ -86,9 +88,11 @@ def parse_query(text: str) -> SearchQuery:
     if len(terms) > MAX_TERMS:
         raise UsageError(f"a search can have at most {MAX_TERMS} words")
     sender = filters.get("from")
+    excluded = filters.get("-from")
     return SearchQuery(
         terms=tuple(terms),
         sender=sender and sender.removeprefix("@"),
+        excluded_sender=excluded and excluded.removeprefix("@"),
         conversation=filters.get("in"),
     )
 

@@ -5,14 +5,15 @@ The parsed form of a message: a small tree of spans that every client renders.
 ``type`` is the tag of its class. Clients never interpret the text in a span, and show
 the ``children`` or ``text`` of a type that they do not know.
 
-A message of one paragraph consists of inline spans only. Code blocks, quotes and lists
-are *blocks*: they start and end a line, so no line break is needed around them. Text
-can contain line breaks.
+A message of one paragraph consists of inline spans only. Code blocks, quotes, lists and
+the parts of an alert are *blocks*: they start and end a line, so no line break is
+needed around them. Text can contain line breaks.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from enum import StrEnum
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -136,10 +137,62 @@ class List(_Span, frozen=True, tag="list"):
     children: tuple[ListItem, ...]
 
 
+class Severity(StrEnum):
+    """How serious an alert is, judging by its color. Clients choose the shade."""
+
+    NONE = "none"
+    INFO = "info"
+    GOOD = "good"
+    WARNING = "warning"
+    DANGER = "danger"
+
+    @property
+    def irc_color(self) -> int | None:
+        """The number of the IRC color for this severity, if it has one."""
+        return _IRC_COLORS.get(self)
+
+
+_IRC_COLORS = {
+    Severity.INFO: 12,
+    Severity.GOOD: 3,
+    Severity.WARNING: 7,
+    Severity.DANGER: 4,
+}
+
+CARD_BAR = "▌"
+"""The character that text clients put before each line of a ``Card``."""
+
+
+class Card(_Span, frozen=True, tag="card"):
+    """A block of an alert, with a bar in the color of its severity."""
+
+    severity: Severity
+    children: Spans
+
+
+class Heading(_Span, frozen=True, tag="heading"):
+    """A block that is the title of an alert."""
+
+    children: Spans
+
+
+class Field(_Span, frozen=True, tag="field"):
+    """A block with one detail of an alert. Any bold text at its start is its label."""
+
+    children: Spans
+
+
+class Footnote(_Span, frozen=True, tag="footnote"):
+    """A block of an alert that is less important than the rest."""
+
+    children: Spans
+
+
 Leaf = Text | Code | Mention | Here | CodeBlock
 Style = Bold | Italic | Underline | Strikethrough | Color | Match
-Container = Style | Hyperlink | Quote | List | ListItem
-Block = CodeBlock | Quote | List | ListItem
+AlertPart = Card | Heading | Field | Footnote
+Container = Style | Hyperlink | Quote | List | ListItem | AlertPart
+Block = CodeBlock | Quote | List | ListItem | AlertPart
 Span = Leaf | Container
 Spans = tuple[Span, ...]
 

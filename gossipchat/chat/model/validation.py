@@ -18,10 +18,11 @@ from gossipchat.chat.model.bodies import (
     Say,
     SendableBody,
     Topic,
+    alert_of,
     text_of,
 )
 from gossipchat.chat.model.entries import MAX_TAGS_BYTES, MAX_TOKEN_CHARACTERS
-from gossipchat.errors import UsageError
+from gossipchat.errors import TooLargeError, UsageError
 from gossipchat.types import is_blank
 
 MAX_REASON_BYTES = 400
@@ -41,6 +42,8 @@ def validate_body(body: SendableBody, max_text_bytes: int) -> SendableBody:
     if isinstance(body, Say) and body.attachment is not None:
         caption = _validate_optional_text(body.text, max_text_bytes, "caption")
         return replace(body, text=caption)
+    if alert := alert_of(body):
+        max_text_bytes = max(0, max_text_bytes - alert.value_bytes)
     if isinstance(body, MarkedUp):
         return replace(body, text=validate_text(body.text, max_text_bytes))
     if isinstance(body, Topic):
@@ -69,7 +72,7 @@ def validate_text(text: str, limit: int, noun: str = "message") -> str:
     except UnicodeEncodeError:
         raise UsageError(f"the {noun} is not valid Unicode") from None
     if size > limit:
-        raise UsageError(f"the {noun} is too long: {size} bytes (at most {limit})")
+        raise TooLargeError(f"the {noun} is too long: {size} bytes (at most {limit})")
     if "\0" in text:
         raise UsageError(f"the {noun} contains a NUL character")
     if is_blank(text):

@@ -23,5 +23,6 @@ from gossipchat.cli.commands import (  # noqa: F401
     servers,
     status,
     team,
+    webhooks,
 )
 from gossipchat.cli.group import gossipchat as gossipchat

@@ -2,8 +2,9 @@
 Render a message's spans as text with IRC formatting codes.
 
 Bold, italics and strikethrough become codes. IRC has no equivalent of code, quotes and
-lists, so they keep their Markdown syntax, which is legible as it is. The codes are
-described at https://modern.ircdocs.horse/formatting.
+lists, so they keep their Markdown syntax, which is legible as it is. The lines of an
+alert start with a colored bar. The codes are described at
+https://modern.ircdocs.horse/formatting.
 """
 
 from collections.abc import Callable
@@ -29,6 +30,7 @@ repeated on every line, so deep nesting would multiply the size of a message."""
 
 _TOGGLES: dict[type[Span], str] = {
     tree.Bold: BOLD,
+    tree.Heading: BOLD,
     tree.Italic: ITALIC,
     tree.Strikethrough: STRIKETHROUGH,
     tree.Underline: UNDERLINE,
@@ -47,8 +49,17 @@ def format_text(message: ChatMessage, nick_of: Callable[[PersonId], str]) -> str
     """
     text = message.text
     spans = message.formatting
-    if spans and (_has_renamed_mention(spans, nick_of) or _has_markdown(text, spans)):
+    if spans and (
+        message.is_alert
+        or _has_renamed_mention(spans, nick_of)
+        or _has_markdown(text, spans)
+    ):
         text = render_spans(tree.with_current_nicks(spans, nick_of))
+    if message.is_delayed_alert:
+        # Without server-time, an old alert would look like a current one.
+        minutes, seconds = divmod((message.arrived_ms - message.wall_ms) // 1000, 60)
+        delay = f"{minutes} min" if minutes else f"{seconds} s"
+        text = f"(delayed by {delay})\n{text}"
     return text.replace(CTCP_DELIMITER, "")
 
 
@@ -88,6 +99,12 @@ def _has_label(span: Span) -> bool:
     text = tree.plain_text(span.children)
     schemes = ("", "http://", "https://", "mailto:")
     return all(span.url != scheme + text for scheme in schemes)
+
+
+def _bar_of(severity: tree.Severity) -> str:
+    if severity.irc_color is None:
+        return f"{tree.CARD_BAR} "
+    return f"{COLOR}{severity.irc_color:02}{tree.CARD_BAR}{RESET} "
 
 
 class _Writer:
@@ -144,6 +161,11 @@ class _Writer:
                 self._end_line()
                 marker = f"{item.marker} "
                 self._write_nested(item.children, marker, indent=" " * len(marker))
+        elif isinstance(block, tree.Card):
+            bar = _bar_of(block.severity)
+            self._write_nested(block.children, marker=bar, indent=bar)
+        elif isinstance(block, tree.AlertPart):
+            self._write_styled(block)
         else:
             self._write_nested(block.children, marker="> ", indent="> ")
 

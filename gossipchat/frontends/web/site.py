@@ -12,7 +12,7 @@ of the same host. The site defends against both:
   user could listen on the second one, and read the session that the browser has stored.
 - The WebSocket requires an ``Origin`` that matches the web UI itself.
 - The static files contain no secrets, and fetching them has no side effects.
-- Uploads and attachments have unguessable URLs (see ``attachments``).
+- Uploads, attachments and webhooks have unguessable URLs (see ``attachments``).
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ from gossipchat.frontends.web.attachments import (
     AttachmentRoutes,
 )
 from gossipchat.frontends.web.user_agent import describe_browser
+from gossipchat.frontends.web.webhooks import WEBHOOK_PREFIX, WebhookRoutes
 from gossipchat.frontends.web.websocket import (
     ApiSocket,
     WebSocketContext,
@@ -154,6 +155,7 @@ class WebSite:
         self._context = WebSocketContext(node, reactor, wall_ms)
         self._files = load_static_files(static_dir)
         self._attachments = AttachmentRoutes(node, self._context.uploads, reactor)
+        self._webhooks = WebhookRoutes(node.webhooks)
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
@@ -173,8 +175,13 @@ class WebSite:
         if host is None or (is_local and not is_encrypted and not self._is_ours(host)):
             send_text(request, 403, INVALID_HOST)
         elif not is_local and not is_encrypted:
-            request.setHeader(b"location", f"https://{host}/".encode())
-            send_text(request, 307, HTTPS_REQUIRED)
+            _require_https(request, host)
+        else:
+            self._route(connection, request, host)
+
+    def _route(self, connection: _HttpConnection, request: Any, host: str) -> None:
+        if request.path.startswith(WEBHOOK_PREFIX):
+            self._webhooks.receive(request, connection.slot)
         elif request.method == b"PUT" and request.path.startswith(UPLOAD_PREFIX):
             self._attachments.receive(request, connection.slot)
         elif request.method not in (b"GET", b"HEAD"):
@@ -358,6 +365,15 @@ class _HttpConnection(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._channel.connectionLost(reason)
+
+
+def _require_https(request: Any, host: str) -> None:
+    if request.path.startswith(WEBHOOK_PREFIX):
+        # Many programs take a redirect for success, and the alert would be lost.
+        send_text(request, 403, HTTPS_REQUIRED)
+    else:
+        request.setHeader(b"location", f"https://{host}/".encode())
+        send_text(request, 307, HTTPS_REQUIRED)
 
 
 def _host_of(request: Any) -> str | None:

@@ -38,6 +38,7 @@ IDENTITY_FILES = (
     "conversations",
     "partitions.json",
     "irc.json",
+    "webhooks.json",
     "unsent.txt",
 )
 """Glob patterns for the files that are replaced when the node gets a new identity.

@@ -730,9 +730,11 @@ class PersonView:
             conversation = self.conversation(parsed.conversation)
         scope = self._access.scope(conversation)
         sender = self._node.people.resolve(parsed.sender).id if parsed.sender else None
+        unwanted = parsed.excluded_sender
+        excluded = self._node.people.resolve(unwanted).id if unwanted else None
         limit = min(limit, MAX_PAGE_SIZE)
         page = await self._read(
-            lambda reader: search(reader, parsed.terms, scope, limit, sender)
+            lambda reader: search(reader, parsed.terms, scope, limit, sender, excluded)
         )
         return self._still_readable(page)
 

@@ -1,10 +1,10 @@
 """
 Revoke credentials, so that they stay revoked through crashes, full disks and restores.
 
-A *credential* is an invite, a session, a sign-in link or a password. Each has an ID,
-which is not secret, and belongs to an ``Issuer``, which keeps the valid ones in a file.
-A revocation takes effect in memory at once. Its ID is then written to the device's
-permanent feed, the issuers rewrite their files, and only then is it confirmed.
+A *credential* is an invite, a session, a sign-in link, a password or a webhook. Each
+has an ID, which is not secret, and belongs to an ``Issuer``, which keeps the valid ones
+in a file. A revocation takes effect in memory at once. Its ID is then written to the
+device's permanent feed, the issuers rewrite their files, and only then is it confirmed.
 
 docs/explanation/revocation.md explains the design.
 """
@@ -33,15 +33,15 @@ CATCH_UP_CHECKS = 4
 feeds. A neighbor needs several round trips to say what it has."""
 
 SUSPENDED_WARNING = (
-    "this node's data was restored or moved, so earlier sessions and passwords do not"
-    " work until another member has told it which ones were revoked; to sign in"
-    " meanwhile, run `gossipchat web`"
+    "this node's data was restored or moved, so earlier sessions, passwords and"
+    " webhooks do not work until another member has told it which ones were revoked; to"
+    " sign in meanwhile, run `gossipchat web`"
 )
 
 SIGNED_OUT_WARNING = (
     "this node's data was restored or moved, and no other member can tell it which"
-    " sessions and passwords were revoked, so it has ended all of them; sign in with"
-    " `gossipchat web`, and set new passwords"
+    " sessions, passwords and webhooks were revoked, so it has ended all of them; sign"
+    " in with `gossipchat web`, and create the others again"
 )
 
 _UNSAVED = (

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from enum import Enum, auto
 from functools import partial
 from hashlib import sha256
-from itertools import count
+from itertools import count, cycle
 from random import Random
 from typing import NamedTuple
 
@@ -22,6 +22,7 @@ from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
 from gossipchat.chat.core.room_roster import RoomStatement
 from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, write_room_keys
 from gossipchat.chat.model import bodies
+from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
 from gossipchat.chat.model.attachments import (
     MAX_IMAGE_PIXELS,
     Attachment,
@@ -443,10 +444,16 @@ class Attacker:
             f"m{number}": self._invented_person()
             for number in range(min(len(text) // 100, MAX_MENTIONS))
         }
+        marks = tuple(
+            Mark(style=style, start=number, end=len(text) - number % 3)
+            for number, style in zip(
+                range(min(len(text) // 100, MAX_MARKS)), cycle(MarkStyle)
+            )
+        )
         every_body: list[SendableBody] = [
             bodies.Say(text=text, mentions=mentions),
             bodies.Emote(text=text, mentions=mentions),
-            bodies.Notice(text=text, mentions=mentions),
+            bodies.Notice(text=text, mentions=mentions, alert=Alert(marks=marks)),
             bodies.Topic(text=text),
             bodies.TagsOnly(),
             bodies.Edit(target=target, text=text, mentions=mentions),

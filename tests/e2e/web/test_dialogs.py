@@ -47,7 +47,10 @@ NESTED_DIALOGS = {
         "Safety numbers": ["Options for bert", "Verify safety number"],
         "Remove bert from the team?": ["Options for bert", "Remove from team"],
     },
-    "&leads": {"Move to a new room": ["Move to a new room"]},
+    "&leads": {
+        "Move to a new room": ["Move to a new room"],
+        "Add a webhook": ["Add a webhook"],
+    },
 }
 """The dialogs that can be opened only from another dialog."""
 

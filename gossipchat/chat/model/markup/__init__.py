@@ -2,14 +2,16 @@
 Parse the text of a message into spans. See docs/reference/formatting.md for the syntax.
 
 A text is read either as Markdown or, if it contains IRC formatting codes, as IRC text.
-Links and mentions are then found in the parts that are not code. Every step limits its
-work, because any member can send 30 KB of the slowest input that it can find.
+An alert has marks instead. Links and mentions are then found in the parts that are not
+code. Every step limits its work, because any member can send 30 KB of the slowest input
+that it can find.
 """
 
 import re
 from collections.abc import Mapping
 from functools import lru_cache
 
+from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import MAX_MENTIONS
 from gossipchat.chat.model.markup.irc_codes import has_irc_codes, parse_irc_codes
 from gossipchat.chat.model.markup.links import LINK_START, add_links
@@ -18,6 +20,7 @@ from gossipchat.chat.model.markup.markdown import (
     TRACEBACK_HEADING,
     parse_markdown,
 )
+from gossipchat.chat.model.markup.marks import apply_marks
 from gossipchat.chat.model.markup.mentions import add_mentions, nicks_in
 from gossipchat.chat.model.spans import Mention, Spans, Text, walk
 from gossipchat.errors import UsageError
@@ -38,7 +41,9 @@ def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
     return bool(mentions) or _has_syntax(text)
 
 
-def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
+def parse_markup(
+    text: str, mentions: Mapping[str, PersonId], alert: Alert | None = None
+) -> Spans | None:
     """
     Parse the text of a message into formatted spans.
 
@@ -47,15 +52,18 @@ def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
     Args:
         text: The text as it was typed.
         mentions: The result of ``find_mentions`` on the sender's node.
+        alert: The layout of the text, if the message is an alert.
 
     Returns:
         The spans, or None if the text has no formatting, links or mentions.
     """
-    if not may_have_markup(text, mentions):
+    if alert is None and not may_have_markup(text, mentions):
         return None
     plain = (Text(text),)
     spans: Spans = plain
-    if has_irc_codes(text):
+    if alert is not None:
+        spans = apply_marks(text, alert.marks)
+    elif has_irc_codes(text):
         spans = parse_irc_codes(text)
     elif MARKDOWN_SYNTAX.search(text):
         spans = parse_markdown(text)
@@ -66,22 +74,26 @@ def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
     return None if spans == plain else spans
 
 
-def find_mentions(text: str, people: Mapping[str, PersonId]) -> dict[str, PersonId]:
+def find_mentions(
+    text: str, people: Mapping[str, PersonId], alert: Alert | None = None
+) -> dict[str, PersonId]:
     """
     Return the people whom a new message mentions, by casefolded nick.
 
     Args:
         text: The text as it was typed.
         people: Everyone's ID, by casefolded nick.
+        alert: The layout of the text, if the message is an alert.
 
     Raises:
         UsageError: The text mentions more than ``MAX_MENTIONS`` people with ``@``.
     """
     candidates = nicks_in(text, people)
-    spans = parse_markup(text, candidates) if candidates else None
+    spans = parse_markup(text, candidates, alert) if candidates else None
     mentions = [span for span in walk(spans or ()) if isinstance(span, Mention)]
-    if len({mention.person for mention in mentions}) > MAX_MENTIONS:
-        # This many nicks without an @ are a pasted list, which must not be refused.
+    if alert is not None or len({each.person for each in mentions}) > MAX_MENTIONS:
+        # This many nicks without an @ are a pasted list, which must not be refused. In
+        # an alert, such a nick is more likely the name of a host or of an account.
         mentions = [mention for mention in mentions if mention.is_explicit]
     found = {casefold_handle(mention.nick): mention.person for mention in mentions}
     if len(found) > MAX_MENTIONS:

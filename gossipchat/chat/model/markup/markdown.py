@@ -95,7 +95,7 @@ def _parse_blocks(text: str, allowance: Allowance, level: int) -> Spans:
         block, position = _parse_block(start, allowance, level)
         spans.append(block)
     spans += _parse_lines(text[position:], allowance)
-    return _join_blocks(merge_text(spans))
+    return join_blocks(merge_text(spans))
 
 
 def _parse_block(
@@ -149,7 +149,7 @@ def _parse_lines(text: str, allowance: Allowance) -> list[Span]:
     return [*spans, Text(text[position:])]
 
 
-def _join_blocks(spans: Spans) -> Spans:
+def join_blocks(spans: Spans) -> Spans:
     """Remove the line breaks around blocks, and join adjacent items into one list."""
     joined: list[Span] = []
     for index, span in enumerate(spans):

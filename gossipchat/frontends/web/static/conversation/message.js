@@ -175,7 +175,10 @@ function Text({ message }) {
     const shown = isExpanded
       ? { spans: all, isTruncated: false }
       : truncateSpans(all, PREVIEW_LIMITS);
-    return { content: renderSpans(shown.spans), isTruncated: shown.isTruncated };
+    return {
+      content: renderSpans(shown.spans, { isAlert: message.is_alert }),
+      isTruncated: shown.isTruncated,
+    };
   }, [message, isExpanded]);
 
   if (message.hidden_by) return html`<${HiddenText} message=${message} />`;
@@ -205,7 +208,12 @@ function Notes({ message }) {
     message.edited && "(edited)",
     message.pinned_by &&
       html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
-    message.late && delay > NOTICEABLE_DELAY_MS && `Arrived ${formatTime(message.arrived)}`,
+    message.is_delayed &&
+      html`<${Icon} name="clock" />Delayed, arrived ${formatTime(message.arrived)}`,
+    message.late &&
+      !message.is_delayed &&
+      delay > NOTICEABLE_DELAY_MS &&
+      `Arrived ${formatTime(message.arrived)}`,
     message.gap && !message.late && "An earlier message is missing",
     message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
     message.fork && "Sent by a copy of this device",

@@ -28,7 +28,8 @@ const ELEMENTS = {
 
 export const MESSAGE_LINK_PREFIX = "gossipchat://message/";
 
-const BLOCK_TYPES = ["code_block", "quote", "list", "item"];
+const ALERT_PARTS = ["card", "heading", "field", "footnote"];
+const BLOCK_TYPES = ["code_block", "quote", "list", "item", ...ALERT_PARTS];
 const LINK_PROTOCOLS = ["http:", "https:", "mailto:"];
 
 /**
@@ -62,10 +63,22 @@ const COPIED_FEEDBACK_MS = 2000;
 
 /**
  * @param {Span[]} spans
+ * @param {{isAlert?: boolean}} [options] An alert has many links, so they show only their hosts.
  * @returns {unknown[]}
  */
-export function renderSpans(spans) {
-  return spans.map(renderSpan);
+export function renderSpans(spans, options = {}) {
+  /** @type {unknown[]} */
+  const rendered = [];
+  /** @type {unknown[]} Adjacent fields share a grid. */
+  let fields = [];
+  for (const [index, span] of spans.entries()) {
+    const isField = span.type === "field";
+    (isField ? fields : rendered).push(renderSpan(span, options));
+    if (!isField || spans[index + 1]?.type === "field") continue;
+    rendered.push(html`<div class="alert-fields">${fields}</div>`);
+    fields = [];
+  }
+  return rendered;
 }
 
 /**
@@ -161,12 +174,15 @@ export function truncateSpans(spans, limits) {
   return { spans: /** @type {Span[]} */ (truncateAll(spans)), isTruncated };
 }
 
-/** @param {Span & {fullText?: string}} span */
-function renderSpan(span) {
-  const content = "children" in span ? renderSpans(span.children) : safeText(span.text);
+/**
+ * @param {Span & {fullText?: string}} span
+ * @param {{isAlert?: boolean}} options
+ */
+function renderSpan(span, options) {
+  const content = "children" in span ? renderSpans(span.children, options) : safeText(span.text);
   switch (span.type) {
     case "link":
-      return renderLink(span, content);
+      return renderLink(span, content, options);
     case "mention":
       return html`<bdi class="mention ${span.person === greeting.peek()?.person ? "of-you" : ""}">${content}</bdi>`;
     case "here":
@@ -179,6 +195,12 @@ function renderSpan(span) {
     case "item":
       // The browser's own numbering would differ from what was typed, and cannot be copied.
       return html`<li><span class="list-marker">${`${span.marker} `}</span><div>${content}</div></li>`;
+    case "card":
+      return html`<div class="alert-card ${span.severity}" role="group" aria-label=${span.severity === "none" ? null : `Severity: ${span.severity}`}>${content}</div>`;
+    case "heading":
+    case "field":
+    case "footnote":
+      return html`<div class="alert-${span.type}">${content}</div>`;
     default:
       return span.type in ELEMENTS ? html`<${ELEMENTS[span.type]}>${content}<//>` : content;
   }
@@ -210,8 +232,9 @@ function CodeBlock({ preview, fullText }) {
  *
  * @param {Hyperlink} link
  * @param {unknown} content
+ * @param {{isAlert?: boolean}} options
  */
-function renderLink({ url, children }, content) {
+function renderLink({ url, children }, content, { isAlert }) {
   if (url.startsWith(MESSAGE_LINK_PREFIX)) {
     // A browser cannot open this address, so `links.js` handles the click.
     return html`<button type="button" class="link message-link" title=${url} value=${url}>
@@ -227,7 +250,7 @@ function renderLink({ url, children }, content) {
   const link = html`<a class="link" href=${href} target="_blank" rel="noreferrer">${content}</a>`;
   return namesItsTarget && safeName(text) === text
     ? link
-    : html`${link} <bdi class="dim">(${href})</bdi>`;
+    : html`${link} <bdi class="dim link-address">(${(isAlert && new URL(href).host) || href})</bdi>`;
 }
 
 /** @param {string} url */

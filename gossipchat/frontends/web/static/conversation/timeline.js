@@ -7,6 +7,7 @@
  */
 
 import { Revision } from "../state/live-map.js";
+import { foldStorms } from "./storms.js";
 
 /** @import { HistoryRequest, Message } from "../api/schema.js" */
 
@@ -37,6 +38,12 @@ export const MAX_MESSAGES = 360;
 
 /** A lower limit that applies while the user follows the end of the conversation. */
 export const MAX_MESSAGES_AT_END = 150;
+
+/** Number of folded alerts that are kept beyond those limits, since they take no space. */
+export const MAX_FOLDED = 2000;
+
+/** A page that continues a storm. It leaves room for the visible rows if the storm ends. */
+const STORM_PAGE_SIZE = 240;
 
 export class Timeline {
   revision = new Revision();
@@ -88,6 +95,11 @@ export class Timeline {
 
   get isLoading() {
     return this.#eventsDuringLoad !== null;
+  }
+
+  /** The alerts that are folded into one row. See `foldStorms`. */
+  get folded() {
+    return foldStorms(this.messages);
   }
 
   /** @param {string} id */
@@ -145,7 +157,7 @@ export class Timeline {
   async loadOlder() {
     if (this.#firstKey === null || this.isLoading) return;
     await this.#load(async () => {
-      const page = await this.#readBackward(this.#firstKey);
+      const page = await this.#readBackward(this.#firstKey, this.#pageSizeAt(0));
       return () => {
         this.#setWindow([...page.messages, ...this.messages], page.edge, this.#lastKey);
         this.#evictNewest(MAX_MESSAGES);
@@ -156,7 +168,8 @@ export class Timeline {
   async loadNewer() {
     if (this.#lastKey === null || this.isLoading) return;
     await this.#load(async () => {
-      const page = await this.#readForward(this.#lastKey);
+      // The last alert of a storm is not folded.
+      const page = await this.#readForward(this.#lastKey, this.#pageSizeAt(-2));
       return () => {
         this.#setWindow([...this.messages, ...page.messages], this.#firstKey, page.edge);
         this.#evictOldest(MAX_MESSAGES);
@@ -197,6 +210,11 @@ export class Timeline {
     } finally {
       if (this.#eventsDuringLoad === events) this.#eventsDuringLoad = null;
     }
+  }
+
+  /** @param {number} index The message at the edge of the window. */
+  #pageSizeAt(index) {
+    return this.folded.has(this.messages.at(index)?.id ?? "") ? STORM_PAGE_SIZE : PAGE_SIZE;
   }
 
   async #readLatest() {
@@ -293,15 +311,22 @@ export class Timeline {
     else this.#evictNewest(2 * MAX_MESSAGES);
   }
 
-  /** @param {number} limit */
-  #evictOldest(limit) {
+  /** @param {number} rows */
+  #capacity(rows) {
+    return this.messages.length <= rows ? rows : rows + Math.min(this.folded.size, MAX_FOLDED);
+  }
+
+  /** @param {number} rows */
+  #evictOldest(rows) {
+    const limit = this.#capacity(rows);
     if (this.messages.length <= limit) return;
     this.messages = this.messages.slice(-limit);
     this.#firstKey = this.messages[0].sort_key;
   }
 
-  /** @param {number} limit */
-  #evictNewest(limit) {
+  /** @param {number} rows */
+  #evictNewest(rows) {
+    const limit = this.#capacity(rows);
     if (this.messages.length <= limit) return;
     this.messages = this.messages.slice(0, limit);
     this.#lastKey = this.messages[limit - 1].sort_key;

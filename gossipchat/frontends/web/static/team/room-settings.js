@@ -15,6 +15,7 @@ import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { openPerson } from "./person.js";
+import { RoomWebhooks } from "./webhooks.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo, RoomMemberInfo, RoomModes } from "../api/schema.js" */
 
@@ -80,6 +81,8 @@ function RoomDialog({ room, onClose }) {
   const isOperator = conversation.is_moderator;
   const flags = modes.value?.modes ?? "";
   const isRestricted = operators.length > 0 || (isTeam.value && /[mt]/.test(flags));
+  const managesWebhooks =
+    runsNode.value && (!isTeam.value || isAdmin.value) && (!privateRoom || isOperator);
 
   /** @type {RoomContext} */
   const context = {
@@ -105,6 +108,7 @@ function RoomDialog({ room, onClose }) {
       <h3>Settings</h3>
       <${TopicForm} ...${context} topic=${conversation.topic} />
       ${isOperator && html`<${ModeSwitches} ...${context} flags=${flags} />`}
+      ${managesWebhooks && html`<${RoomWebhooks} room=${room} isPrivate=${Boolean(privateRoom)} />`}
       <${RoomActions}
         ...${context}
         conversation=${conversation}

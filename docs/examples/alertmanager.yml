@@ -1,0 +1,18 @@
+route:
+  receiver: gossipchat
+  group_by: [alertname]
+  group_wait: 10s
+  group_interval: 1m
+
+receivers:
+  - name: gossipchat
+    slack_configs:
+      - api_url: http://127.0.0.1:8080/hooks/SECRET
+        send_resolved: true
+        # The mention notifies everyone. Use @anna to notify one person.
+        text: |-
+          {{ if eq .Status "firing" }}<!here> {{ end }}{{ range .Alerts }}{{ .Annotations.summary }}
+          {{ end }}
+        fields:
+          - title: Severity
+            value: '{{ or .CommonLabels.severity "mixed" }}'

@@ -1,0 +1,24 @@
+"""Answer `!disk` in #alerts. The argument is the node's data directory."""
+
+import shutil
+import socket
+import sys
+from pathlib import Path
+
+from gossipchat.api import schema
+from gossipchat.client.connection import connect
+
+data_dir = Path(sys.argv[1])
+
+# A connection handles one request at a time, so the answers need their own.
+with connect(data_dir) as listener, connect(data_dir) as speaker:
+    since = listener.latest_message_number()
+    print("Listening.", flush=True)
+    tail = schema.TailRequest(room="#alerts", since=since, follow=True)
+    for message in listener.stream(tail):
+        if message.kind is schema.MessageKind.SAY and message.text == "!disk":
+            gigabytes = shutil.disk_usage(data_dir).free / 1e9
+            text = f"{socket.gethostname()} has {gigabytes:.1f} GB free"
+            speaker.request(
+                schema.ReplyRequest(target=message.id, text=text, nick="disk")
+            )

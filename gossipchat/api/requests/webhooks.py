@@ -1,0 +1,88 @@
+"""The requests that manage incoming webhooks, and their results."""
+
+from gossipchat.api.requests.base import (
+    Access,
+    ConversationRef,
+    Done,
+    IsoTime,
+    Result,
+    SingleRequest,
+)
+
+
+class WebhookInfo(Result, frozen=True, kw_only=True):
+    """A webhook. Its URL is not stored, so it cannot be listed."""
+
+    id: str
+    room: str | None
+    """The name of its room, or None if that is a private room that you are not in."""
+    nick: str
+    """The bot that it posts as."""
+    node: str
+    """The name of the node or server that receives its requests."""
+    created: IsoTime
+    created_by: str
+    """The nick of the person who added it."""
+    problem: str = ""
+    """Why it refuses alerts, if it does."""
+
+
+class WebhookListing(Result, frozen=True, kw_only=True):
+    """The webhooks of this node and, for an admin, of the team's servers."""
+
+    webhooks: tuple[WebhookInfo, ...]
+    warnings: tuple[str, ...]
+    """A sentence for each server whose webhooks could not be listed."""
+
+
+class NewWebhook(Result, frozen=True, kw_only=True):
+    """A webhook that has just been added."""
+
+    id: str
+    url: str
+    """The secret URL, which is never shown again."""
+    text: str
+    """A few sentences that say what to do with the URL."""
+
+
+class AddWebhookRequest(
+    SingleRequest[NewWebhook], frozen=True, kw_only=True, tag="add_webhook"
+):
+    """
+    Create a secret URL at which other programs can post alerts to a room.
+
+    In a team, only admins may. A browser must run on the node's own computer.
+    """
+
+    access = Access.OWNER
+
+    room: ConversationRef
+    nick: str
+    """The handle of the bot to post as."""
+    server: str | None = None
+    """The server that is to receive the requests, instead of this node."""
+    confirm: bool = False
+    """Agree that the receiving node can read the room, if that is private. Without
+    this, the request fails with a ``confirmation_needed`` error that says so."""
+
+
+class WebhooksRequest(
+    SingleRequest[WebhookListing], frozen=True, kw_only=True, tag="webhooks"
+):
+    """List the webhooks."""
+
+    access = Access.OWNER
+
+    room: ConversationRef | None = None
+    """List only those of this room."""
+
+
+class RemoveWebhookRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="remove_webhook"
+):
+    """Revoke a webhook's URL. The alerts that it has posted remain."""
+
+    access = Access.OWNER
+
+    webhook: str
+    """The webhook's ID."""

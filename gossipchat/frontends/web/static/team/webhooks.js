@@ -1,0 +1,111 @@
+/** The webhooks of a room, in its settings. */
+
+import { list, request } from "../api/client.js";
+import { Button } from "../ui/button.js";
+import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
+import { formatTime, safeName, safeText } from "../ui/format.js";
+import { TextField } from "../ui/text-field.js";
+import { html, useState } from "../vendor/preact.js";
+import {
+  CopyButton,
+  ErrorMessage,
+  Note,
+  useAction,
+  useInitialFocus,
+  useLoaded,
+} from "./controls.js";
+
+/** @import { NewWebhook, WebhookInfo } from "../api/schema.js" */
+
+/** @param {{room: string, isPrivate: boolean}} props */
+export function RoomWebhooks({ room, isPrivate }) {
+  const listed = useLoaded(() => request("webhooks", { room }));
+  const { run, error } = useAction();
+
+  /** @param {WebhookInfo} webhook */
+  async function remove({ id }) {
+    const isConfirmed = await confirmAction({
+      title: "Remove this webhook?",
+      body: "Its URL will stop working for good. The alerts that it posted will stay.",
+      action: "Remove",
+    });
+    if (!isConfirmed) return;
+    await request("remove_webhook", { webhook: id });
+    await listed.reload();
+  }
+
+  const row = (/** @type {WebhookInfo} */ webhook) => html`<li key=${webhook.id}>
+    <span class="grow">
+      <bdi>${safeName(webhook.nick)}</bdi>
+      <small>On <bdi>${safeName(webhook.node)}</bdi>, added ${formatTime(webhook.created)}</small>
+      ${webhook.problem && html`<small class="error">Not working: ${safeText(webhook.problem)}</small>`}
+    </span>
+    <${Button} aria-label="Remove the webhook ${safeName(webhook.nick)}" onClick=${() => run(() => remove(webhook))}>Remove<//>
+  </li>`;
+  const add = () => openDialog(AddWebhookDialog, { room, isPrivate, onAdded: listed.reload });
+  const { webhooks = [], warnings = [] } = listed.value ?? {};
+  return html`<h3>Webhooks</h3>
+    <${ErrorMessage} text=${error ?? listed.error} />
+    ${warnings.map((text) => html`<${Note} icon="warning" isWarning>${safeText(text)}<//>`)}
+    ${webhooks.length > 0 && html`<ul class="item-list webhook-list">${webhooks.map(row)}</ul>`}
+    <div class="row"><${Button} icon="plus" onClick=${add}>Add a webhook<//></div>`;
+}
+
+/** @param {{room: string, isPrivate: boolean, onAdded: () => void, onClose: () => void}} props */
+function AddWebhookDialog({ room, isPrivate, onAdded, onClose }) {
+  const [nick, setNick] = useState("alerts");
+  const [server, setServer] = useState("");
+  const [added, setAdded] = useState(/** @type {NewWebhook | null} */ (null));
+  const servers = useLoaded(() => list("servers", {})).value ?? [];
+  const { onSubmit, error, isBusy } = useAction();
+
+  async function add() {
+    const fields = { room, nick: nick.trim(), server: server || null, confirm: isPrivate };
+    setAdded(await request("add_webhook", fields));
+    onAdded();
+  }
+
+  /** @type {(name: string, label: string) => unknown} */
+  const place = (name, label) => html`<label class="check" key=${name}>
+    <input type="radio" name="place" checked=${server === name} onChange=${() => setServer(name)} />${label}
+  </label>`;
+  const host = server ? `the server ${safeName(server)}` : "this computer";
+  const form = html`<form class="dialog-body stack" onSubmit=${onSubmit(add)}>
+    <p>A webhook is a secret URL at which monitoring tools and scripts post alerts, as they would to Slack.</p>
+    <${TextField} label="Post as" value=${nick} onValue=${setNick} />
+    ${
+      servers.length > 0 &&
+      html`<fieldset class="review">
+      <legend>Where should it run?</legend>
+      ${place("", "On this computer")}
+      ${servers.map(({ name }) => place(name, `On the server ${safeName(name)}`))}
+    </fieldset>`
+    }
+    ${
+      isPrivate &&
+      html`<${Note} icon="warning" isWarning>
+      The webhook joins this room as a member. Whoever controls ${host} can then read new messages here.
+    <//>`
+    }
+    <${ErrorMessage} text=${error} />
+    <div class="dialog-actions">
+      <${Button} onClick=${onClose}>Cancel<//>
+      <${Button} type="submit" variant="primary" disabled=${isBusy}>Add webhook<//>
+    </div>
+  </form>`;
+  return html`<${Dialog} title="Add a webhook" class="add-webhook" onClose=${onClose}>
+    ${added ? html`<${WebhookUrl} added=${added} onClose=${onClose} />` : form}
+  <//>`;
+}
+
+/** @param {{added: NewWebhook, onClose: () => void}} props */
+function WebhookUrl({ added, onClose }) {
+  return html`<div class="dialog-body stack" ref=${useInitialFocus()}>
+    <p>${safeText(added.text)}</p>
+    <code class="webhook-url">${safeText(added.url)}</code>
+    <div class="dialog-actions">
+      <${CopyButton} text=${added.url} label="Copy URL" variant="primary" />
+      <${Button} onClick=${onClose}>Done<//>
+    </div>
+  </div>`;
+}

@@ -1,0 +1,111 @@
+"""
+Receive alerts at ``/hooks/SECRET``.
+
+The secret is the only credential, so the path must never be logged. The status tells a
+sender what to do: after 429 and 503 it should retry, and after any other error not.
+"""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from math import ceil
+from typing import Any, NamedTuple
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from gossipchat.errors import (
+    GossipChatError,
+    RateLimitError,
+    RefusedError,
+    StoreError,
+    TooLargeError,
+)
+from gossipchat.frontends.admission import Slot
+from gossipchat.frontends.http import send_response, send_text
+from gossipchat.frontends.web.slack_payloads import parse_request
+from gossipchat.node.webhooks import URL_PATH, Webhooks
+
+log = Logger()
+
+WEBHOOK_PREFIX = f"/{URL_PATH}".encode()
+
+MAX_WAITING = 256
+"""Maximum number of requests that wait for the disk. Each of them holds a socket."""
+
+RETRY_DELAY = 5.0
+"""Seconds after which a sender should retry if the node cannot store its alert."""
+
+UNKNOWN_WEBHOOK = "There is no such webhook. It may have been removed."
+
+
+class _Refusal(NamedTuple):
+    status: HTTPStatus
+    text: str
+    retry_after: float | None = None
+
+
+class WebhookRoutes:
+    """Handle the HTTP requests to a node's webhooks."""
+
+    def __init__(self, webhooks: Webhooks) -> None:
+        self._webhooks = webhooks
+        self._waiting = 0
+
+    def receive(self, request: Any, slot: Slot) -> None:
+        """Handle a complete request, and answer ``ok`` once its alert is on disk."""
+        posting = Deferred.fromCoroutine(self._post(request, slot))
+        posting.addErrback(_refusal_for)
+        posting.addCallback(_respond, request, slot)
+
+    async def _post(self, request: Any, slot: Slot) -> _Refusal | None:
+        if request.method != b"POST":
+            request.setHeader(b"allow", b"POST")
+            return _Refusal(HTTPStatus.METHOD_NOT_ALLOWED, "Use POST to send an alert.")
+        secret = request.path.removeprefix(WEBHOOK_PREFIX).rstrip(b"/")
+        webhook = self._webhooks.find(secret)
+        if webhook is None:
+            return _Refusal(HTTPStatus.NOT_FOUND, UNKNOWN_WEBHOOK)
+        if self._waiting >= MAX_WAITING:
+            raise StoreError("too many alerts are waiting to be saved")
+        content_type = (request.getHeader(b"content-type") or b"").decode("latin-1")
+        alert = parse_request(content_type, request.content.getvalue())
+        # A sender whose connection is displaced now would post the alert again.
+        slot.suspend()
+        self._waiting += 1
+        try:
+            await self._webhooks.post(webhook, alert)
+        finally:
+            self._waiting -= 1
+            slot.abort_soon()
+        return None
+
+
+def _refusal_for(failure: Failure) -> _Refusal:
+    error = failure.value
+    if not isinstance(error, GossipChatError):
+        log.failure("could not post an alert", failure=failure)
+        return _Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, "Internal error.")
+    text = f"Not posted: {error}."
+    if isinstance(error, RateLimitError):
+        return _Refusal(HTTPStatus.TOO_MANY_REQUESTS, text, error.retry_after)
+    if isinstance(error, StoreError):
+        return _Refusal(HTTPStatus.SERVICE_UNAVAILABLE, text, RETRY_DELAY)
+    if isinstance(error, TooLargeError):
+        return _Refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, text)
+    if isinstance(error, RefusedError):
+        return _Refusal(HTTPStatus.FORBIDDEN, text)
+    return _Refusal(HTTPStatus.BAD_REQUEST, text)
+
+
+def _respond(refusal: _Refusal | None, request: Any, slot: Slot) -> None:
+    if slot.is_released:
+        return  # The sender has disconnected.
+    if refusal is None:
+        # Senders compare the whole body, so it has no line break.
+        send_response(request, b"text/plain", b"ok")
+        return
+    if refusal.retry_after is not None:
+        request.setHeader(b"retry-after", b"%d" % ceil(refusal.retry_after))
+    send_text(request, refusal.status, refusal.text)

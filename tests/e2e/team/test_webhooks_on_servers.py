@@ -1,0 +1,54 @@
+"""An admin manages the webhooks of a server from a laptop."""
+
+import pytest
+
+from testbed.lab import Lab
+from testbed.lab.invites import found_team, invite
+from testbed.lab.servers import add_server, start_server
+from testbed.lab.webhooks import add_webhook, post
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.mark.promise("revocation")
+def test_webhooks_on_a_server_outlast_the_laptop_but_not_their_removal(
+    lab: Lab,
+) -> None:
+    anna = found_team(lab, "anna", "--nick", "anna")
+    bert = invite(anna, "bert", "--nick", "bert")
+    hub = start_server(lab, "hub", "--no-certificate", "--web=tcp:0")
+    add_server(anna, hub)
+    lab.wait_for(lambda: bert.stream("servers"), "bert knows the server")
+
+    refused = bert.run_in_process("webhook", "add", "#ops", "--nick=x", "--on=hub")
+    assert refused.returncode != 0 and "admins" in refused.stderr
+    anna.request("role", user="bert", role="admin")
+    anna.request("create_room", room="board", private=True)
+    private = add_webhook(anna, "&board", "--on=hub")
+    public = add_webhook(anna, "#ops", "--on=hub")
+    assert post(hub, private, {"text": "in private"}) == (200, "ok")
+    lab.wait_for(lambda: "in private" in anna.texts("&board"), "the alert arrives")
+
+    # Another admin sees both, but not the name of a room that he is not in.
+    rows = lab.wait_for(lambda: bert.run_json("webhook", "list"), "bert is an admin")
+    assert [(row["room"], row["node"]) for row in rows] == [
+        (None, "hub"),
+        ("#ops", "hub"),
+    ]
+    berts = add_webhook(bert, "#ops", "--on=hub", nick="ci")
+
+    anna.run_json("webhook", "remove", rows[0]["id"])
+    anna.request("remove", user="bert")
+
+    assert post(hub, private, {"text": "too late"})[0] == 404
+    lab.wait_for(
+        lambda: len(anna.stream("private_rooms")[0]["members"]) == 1, "the bot has left"
+    )
+    lab.wait_for(lambda: "webhook" in str(anna.status()["warnings"]), "anna is warned")
+    status, reason = post(hub, berts, {"text": "still here"})
+    assert status == 403 and "removed from the team" in reason
+
+    anna.stop()
+    assert post(hub, public, {"text": "at night"}) == (200, "ok")
+    anna.restart()
+    lab.wait_for(lambda: anna.texts("#ops") == ["at night"], "anna catches up")

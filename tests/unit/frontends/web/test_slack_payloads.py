@@ -1,0 +1,233 @@
+"""Tests for turning Slack's payloads into alerts, and alerts into spans."""
+
+import json
+from urllib.parse import quote_plus
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from msgspec import msgpack
+
+from gossipchat.chat.core.decoding import formatting_of
+from gossipchat.chat.core.deletions import empty_body
+from gossipchat.chat.model import spans as tree
+from gossipchat.chat.model.alerts import MAX_MARKS, Alert, Mark, MarkStyle
+from gossipchat.chat.model.bodies import Notice
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES
+from gossipchat.chat.model.spans import Severity, Span, Spans, Text
+from gossipchat.client.layout import lay_out
+from gossipchat.errors import TooLargeError, UsageError
+from gossipchat.frontends.irc.formatting import render_spans
+from gossipchat.frontends.web.slack_payloads import parse_request
+from gossipchat.log.entry import MAX_ENTRY_BYTES
+
+JSON = "application/json; charset=utf-8"
+FORM = "application/x-www-form-urlencoded"
+URL = "https://example.org/a_b_c?x=1&y=2"
+
+
+def alert(**payload: object) -> Notice:
+    return parse_request(JSON, json.dumps(payload).encode())
+
+
+def spans_of(body: Notice) -> Spans:
+    return formatting_of(body) or (Text(body.text),)
+
+
+def link(label: str, url: str = URL) -> Span:
+    return tree.Hyperlink(url=url, children=(Text(label),))
+
+
+def bold(text: str) -> Span:
+    return tree.Bold((Text(text),))
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("*up* now", (bold("up"), Text(" now"))),
+        ("**up**", (bold("up"),)),
+        ("_*both*_", (tree.Italic((bold("both"),)),)),
+        ("~gone~", (tree.Strikethrough((Text("gone"),)),)),
+        ("`a &lt; *b*`", (tree.Code("a < *b*"),)),
+        (f"<{URL.replace('&', '&amp;')}|[FIRING] *x*>", (link("[FIRING] *x*"),)),
+        (f"*<{URL}|log>*", (tree.Bold((link("log"),)),)),
+        (f"<{URL}>", (link(URL),)),
+        (URL, (link(URL),)),
+        ("<https://example.org/a b|c>", (link("c", "https://example.org/a%20b"),)),
+        ("a\n```x\n  *y*```\nb", (Text("a"), tree.CodeBlock("x\n  *y*"), Text("b"))),
+        ("&gt; one\n> two\nb", (tree.Quote((Text("one\ntwo"),)), Text("b"))),
+        ("<!channel> :fire:", (tree.Here("@here"), Text(" 🔥"))),
+        ("<#C1|ops> <!date^1^{date}|May 1>", (Text("#ops May 1"),)),
+        ("\x1b[31mred\x1b[0m\x02\r\nnext", (Text("red\nnext"),)),
+    ],
+)
+def test_mrkdwn_becomes_spans(text: str, expected: Spans) -> None:
+    assert spans_of(alert(text=text)) == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "rm /srv/*/tmp/* *.log",
+        "node_disk_free_bytes < 2 * 3 * 4 > 1",
+        "__init__ at 12:100:30 on fe80::a:b:c, :unknown:",
+        "<javascript:alert(1)|click> <nil>",
+        "cd ~/a ~/b",
+    ],
+)
+def test_text_that_only_resembles_formatting_is_unchanged(text: str) -> None:
+    assert spans_of(alert(text=text)) == (Text(text),)
+
+
+def test_attachment_becomes_a_card_and_unused_fields_are_ignored() -> None:
+    attachment = {
+        "color": "danger",
+        "pretext": "Look",
+        "title": "[FIRING:1] DiskFull",
+        "title_link": URL,
+        "text": "",
+        "fallback": "not shown",
+        "author_name": None,
+        "fields": [{"title": "Host", "value": "db1", "short": 0}, 7, {"value": 95}],
+        "footer": "Prometheus",
+        "actions": False,
+    }
+
+    body = alert(text="", channel="#other", username="anna", attachments=[attachment])
+
+    assert body.text == "Look\n[FIRING:1] DiskFull\nHost: db1\n95\nPrometheus"
+    parts = (
+        tree.Heading((link("[FIRING:1] DiskFull"),)),
+        tree.Field((bold("Host: "), Text("db1"))),
+        tree.Field((Text("95"),)),
+        tree.Footnote((Text("Prometheus"),)),
+    )
+    assert spans_of(body) == (Text("Look"), tree.Card(Severity.DANGER, parts))
+    assert empty_body(body) == Notice(text="")
+
+
+def test_blocks_replace_the_text_and_an_unknown_block_leaves_a_note() -> None:
+    def plain(text: str) -> object:
+        return {"type": "plain_text", "text": text}
+
+    item = {"elements": [{"type": "text", "text": "one", "style": {"bold": True}}]}
+    blocks = [
+        {"type": "header", "text": plain("*Deploy* :tada:")},
+        {"type": "divider"},
+        {"type": "section", "fields": [{"type": "mrkdwn", "text": "*Env*\nprod"}]},
+        {"type": "image", "image_url": URL, "alt_text": "graph"},
+        {"type": "actions", "elements": [{"text": plain("Open"), "url": URL}, {}]},
+        {
+            "type": "rich_text",
+            "elements": [{"type": "rich_text_list", "elements": [item]}],
+        },
+        {"type": "context", "elements": [plain("a"), {"type": "image"}, plain("b")]},
+        {"type": "video"},
+    ]
+
+    assert spans_of(alert(text="fallback", blocks=blocks)) == (
+        tree.Heading((Text("*Deploy* 🎉"),)),
+        tree.Field((bold("Env"), Text("\nprod"))),
+        *(link("graph"), Text("\n"), link("Open"), Text("\n• "), bold("one")),
+        tree.Footnote((Text("a · b"),)),
+        tree.Footnote((Text("(A block of type 'video' cannot be shown.)"),)),
+    )
+
+
+@pytest.mark.parametrize(
+    ("color", "severity"),
+    [
+        ("good", "good"),
+        ("#36A64F", "good"),
+        ("D63232", "danger"),
+        ("#e01e5a", "danger"),
+        ("#fa0", "warning"),
+        ("#439FE0", "info"),
+        ("#cccccc", "none"),
+        ("url(x)", "none"),
+    ],
+)
+def test_color_is_classified_by_its_hue(color: str, severity: Severity) -> None:
+    body = alert(attachments=[{"color": color, "fallback": "x"}])
+
+    assert spans_of(body) == (tree.Card(severity, (Text("x"),)),)
+
+
+@pytest.mark.parametrize(
+    ("content_type", "body", "text"),
+    [
+        (FORM, "backup finished: 100% a+b & *c*", "backup finished: 100% a+b & *c*"),
+        (FORM, '{"text": "a & b\nc"}', "a & b\nc"),
+        (FORM, 'payload={"text": "a+b & c"}', "a+b & c"),
+        (FORM, "payload=" + quote_plus('{"text": "a+b & é"}'), "a+b & é"),
+        (FORM, "text=a+b", "a b"),
+        ("text/plain", "{not JSON}\n", "{not JSON}"),
+        ("", "\n\nhello\n", "hello"),
+    ],
+)
+def test_body_is_recognized_by_its_content(
+    content_type: str, body: str, text: str
+) -> None:
+    assert parse_request(content_type, body.encode()).text == text
+
+
+@pytest.mark.parametrize(
+    ("content_type", "body", "problem"),
+    [
+        (JSON, b"hello", "not valid JSON"),
+        (JSON, b"[" * 100_000, "not valid JSON"),
+        (FORM, b'{"text": ', "not valid JSON"),
+        (FORM, b"payload=x", "not valid JSON"),
+        (JSON, b"[]", "must be a JSON object"),
+        (JSON, b'{"text": {}, "attachments": [{}]}', "has no text"),
+        (JSON, b'{"text": " "}', "no visible characters"),
+        (JSON, b'{"text": "\\ud800"}', "not valid Unicode"),
+        (FORM, b"\xff", "not valid UTF-8"),
+        ("multipart/form-data; boundary=x", b"--x", "not supported"),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+def test_malformed_body_is_refused(
+    content_type: str, body: bytes, problem: str
+) -> None:
+    with pytest.raises(UsageError, match=problem):
+        parse_request(content_type, body)
+
+
+@pytest.mark.parametrize(
+    "text", ["a" * 30_001, "é" * 15_001, f"<{URL}{'a' * 1000}|x> " * 30], ids=len
+)
+def test_text_and_links_that_do_not_fit_are_refused(text: str) -> None:
+    with pytest.raises(TooLargeError):
+        alert(text=text)
+
+
+def test_longest_alert_fits_into_an_entry_and_loses_only_formatting() -> None:
+    fields = [{"value": "x" * 70} for _ in range(MAX_MARKS)]
+    body = alert(attachments=[{"fields": fields, "footer": f"<{URL}|last>"}])
+
+    assert body.text.endswith(f"last ({URL})")
+    room_for_text = MAX_TEXT_BYTES - len(body.text)
+    assert len(msgpack.encode(body)) + room_for_text < MAX_ENTRY_BYTES - 10_000
+
+
+MARKS = st.builds(
+    Mark,
+    style=st.sampled_from([*MarkStyle, "future"]),
+    start=st.integers(-2, 12),
+    end=st.integers(-2, 12),
+    value=st.sampled_from(["", "danger", "javascript:x", URL]),
+)
+
+
+@pytest.mark.promise("hostile-text")
+@settings(max_examples=150)
+@given(st.lists(MARKS, max_size=12))
+def test_any_marks_keep_the_text_and_make_no_unsafe_link(marks: list[Mark]) -> None:
+    spans = spans_of(Notice(text="abcde\nfghi", alert=Alert(marks=tuple(marks))))
+
+    assert tree.plain_text(spans).replace("\n", "") == "abcdefghi"
+    links = [span for span in tree.walk(spans) if isinstance(span, tree.Hyperlink)]
+    assert all(each.url == URL for each in links)
+    assert render_spans(spans) and lay_out(spans)

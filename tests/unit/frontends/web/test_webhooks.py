@@ -1,0 +1,236 @@
+"""Tests for managing webhooks, and for posting to them over HTTP."""
+
+import json
+from collections.abc import AsyncIterator
+from contextlib import closing
+from dataclasses import replace
+from http.client import HTTPConnection, HTTPResponse
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+from twisted.internet.threads import deferToThread
+from twisted.logger import capturedLogs
+
+from gossipchat.errors import NotPersistedError
+from gossipchat.frontends.http import MAX_POST_BYTES
+from gossipchat.node.webhooks import WEBHOOKS_FILE
+from testbed.team_builder import TeamBuilder
+from tests.fakes import CHAT_CONFIG, FakeNode
+from tests.unit.api.builders import InMemoryClient, stall_requests
+from tests.unit.frontends.web.clients import fetch, with_websocket
+from tests.unit.frontends.web.test_server import WebServer
+
+BURST = 30
+
+
+class Hooks(WebServer):
+    """A web frontend with a client of the node's owner, and a webhook for #ops."""
+
+    def __init__(self, data_dir: Path) -> None:
+        super().__init__(data_dir)
+        config = replace(CHAT_CONFIG, say_rate=5, alert_burst=BURST)
+        self.node = FakeNode(config=config)
+        self.frontend = self.make_frontend("tcp:0")
+        self.frontend.startService()
+        self.api = InMemoryClient(self.node)
+        self.added = self.add("#ops")
+
+    def add(self, room: str, **fields: object) -> Any:
+        return self.api.call("add_webhook", room=room, nick="alerts", **fields)
+
+    def post(self, body: Any, added: Any = None) -> Deferred[tuple[HTTPResponse, str]]:
+        url = urlsplit((added or self.added)["url"])
+
+        def request() -> tuple[HTTPResponse, str]:
+            with closing(HTTPConnection(url.netloc, timeout=20)) as connection:
+                connection.request("POST", url.path, body)
+                response = connection.getresponse()
+                return response, response.read().decode()
+
+        return deferToThread(request)
+
+    async def status(self, body: Any = "hello", added: Any = None) -> int:
+        response, _ = await self.post(body, added)
+        return response.status
+
+    def history(self, room: str = "#ops") -> list[Any]:
+        return self.api.items_of("history", room=room)
+
+    def members(self, room: str) -> dict[str, bool]:
+        (info,) = self.api.items_of("private_rooms")
+        assert info["room"] == room
+        return {member["nick"]: member["joined"] for member in info["members"]}
+
+
+@pytest_twisted.async_yield_fixture
+async def hooks(tmp_path: Path) -> AsyncIterator[Hooks]:
+    server = Hooks(tmp_path)
+    yield server
+    await server.frontend.stopService()
+
+
+async def test_payload_can_mention_but_chooses_neither_room_nor_sender(
+    hooks: Hooks,
+) -> None:
+    for text in ("<@alice> look", "login of alice failed"):
+        payload = {"text": text, "channel": "#lobby", "username": "alice"}
+        response, body = await hooks.post(json.dumps(payload))
+        assert (response.status, body) == (200, "ok")
+
+    mention, bare = hooks.history()
+    assert (mention["nick"], mention["text"]) == ("alerts", "@alice look")
+    assert mention["is_alert"] and mention["is_mention"]
+    assert not bare.get("is_mention")
+    assert hooks.history("#lobby") == []
+
+
+@pytest.mark.promise("durability")
+async def test_answer_waits_for_the_disk_and_a_failure_asks_for_a_retry(
+    hooks: Hooks,
+) -> None:
+    writes = stall_requests(hooks.node)
+    posting = hooks.post("hello")
+    while not writes:
+        await deferLater(reactor, 0.01)
+    assert not posting.called
+
+    writes[0].errback(NotPersistedError("the disk is full"))
+
+    response, body = await posting
+    assert (response.status, response.headers["retry-after"]) == (503, "5")
+    assert "the disk is full" in body
+
+
+async def test_storm_beyond_the_burst_gets_429_until_retry_after(hooks: Hooks) -> None:
+    assert await hooks.status("x" * 9_500) == 200  # This counts as about ten.
+    statuses = [await hooks.status() for _ in range(BURST - 10)]
+    assert set(statuses) == {200}
+
+    response, _ = await hooks.post("one too many")
+
+    assert response.status == 429
+    hooks.api.call("say", room="#ops", text="people are not affected")
+    hooks.node.clock.advance(int(response.headers["retry-after"]))
+    assert await hooks.status() == 200
+    assert "one too many" not in [each["text"] for each in hooks.history()]
+
+
+@pytest.mark.promise("clients")
+async def test_bad_requests_get_an_error_and_no_secret_is_logged_or_stored(
+    hooks: Hooks,
+) -> None:
+    url = hooks.added["url"]
+    secret = url.rpartition("/")[2]
+    chunks = iter([b"x" * 1000] * 200)
+    with capturedLogs() as events:
+        assert await hooks.status(added={"url": url[:-1]}) == 404
+        assert await hooks.status("{") == 400
+        assert await hooks.status("") == 400
+        assert await hooks.status("x" * 40_000) == 413
+        assert await hooks.status("x" * 20 * MAX_POST_BYTES) == 413
+        assert await hooks.status(chunks) == 413
+        response, _ = await fetch(hooks.port, urlsplit(url).path)
+        assert (response.status, response.headers["allow"]) == (405, "POST")
+        assert await hooks.status(iter([b"x" * 1000] * 25)) == 200
+
+    assert len(hooks.history()) == 1
+    stored = (hooks.node.member.settings.data / WEBHOOKS_FILE).read_text()
+    assert secret not in repr(events) + stored + repr(hooks.api.call("webhooks"))
+
+
+async def test_removed_webhook_is_refused_and_the_others_remain(hooks: Hooks) -> None:
+    other = hooks.add("#dev")
+
+    hooks.api.call("remove_webhook", webhook=hooks.added["id"])
+
+    assert await hooks.status() == 404
+    assert await hooks.status(added=other) == 200
+    (listed,) = hooks.api.call("webhooks")["webhooks"]
+    assert (listed["room"], listed["nick"]) == ("#dev", "alerts")
+    assert "no webhook" in hooks.api.error("remove_webhook", webhook=hooks.added["id"])
+
+
+@pytest.mark.promise("private-rooms")
+async def test_webhook_is_a_member_of_its_private_room_without_history(
+    hooks: Hooks,
+) -> None:
+    hooks.api.call("create_room", room="board", private=True)
+    hooks.api.call("say", room="&board", text="before")
+    warning = hooks.api.error("add_webhook", room="&board", nick="alerts")
+    assert "whoever controls alice can read" in warning
+    assert hooks.members("&board") == {"alice": True}
+
+    first = hooks.add("&board", confirm=True)
+    second = hooks.add("&board", confirm=True)
+
+    assert hooks.members("&board") == {"alice": True, "alerts": True}
+    assert await hooks.status("alert", first) == 200
+    bot = InMemoryClient(hooks.node, person=hooks.node.people.resolve("alerts").id)
+    assert [each["text"] for each in bot.items_of("history", room="&board")] == [
+        "alert"
+    ]
+
+    hooks.api.call("remove_webhook", webhook=first["id"])
+    assert await hooks.status(added=second) == 200
+    hooks.api.call("remove_webhook", webhook=second["id"])
+    assert hooks.members("&board") == {"alice": True}
+
+
+async def test_webhook_that_cannot_post_says_why(hooks: Hooks) -> None:
+    hooks.api.call("create_room", room="board", private=True)
+    private = hooks.add("&board", confirm=True)
+
+    hooks.api.call("kick", room="&board", user="alerts")
+    hooks.api.call("archive", room="#ops")
+
+    for added, reason in ((private, "not a member"), (hooks.added, "is archived")):
+        response, body = await hooks.post("hello", added)
+        assert response.status == 403 and reason in body
+    (warning,) = hooks.node.webhooks.warnings()
+    assert f"webhook remove {private['id']}" in warning
+
+
+@pytest.mark.promise("sessions")
+async def test_webhook_cannot_pose_as_a_person_or_be_added_by_a_phone(
+    hooks: Hooks,
+) -> None:
+    hooks.node.remote("bob")
+    assert "is a person" in hooks.api.error("add_webhook", room="#ops", nick="alice")
+    assert "is already taken" in hooks.api.error("add_webhook", room="#ops", nick="bob")
+
+    def add(phone: Any) -> Any:
+        phone.receive()
+        return phone.request("add_webhook", room="#ops", nick="thief")
+
+    token = await hooks.create_token(hooks.node.people.owner)
+    response = await with_websocket(hooks.port, add, token=token)
+    assert "only from the computer" in response["error"]["text"]
+
+
+def test_only_an_admin_of_a_team_can_add_a_webhook() -> None:
+    node = FakeNode("bert", nick=None, team=TeamBuilder.of("anna", "bert"))
+    node.member.frontends["web"] = "http://127.0.0.1:8080/"
+    api = InMemoryClient(node)
+
+    assert "admin" in api.error("add_webhook", room="#ops", nick="alerts")
+    assert api.call("webhooks")["webhooks"] == []
+
+
+async def test_search_finds_an_alerts_fields_and_can_leave_alerts_out(
+    hooks: Hooks,
+) -> None:
+    hooks.api.call("say", room="#ops", text="who owns db1?")
+    fields = [{"title": "Host", "value": "db1"}]
+    await hooks.post(json.dumps({"attachments": [{"fields": fields}]}))
+
+    def senders(words: str) -> list[str]:
+        return [each["nick"] for each in hooks.api.items_of("search", words=words)]
+
+    assert senders("db1") == ["alice", "alerts"]
+    assert senders("db1 -from:alerts") == senders("-from:@alerts") == ["alice"]
