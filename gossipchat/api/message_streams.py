@@ -278,6 +278,7 @@ class Tail(_MessageStream):
         last: If ``since`` is None, start with this many of the latest messages.
         follow: Continue with new messages until the stream is stopped.
         render: Converts a message to a result. ``take_message`` does not need it.
+        shown_as: See ``PersonView.shown_as``.
     """
 
     def __init__(
@@ -289,11 +290,13 @@ class Tail(_MessageStream):
         last: int,
         follow: bool,
         render: RenderMessage | None = None,
+        shown_as: Callable[[Conversation], Conversation] = lambda each: each,
     ) -> None:
         super().__init__(source, totals, render)
         self.follows = follow
         self._source = source
         self._conversation = conversation
+        self._shown_as = shown_as
         self._initial_count = last if since is None else 0
         self._cursor = since or 0
         """The arrival number up to which messages have been queued or skipped."""
@@ -334,7 +337,8 @@ class Tail(_MessageStream):
     def _handle_message(self, message: ChatMessage) -> None:
         if message.n <= self._cursor:
             return
-        if self._conversation not in (None, message.conversation):
+        room = message.conversation
+        if self._conversation not in (None, room, self._shown_as(room)):
             return
         # A late message or an edit may already have been redacted. Only the store
         # knows that, or a reply's parent, so these are always read back from there.

@@ -125,7 +125,7 @@ class MessageRenderer:
         return schema.Message(
             id=str(message.id),
             n=message.n,
-            conversation=message.conversation.id,
+            conversation=view.shown_as(message.conversation).id,
             room=view.name_of(message.conversation),
             sender=sender.id,
             nick=sender.nick,
@@ -182,11 +182,12 @@ class MessageRenderer:
             first = listed.first.as_parent()
         return schema.ThreadInfo(
             id=str(listed.thread.first.id),
-            conversation=conversation.id,
+            conversation=self._view.shown_as(conversation).id,
             room=self._view.name_of(conversation),
             first=self._quote(first, conversation),
             replies=self._replies(listed.replies),
             unread=listed.unread,
+            is_followed=listed.is_followed,
         )
 
     async def _render_with_thread(self, message: ChatMessage) -> schema.Message:

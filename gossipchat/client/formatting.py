@@ -102,7 +102,6 @@ _TEMPLATES = {
 """The IRC-style format of each kind of message that has no ``summary``."""
 
 _MARKERS = {
-    Style.CODE: ("`", "`"),
     Style.STRIKETHROUGH: ("~", "~"),
     Style.MATCH: ("«", "»"),
 }

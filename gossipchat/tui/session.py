@@ -308,12 +308,24 @@ class ChatSession(ABC):
     def _handle_conversation(self, conversation: schema.ConversationInfo) -> None:
         # The current conversation stays on the screen even if it has left the list.
         # Switching now would redirect the rest of what the user is typing.
-        if conversation.is_listed:
+        if conversation.merged_into is not None:
+            self._merge(conversation, conversation.merged_into)
+        elif conversation.is_listed:
             self.conversations[conversation.id] = conversation
             if conversation.id == self.current.id:
                 self.current = conversation
         else:
             self.conversations.pop(conversation.id, None)
+
+    def _merge(self, duplicate: schema.ConversationInfo, group: ConversationId) -> None:
+        """Replace a group's duplicate with the group, which has the same people."""
+        self.conversations.pop(duplicate.id, None)
+        if self.current.id != duplicate.id:
+            return
+        if (group, self.thread) not in self._drafts:
+            self._drafts[group, self.thread] = self.draft
+            del self._drafts[duplicate.id, self.thread]
+        self.switch_to(replace(duplicate, id=group, merged_into=None), self.thread)
 
     def _handle_person(self, person: schema.PersonInfo) -> None:
         self._network = None

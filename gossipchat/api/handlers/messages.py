@@ -201,6 +201,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
         last=last,
         follow=request.follow,
         render=renderer.render_with_update,
+        shown_as=view.shown_as,
     )
 
 
@@ -273,6 +274,30 @@ def _threads(caller: Caller, request: schema.ThreadsRequest) -> ItemStream:
         lambda: caller.view.threads.recent(request.limit),
         renderer_for(caller).render_thread,
     )
+
+
+@HANDLERS.register
+async def _thread(caller: Caller, request: schema.ThreadRequest) -> schema.ThreadInfo:
+    thread = await _find_thread(caller, request.target, request.room)
+    return renderer_for(caller).render_thread(
+        await caller.view.threads.describe(thread)
+    )
+
+
+@HANDLERS.register
+async def _follow_thread(
+    caller: Caller, request: schema.FollowThreadRequest
+) -> schema.ThreadInfo:
+    thread = await _find_thread(caller, request.target, request.room)
+    await caller.view.reading.set_following(thread, is_followed=request.is_followed)
+    return renderer_for(caller).render_thread(
+        await caller.view.threads.describe(thread)
+    )
+
+
+async def _find_thread(caller: Caller, target: str, room: str | None) -> Thread:
+    conversation = _optional_conversation(caller, room)
+    return await caller.view.threads.find(EntryId.parse(target), conversation)
 
 
 @HANDLERS.register

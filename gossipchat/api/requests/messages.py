@@ -186,6 +186,8 @@ class ThreadInfo(Result, frozen=True, kw_only=True):
     replies: RepliesInfo
     unread: int
     """The number of unread replies. Counting stops at 100."""
+    is_followed: bool
+    """Whether the person gets an unread count for the thread."""
 
 
 class ReceiptInfo(Result, frozen=True, kw_only=True):
@@ -402,7 +404,7 @@ class ThreadsRequest(
     StreamRequest[ThreadInfo], frozen=True, kw_only=True, tag="threads"
 ):
     """
-    List the threads that you wrote or were mentioned in, and those in direct messages.
+    List the threads that you follow.
 
     Unread threads come first, then the most recently active. A recent thread whose
     first message is not available is listed for everyone who can read it.
@@ -411,6 +413,36 @@ class ThreadsRequest(
     access = Access.SIGNED_IN
 
     limit: PageLimit = 50
+
+
+class ThreadRequest(SingleRequest[ThreadInfo], frozen=True, kw_only=True, tag="thread"):
+    """Describe the thread that a message starts or is in."""
+
+    access = Access.SIGNED_IN
+
+    target: MessageId
+    room: ConversationRef | None = None
+    """The thread's conversation, if it is known."""
+
+
+class FollowThreadRequest(
+    SingleRequest[ThreadInfo], frozen=True, kw_only=True, tag="follow_thread"
+):
+    """
+    Follow the thread that a message starts or is in, on all of your devices.
+
+    You follow a thread without this request if you write or are mentioned in it, or if
+    it is in a direct conversation or a group.
+    """
+
+    access = Access.SIGNED_IN
+
+    target: MessageId
+    room: ConversationRef | None = None
+    """The thread's conversation, if it is known."""
+    is_followed: bool = True
+    """False dismisses the replies and unfollows the thread, until you next write or are
+    mentioned in it."""
 
 
 class FileRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="file"):

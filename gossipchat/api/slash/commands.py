@@ -547,6 +547,31 @@ async def read(call: CommandCall) -> InputResult:
     return InputResult(lines=(f"Marked {name} as read.",))
 
 
+async def follow(call: CommandCall) -> InputResult:
+    """Follow the open thread, or that of the last message from a given person."""
+    await _set_following(call, "follow", is_followed=True)
+    return InputResult(lines=("You now follow this thread.",))
+
+
+async def unfollow(call: CommandCall) -> InputResult:
+    """Unfollow the open thread, or that of the last message from a given person."""
+    await _set_following(call, "unfollow", is_followed=False)
+    return InputResult(lines=("You no longer follow this thread.",))
+
+
+async def _set_following(call: CommandCall, verb: str, *, is_followed: bool) -> None:
+    target = call.thread
+    if call.arguments:
+        sender = call.caller.resolve_person(call.arguments).id
+        target = await _last_message(call, sender, verb=verb, with_threads=True)
+    if target is None:
+        raise UsageError(f"open a thread first, or type /{verb} NICK")
+    view = call.caller.view
+    conversation = call.caller.conversation(call.room)
+    found = await view.threads.find(EntryId.parse(target), conversation)
+    await view.reading.set_following(found, is_followed=is_followed)
+
+
 async def notify(call: CommandCall) -> InputResult:
     """
     Handle ``/notify``, which shows or sets a conversation's notification level.

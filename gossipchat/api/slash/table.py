@@ -404,6 +404,18 @@ COMMANDS = (
     ),
     _client_command("/mentions", ClientAction.MENTIONS, "Show mentions and replies"),
     _client_command("/threads", ClientAction.THREADS, "Show your threads"),
+    SlashCommand(
+        name="/follow",
+        usage="[NICK]",
+        description="Follow this thread, or that of NICK's last message",
+        run=commands.follow,
+    ),
+    SlashCommand(
+        name="/unfollow",
+        usage="[NICK]",
+        description="Stop following a thread",
+        run=commands.unfollow,
+    ),
     _client_command("/bare", ClientAction.BARE, "Show text for copying"),
     SlashCommand(
         name="/notify",

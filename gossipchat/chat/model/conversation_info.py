@@ -45,6 +45,9 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     """The other person in a direct conversation."""
     is_group: bool = False
     """Whether this private room is a group direct message, such as ``@anna,@bert``."""
+    merged_into: ConversationId | None = None
+    """If both sides of a partition started this group, the conversation that shows and
+    counts its messages. A client hides this item, and switches to that one."""
     topic: str = ""
     topic_spans: Spans = ()
     """The parsed topic, which is what a client displays."""

@@ -189,6 +189,24 @@ def unhide(session: NodeSession, target: str, token: str | None) -> None:
     session.print_result(session.client.request(request), "The message is shown again.")
 
 
+@command(Section.MESSAGES, example='gossipchat follow "$ID"')
+@id_argument
+@pass_session
+def follow(session: NodeSession, target: str) -> None:
+    """Follow a message's thread without replying."""
+    request = schema.FollowThreadRequest(target=target)
+    session.print_result(session.client.request(request), "You follow this thread.")
+
+
+@command(Section.MESSAGES, example='gossipchat unfollow "$ID"')
+@id_argument
+@pass_session
+def unfollow(session: NodeSession, target: str) -> None:
+    """Unfollow a thread until you next write or are mentioned in it."""
+    request = schema.FollowThreadRequest(target=target, is_followed=False)
+    session.print_result(session.client.request(request), "Unfollowed.")
+
+
 @command(Section.MESSAGES, example='gossipchat pin "$ID"')
 @id_argument
 @nick_option

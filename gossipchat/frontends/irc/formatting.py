@@ -131,10 +131,7 @@ class _Writer:
                 self._write_inline(span)
 
     def _write_inline(self, span: Span) -> None:
-        if isinstance(span, tree.Code):
-            ticks = "``" if "`" in span.text else "`"
-            self._write(f"{ticks}{span.text}{ticks}")
-        elif isinstance(span, tree.Container):
+        if isinstance(span, tree.Container):
             self._write_styled(span)
             if isinstance(span, tree.Hyperlink) and _has_label(span):
                 self._write(f" <{span.url}>")

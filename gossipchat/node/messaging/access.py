@@ -146,10 +146,17 @@ class Access:
         return self.readable() if conversation is None else self.part_of(conversation)
 
     def earlier_parts(self, conversation: Conversation) -> list[PartialRoom]:
-        """Return what the person may read of the rooms that a room continues."""
+        """
+        Return what the person may read of the rooms that a room's history includes.
+        """
         if not isinstance(conversation, PrivateRoom):
             return []
-        return [
+        duplicates = [
+            PartialRoom(room=room, first_order_key=self.start_of(room))
+            for room in self.groups.with_duplicates(conversation)[1:]
+            if isinstance(room, PrivateRoom)
+        ]
+        return duplicates + [
             PartialRoom(
                 room=room,
                 first_order_key=self.start_of(room),

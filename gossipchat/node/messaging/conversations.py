@@ -12,6 +12,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from operator import attrgetter
 
 from msgspec import Struct
@@ -58,6 +59,7 @@ from gossipchat.store.read_sets import (
 )
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
 from gossipchat.store.unread import (
+    MAX_COUNT,
     Unread,
     UnreadQuery,
     count_unread,
@@ -177,7 +179,10 @@ class ConversationList:
         """
         async with self._lock:
             if changed is not None:
-                changed = [each for each in changed if self._is_relevant(each)]
+                rooms = chain.from_iterable(
+                    map(self._access.groups.same_group, changed)
+                )
+                changed = list(filter(self._is_relevant, dict.fromkeys(rooms)))
                 if len(self._states.keys() | changed) > self._max_states:
                     changed = None
             states = await self._compute(changed)
@@ -218,6 +223,7 @@ class ConversationList:
                 # A new member may know the topic only from their invitation.
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
+        self._merge_duplicates(states)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
         self._remember_skipped(counts)
@@ -226,6 +232,20 @@ class ConversationList:
             for conversation, state in states.items()
             if self._access.can_read(conversation)
         }
+
+    def _merge_duplicates(self, states: dict[Conversation, ConversationInfo]) -> None:
+        """Move the counts of each duplicate of a group to that group."""
+        for room, duplicate in list(states.items()):
+            group = self._access.groups.shown_as(room)
+            if group != room and group in states:
+                states[group] = _merged(states[group], duplicate)
+                states[room] = replace(
+                    duplicate,
+                    merged_into=group.id,
+                    unread=0,
+                    mentions=0,
+                    unread_threads={},
+                )
 
     def _remember_skipped(self, counts: Sequence[_Counted]) -> None:
         """Save what the next unread counts need not examine."""
@@ -412,6 +432,29 @@ async def _refresh_or_log(
     except GossipChatError as exc:
         # The person was removed, or the disk is failing, which the status reports.
         log.debug("cannot refresh a list of conversations: {error}", error=str(exc))
+
+
+def _merged(group: ConversationInfo, duplicate: ConversationInfo) -> ConversationInfo:
+    """Return the state of a group, including the messages of a duplicate."""
+    both = (group, duplicate)
+    newest = max(each.newest for each in both)
+    merged = replace(
+        group,
+        read=min([newest, *(each.read for each in both if each.read < each.newest)]),
+        newest=newest,
+        last=max(filter(None, (each.last for each in both)), default=None),
+        # Clients have to load the history again.
+        revision=group.revision + duplicate.revision + 1,
+    )
+    if group.is_muted:
+        return merged
+    return replace(
+        merged,
+        is_joined=group.is_joined or (duplicate.is_joined and duplicate.unread > 0),
+        unread=min(group.unread + duplicate.unread, MAX_COUNT),
+        mentions=min(group.mentions + duplicate.mentions, MAX_COUNT),
+        unread_threads=group.unread_threads | duplicate.unread_threads,
+    )
 
 
 def _sort_key(conversation: Conversation, name: str) -> str:

@@ -3,12 +3,18 @@ Group direct messages, which are private rooms that are known by their members.
 
 The room's name is derived from the people, so every node finds the same room for the
 same people. Both sides of a partition can start the same group. Both rooms then remain,
-and the one with the lower ID becomes the group.
+because they have different keys. The one with the lower ID becomes the group, and the
+messages of the other, a *duplicate*, are shown and counted as part of it.
 """
 
 from twisted.internet.defer import Deferred, succeed
 
-from gossipchat.chat.model.conversation import PrivateRoom, group_room_name
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    PrivateRoom,
+    group_room_name,
+    is_group,
+)
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId, PersonKind
@@ -72,10 +78,24 @@ class Groups:
         people = _members_of(self._rooms.view(self._person, room))
         nicks = [self._people.get(id).nick for id in people - {self._person}]
         name = "@" + (",@".join(sorted(nicks, key=str.casefold)) or "nobody")
-        rooms = self._rooms_of(people)
-        if room not in rooms:
-            return f"{name} (former group)"
-        return name if room == rooms[0] else f"{name} (duplicate)"
+        return name if room in self._rooms_of(people) else f"{name} (former group)"
+
+    def shown_as(self, conversation: Conversation) -> Conversation:
+        """Return the group that a room is a duplicate of, or else the conversation."""
+        return self.same_group(conversation)[0]
+
+    def with_duplicates(self, conversation: Conversation) -> list[Conversation]:
+        """Return a conversation, followed by the rooms that are shown as part of it."""
+        rooms = self.same_group(conversation)
+        return rooms if rooms[0] == conversation else [conversation]
+
+    def same_group(self, conversation: Conversation) -> list[Conversation]:
+        """Return all rooms of the group that a room is in, or else the conversation."""
+        if not isinstance(conversation, PrivateRoom) or not is_group(conversation):
+            return [conversation]
+        people = _members_of(self._rooms.view(self._person, conversation))
+        rooms: list[Conversation] = list(self._rooms_of(people))
+        return rooms if conversation in rooms else [conversation]
 
     def _rooms_of(self, people: frozenset[PersonId]) -> list[PrivateRoom]:
         """Return the rooms that could be a group, in an order that all nodes share."""

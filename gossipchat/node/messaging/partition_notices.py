@@ -173,7 +173,7 @@ class PersonPartitions:
             )
             for state in joined
             for level in Level
-            if state.unread or state.unread_threads
+            if state.unread or state.unread_threads or state.merged_into
         ]
         if not joined or (age_ms > MIN_SHOWN_MS and not any(unread)):
             return None

@@ -82,7 +82,14 @@ from gossipchat.node.people.preferences import (
 )
 from gossipchat.store.closing import newest_order_key
 from gossipchat.store.read_sets import save_closing
-from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader, Thread
+from gossipchat.store.reader import (
+    MAX_EMOJI,
+    MAX_REACTIONS,
+    Reader,
+    Scope,
+    Thread,
+    in_display_order,
+)
 from gossipchat.store.rows import Level
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention, recent_mentions
@@ -240,6 +247,10 @@ class PersonView:
         """
         return self._access.name_of(conversation)
 
+    def shown_as(self, conversation: Conversation) -> Conversation:
+        """Return the conversation in which clients show a conversation's messages."""
+        return self._access.groups.shown_as(conversation)
+
     def can_read(self, conversation: Conversation) -> bool:
         """Return whether the person may read a conversation. This never raises."""
         return self._access.can_read(conversation)
@@ -352,9 +363,14 @@ class PersonView:
             thread = await self.threads.find(target, conversation)
             # Without a parent, no node holds the reply back to wait for that message.
             reply = replace(body, reply_to=None, thread=thread.first)
-            return await self._send(conversation, reply, token, tags)
+            is_duplicate = self.shown_as(thread.conversation) == conversation
+            room = thread.conversation if is_duplicate else conversation
+            return await self._send(room, reply, token, tags)
         parent = await self.require_message(target)
-        if conversation not in (None, parent.conversation):
+        if conversation not in (
+            None,
+            *self._access.groups.same_group(parent.conversation),
+        ):
             raise RefusedError(f"message {target} is in another conversation")
         if isinstance(parent.body, Edit):
             edit = parent
@@ -594,10 +610,24 @@ class PersonView:
                 return the most recent messages.
             limit: The maximum number of messages.
         """
-        scope = self._access.scope(conversation)
         limit = min(limit, MAX_PAGE_SIZE)
-        page = await self._read(lambda reader: reader.messages(scope, since, limit))
-        return self._still_readable(page)
+        scopes = self._scopes(conversation)
+        page = await self._read(
+            lambda reader: [
+                message
+                for scope in scopes
+                for message in reader.messages(scope, since, limit)
+            ]
+        )
+        page.sort(key=lambda message: message.n)
+        return self._still_readable(page[-limit:] if since is None else page[:limit])
+
+    def _scopes(self, conversation: Conversation | None) -> list[Scope]:
+        """Return the query scopes for a conversation and its duplicates, or for all."""
+        if conversation is None:
+            return [self._access.readable()]
+        rooms = self._access.groups.with_duplicates(conversation)
+        return list(map(self._access.part_of, rooms))
 
     @deferred
     async def history(
@@ -728,15 +758,21 @@ class PersonView:
         parsed = parse_query(query)
         if parsed.conversation is not None:
             conversation = self.conversation(parsed.conversation)
-        scope = self._access.scope(conversation)
+        scopes = self._scopes(conversation)
         sender = self._node.people.resolve(parsed.sender).id if parsed.sender else None
         unwanted = parsed.excluded_sender
         excluded = self._node.people.resolve(unwanted).id if unwanted else None
         limit = min(limit, MAX_PAGE_SIZE)
         page = await self._read(
-            lambda reader: search(reader, parsed.terms, scope, limit, sender, excluded)
+            lambda reader: [
+                message
+                for scope in scopes
+                for message in search(
+                    reader, parsed.terms, scope, limit, sender, excluded
+                )
+            ]
         )
-        return self._still_readable(page)
+        return self._still_readable(in_display_order(page)[-limit:])
 
     @deferred
     async def pins(self, conversation: Conversation) -> list[ChatMessage]:

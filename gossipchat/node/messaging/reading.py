@@ -32,7 +32,7 @@ from gossipchat.node.people.preferences import Preferences
 from gossipchat.store import read_sets
 from gossipchat.store.read_ranges import ranges_covering
 from gossipchat.store.read_sets import Bookmark
-from gossipchat.store.reader import PartialRoom, Reader, Thread
+from gossipchat.store.reader import PartialRoom, Reader, Thread, in_display_order
 from gossipchat.store.rows import Level
 from gossipchat.store.threads import thread_key
 from gossipchat.store.unread import (
@@ -123,14 +123,15 @@ class Reading:
 
         Such a marker says nothing about a late message that arrived after that time. It
         does cover the person's threads, because IRC shows replies among the messages.
+        It also has a channel for each duplicate of a group.
         """
         self._access.require(conversation)
         self.report_activity(session=None)
         n, _ = await self._messages.read(
             lambda reader: reader.last_arrival(conversation, None, until_ms)
         )
-        await self._mark(conversation, Level.TOP, span(1, n), until_ms=until_ms)
-        await self._mark(conversation, Level.REPLIES, span(1, n))
+        await self._mark_in(conversation, Level.TOP, span(1, n), until_ms=until_ms)
+        await self._mark_in(conversation, Level.REPLIES, span(1, n))
 
     @deferred
     async def mark_all_read(self) -> None:
@@ -196,12 +197,14 @@ class Reading:
         within: Level | Thread = Level.TOP,
     ) -> list[ChatMessage]:
         """Return the first unread messages, optionally those before a position."""
-        page = await self.query(
-            conversation,
-            lambda reader, query: first_unread(reader, query, before, limit),
-            within,
-        )
-        return list(map(self._access.limit_quote, page))
+        page: list[ChatMessage] = []
+        for room in self._rooms_of(conversation, within):
+            page += await self.query(
+                room,
+                lambda reader, query: first_unread(reader, query, before, limit),
+                within,
+            )
+        return list(map(self._access.limit_quote, in_display_order(page)[:limit]))
 
     @deferred
     async def unread_among(self, messages: Collection[ChatMessage]) -> set[int]:
@@ -247,7 +250,24 @@ class Reading:
         self._access.require(conversation)
         return result
 
+    def _rooms_of(
+        self, conversation: Conversation, within: Level | Thread | None
+    ) -> list[Conversation]:
+        """Return the conversations that hold the messages of a timeline or thread."""
+        if isinstance(within, Thread):
+            return [within.conversation]
+        return self._access.groups.same_group(conversation)
+
     async def _mark(
+        self,
+        conversation: Conversation,
+        within: Level | Thread | None,
+        arrivals: Ranges,
+    ) -> None:
+        for room in self._rooms_of(conversation, within):
+            await self._mark_in(room, within, arrivals)
+
+    async def _mark_in(
         self,
         conversation: Conversation,
         within: Level | Thread | None,

@@ -13,7 +13,7 @@ from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.conversations import ConversationList
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.store.reader import Reader, Thread
-from gossipchat.store.threads import find_thread, recent_threads, thread_of
+from gossipchat.store.threads import find_thread, is_followed, recent_threads, thread_of
 from gossipchat.types import EntryId
 
 
@@ -25,6 +25,7 @@ class ListedThread(Struct, frozen=True, kw_only=True):
     """The first message, or None if it is not available."""
     replies: ThreadSummary
     unread: int
+    is_followed: bool
 
 
 class PersonThreads:
@@ -83,12 +84,27 @@ class PersonThreads:
         return summary
 
     @deferred
+    async def describe(self, thread: Thread) -> ListedThread:
+        """Return a thread as the person's list would have it."""
+        shown = self._access.groups.shown_as(thread.conversation)
+        states = await self._conversations.refresh([shown])
+        id = str(thread.first.id)
+        unread = sum(state.unread_in(id) for state in states)
+        listed: ListedThread = await self._messages.read(
+            lambda reader: self._listed(reader, thread, unread)
+        )
+        self._access.require(thread.conversation)
+        return listed
+
+    @deferred
     async def recent(self, limit: int) -> list[ListedThread]:
         """List the person's threads: the unread ones, then the most recently active."""
         states = await self._conversations.refresh()
         unread = {
-            (state.conversation, EntryId.parse(id)): count
+            (room, EntryId.parse(id)): count
             for state in states
+            if state.unread_threads
+            for room in self._access.groups.with_duplicates(state.conversation)
             for id, count in state.unread_threads.items()
         }
         readable = self._access.readable()
@@ -102,11 +118,10 @@ class PersonThreads:
             found = [find_thread(reader, id, scope) for id, scope in wanted]
             found += recent_threads(reader, readable, limit)
             return [
-                ListedThread(
-                    thread=thread,
-                    first=_first_message(reader, thread),
-                    replies=reader.summarize(thread.row, thread.scope),
-                    unread=unread.get((thread.conversation, thread.first.id), 0),
+                self._listed(
+                    reader,
+                    thread,
+                    unread.get((thread.conversation, thread.first.id), 0),
                 )
                 for thread in dict.fromkeys(filter(None, found))
             ]
@@ -119,6 +134,15 @@ class PersonThreads:
         ]
         listed.sort(key=lambda each: (not each.unread, -(each.replies.last_ms or 0)))
         return listed[:limit]
+
+    def _listed(self, reader: Reader, thread: Thread, unread: int) -> ListedThread:
+        return ListedThread(
+            thread=thread,
+            first=_first_message(reader, thread),
+            replies=reader.summarize(thread.row, thread.scope),
+            unread=unread,
+            is_followed=is_followed(reader, thread, self._access.person),
+        )
 
 
 def _first_message(reader: Reader, thread: Thread) -> ChatMessage | None:

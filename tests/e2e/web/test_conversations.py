@@ -104,7 +104,7 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     blocks = ui.texts(".message-text :is(blockquote, li)")
     assert [text.split() for text in blocks] == [
         ["quoted"],
-        ["2.", "one"],
+        ["2.", "`one`"],
         ["5.", "two"],
     ]
     assert ui.texts(".code-block pre")[0] == TRACEBACK

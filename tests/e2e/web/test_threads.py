@@ -53,6 +53,12 @@ def test_thread_is_started_counted_found_and_survives_its_first_message(
         ui.click(".thread-item")
         wait_for_messages(ui, "This message was deleted.", "yes", "at noon")
         ui.wait_for(lambda: not anna.stream("threads")[0]["unread"], "it is read")
+        ui.wait_for_text("Unfollow", "main header")
+        activate(ui, "Unfollow")
+        ui.wait_for_text("Follow", "main header")
+        assert anna.stream("threads") == []
+        activate(ui, "Follow")
+        ui.wait_for(lambda: anna.stream("threads"), "it is followed again")
         activate(ui, "Close thread")
         ui.wait_for_text("Threads", "main h1")
 

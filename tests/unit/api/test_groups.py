@@ -18,7 +18,11 @@ def team() -> InlineTeam:
 
 def groups(node: TeamNode) -> dict[str, JsonObject]:
     listed = node.api.items_of("conversations")
-    return {each["name"]: each for each in listed if each["is_group"]}
+    return {
+        each["name"]: each
+        for each in listed
+        if each["is_group"] and not each["merged_into"]
+    }
 
 
 def test_same_people_share_one_group_in_which_every_message_alerts_them(
@@ -38,12 +42,14 @@ def test_same_people_share_one_group_in_which_every_message_alerts_them(
     assert "cannot be changed" in error
 
 
-def test_group_that_both_sides_of_a_partition_start_converges_on_one_room(
+def test_group_that_both_sides_of_a_partition_start_is_shown_as_one(
     team: InlineTeam,
 ) -> None:
     team.disconnect("bert")
-    team["anna"].say("from anna", room="@bert,@carl")
-    team["bert"].say("from bert", room="@anna,@carl")
+    firsts = [
+        team["anna"].say("from anna", room="@bert,@carl"),
+        team["bert"].say("from bert", room="@anna,@carl"),
+    ]
     team.connect("anna", "bert", "carl")
 
     team["anna"].say("anna again", room="@bert,@carl")
@@ -52,12 +58,31 @@ def test_group_that_both_sides_of_a_partition_start_converges_on_one_room(
     team.run()
 
     carl = team["carl"]
-    first, *later = carl.texts("@anna,@bert")
-    assert later == ["anna again", "bert again"]
-    duplicate = groups(carl)["@anna,@bert (duplicate)"]["id"]
-    assert {first, *carl.texts(duplicate)} == {"from anna", "from bert"}
-    carl.say("both can still be answered", room=duplicate)
-    carl.say("both can still be answered", room="@anna,@bert")
+    ((name, group),) = groups(carl).items()
+    room = group["id"]
+    texts = carl.texts(name)
+    assert sorted(texts[:2]) == ["from anna", "from bert"]
+    assert texts[2:] == ["anna again", "bert again"]
+    assert group["unread"] == group["mentions"] == 4
+    for request, fields in [
+        ("unread", {}),
+        ("tail", {}),
+        ("search", {"words": "from"}),
+    ]:
+        found = carl.api.items_of(request, room=room, **fields)
+        assert set(texts[:2]) <= {each["text"] for each in found}
+        assert {each["conversation"] for each in found} == {room}
+
+    for first in firsts:
+        carl.api.call("input", room=room, thread=first, text="answer")
+    team.run()
+    assert groups(team["anna"])["@bert,@carl"]["unread_threads"].keys() == set(firsts)
+    threads = team["anna"].api.items_of("threads")
+    assert [each["unread"] for each in threads] == [1, 1]
+
+    seen = [each["n"] for each in carl.api.items_of("unread", room=room, limit=2)]
+    carl.api.call("read", room=room, seen=seen)
+    assert groups(carl)[name]["unread"] == 2
 
 
 def test_room_with_a_groups_name_and_another_member_is_not_that_group(

@@ -39,6 +39,11 @@ LINK = f"gossipchat://message/{MESSAGE}"
 
 IN_ROOM = {"room": ROOM, "text": "hi"}
 AT_MESSAGE = {"target": MESSAGE, "text": SECRET_EMOJI}
+THREAD_PROBES: list[JsonObject] = [
+    {"target": MESSAGE},
+    {"target": MESSAGE, "room": ROOM},
+    {"target": MESSAGE, "room": "#lobby"},
+]
 FOLLOW: list[JsonObject] = [{}, {"follow": True}]
 NO_FIELDS: list[JsonObject] = [{}]
 
@@ -81,6 +86,8 @@ PROBES: dict[str, list[JsonObject]] = {
     "add_webhook": [{"room": ROOM, "nick": "alerts", "confirm": True}],
     "webhooks": [{}, {"room": ROOM}],
     "remove_webhook": [{"webhook": "1a2b3c4d5e6f"}],
+    "thread": THREAD_PROBES,
+    "follow_thread": THREAD_PROBES,
     "reply": [AT_MESSAGE, AT_MESSAGE | {"thread": True}, AT_MESSAGE | {"nick": "vera"}],
     "react": [AT_MESSAGE],
     "unreact": [AT_MESSAGE],

@@ -1,4 +1,4 @@
-"""Tests of what a modified member can do with threads, and of undoing it."""
+"""Tests of following threads, and of what a modified member can do with them."""
 
 import pytest
 
@@ -11,6 +11,25 @@ from tests.inline_team import InlineTeam, forge
 @pytest.fixture
 def team() -> InlineTeam:
     return InlineTeam(TeamBuilder.of("anna", "bert", "carl"))
+
+
+def test_thread_can_be_followed_before_its_first_reply_and_unfollowed(
+    team: InlineTeam,
+) -> None:
+    anna, bert = team["anna"].api, team["bert"].api
+    first = team["bert"].say("any news?")
+    team.run()
+    assert bert.call("thread", target=first)["is_followed"]
+    assert not anna.call("thread", target=first)["is_followed"]
+
+    anna.call("input", room="#lobby", text="/follow bert")
+    assert anna.call("thread", target=first)["is_followed"]
+    bert.call("reply", target=first, text="yes", thread=True)
+    team.run()
+    assert [each["unread"] for each in anna.items_of("threads")] == [1]
+
+    anna.call("input", room="#lobby", thread=first, text="/unfollow")
+    assert anna.items_of("threads") == []
 
 
 def test_public_thread_on_a_missing_private_message_does_not_attract_its_replies(

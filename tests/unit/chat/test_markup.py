@@ -64,7 +64,11 @@ def only(text: str) -> Spans:
         ("a **b** c", (Text("a "), Bold(only("b")), Text(" c"))),
         ("*a* _b_", (Italic(only("*a*")), Text(" "), Italic(only("b")))),
         ("~~**a**~~", (Strikethrough((Bold(only("a")),)),)),
-        ("`*a*`", (Code("*a*"),)),
+        ("`*a*`", (Text("`"), Code("*a*"), Text("`"))),
+        (
+            "echo `date` ```ls```",
+            (Text("echo `"), Code("date"), Text("` "), Code("ls")),
+        ),
         (
             "(**a**), _b c_!",
             (Text("("), Bold(only("a")), Text("), "), Italic(only("b c")), Text("!")),
@@ -75,7 +79,7 @@ def only(text: str) -> Spans:
             (Hyperlink("https://a.example/(b)", (Bold(only("a")),)),),
         ),
         ("```make\ninstall```\nok", (CodeBlock("make\ninstall"), Text("ok"))),
-        ("`a`  \n\n\n\n  b", (Code("a"), Text("  \n\n\n\n  b"))),
+        ("`a`  \n\n\n\n  b", (Text("`"), Code("a"), Text("`  \n\n\n\n  b"))),
         (
             "[docs](https://a.example/)",
             (Hyperlink("https://a.example/", only("docs")),),
@@ -87,7 +91,7 @@ def only(text: str) -> Spans:
         ("```ls -l\npwd```", (CodeBlock("ls -l\npwd"),)),
         ("- a\n- b", (List((ListItem(only("a"), "-"), ListItem(only("b"), "-"))),)),
         ("3. a\nthanks", (List((ListItem(only("a"), "3."),)), Text("thanks"))),
-        ("`a`\n  b\n\nc", (Code("a"), Text("\n  b\n\nc"))),
+        ("`a`\n  b\n\nc", (Text("`"), Code("a"), Text("`\n  b\n\nc"))),
     ],
 )
 def test_markdown_is_converted_to_spans(text: str, expected: Spans) -> None:
@@ -380,7 +384,7 @@ def span_pattern(span: Span) -> str:
         case Italic():
             return f"(?:{WORD_START}_{inner}_{WORD_END}|(?=[*]){inner})"
         case Code():
-            return f"`{{1,3}}{inner}`{{1,3}}"
+            return f"(?:```{inner}```|(?<=`){inner}(?=`))"
         case Hyperlink(url=url):
             return rf"(?:\[{inner}\]\({re.escape(url)}\)|{inner})"
         case CodeBlock(language=language):

@@ -106,6 +106,28 @@ def test_message_that_is_marked_as_unread_stays_so_until_the_next_visit(
     assert team.laptop.state(LOBBY).unread == 0
 
 
+def test_people_who_each_started_the_same_group_end_up_in_one_with_their_drafts(
+    team: Devices,
+) -> None:
+    screens = []
+    for device, group in ((team.laptop, "@bert,@cara"), (team.bert, "@anna,@cara")):
+        device.say(result_of(device.owner.start_conversation(group)), device.name)
+        ui = ScreenDriver(device)
+        ui.type(f"/join {group}")
+        ui.press(*"draft")
+        screens.append(ui)
+
+    team.laptop.pull(team.bert)
+    team.bert.pull(team.laptop)
+
+    for ui in screens:
+        settle(ui)
+        assert {"<anna> anna", "<bert> bert"} <= set(ui.body)
+        assert ui.session.draft.text == "draft"
+        assert sum(each.is_group for each in ui.session.conversations.values()) == 1
+        assert ui.session.current.unread == 0
+
+
 def test_link_and_pin_open_a_reply_in_its_thread(team: Devices) -> None:
     owner = team.laptop.owner
     first = team.laptop.say(LOBBY, "how?")

@@ -59,10 +59,7 @@ _URL_CHARACTERS_PER_STEP = 20
 
 _IDENTIFIER_OR_CODE = re.compile(r"[_*=(){}\[\]/\\<>|$;]")
 
-# In a shell command, backticks are command substitution.
-_SHELL_COMMAND = re.compile(
-    r"^\s*+(?:echo|eval) |\w=\"? `|; *+(?:do|then|done|fi) *+(?:;|$)|; do "
-)
+_FENCE = "```"
 
 _STYLE_MARKERS = ("*", "**", "***", "_", "~~")
 _STYLES: dict[str, type[Bold | Italic | Strikethrough]] = {
@@ -91,9 +88,6 @@ class Allowance:
 
 def parse_line(line: str, allowance: Allowance) -> Spans:
     """Convert a line of Markdown to spans. URLs and mentions remain text."""
-    outside_code = " ` ".join(line.split("`")[::2]) if "`" in line else ""
-    if _SHELL_COMMAND.search(outside_code):
-        return (Text(line),)
     tokens = _PARSER.inline.parse(line, _PARSER, {"allowance": allowance}, [])
     openings: list[Token] = []
     levels: list[list[Span]] = [[]]
@@ -174,7 +168,11 @@ def _code(state: StateInline, silent: bool) -> bool:
     )
     if match is None or is_inside_word or not _hugs_its_code(match):
         return _keep(state, len(_marker_run(state)))
+    # Nothing distinguishes "run `date`" from "echo `date`", so the backticks stay.
+    shown = "" if match["ticks"] == _FENCE else match["ticks"]
+    state.pending += shown
     state.push("code_inline", "code", 0).content = match["code"]
+    state.pending += shown
     state.pos = match.end()
     return True
 

@@ -2,6 +2,7 @@
 
 import { request } from "../api/client.js";
 import { Composer } from "../conversation/composer.js";
+import { draftOf } from "../conversation/draft.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { MessageList } from "../conversation/message-list.js";
 import { NotificationMenuItems } from "../conversation/notifications.js";
@@ -22,7 +23,7 @@ import { formatCount, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
-import { html } from "../vendor/preact.js";
+import { html, useLayoutEffect } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
 import { ThreadHeader } from "./threads.js";
 
@@ -30,6 +31,14 @@ import { ThreadHeader } from "./threads.js";
 
 /** @param {{conversation: ConversationInfo, thread: string | null}} props */
 export function ConversationView({ conversation, thread }) {
+  const { id, merged_into: group } = conversation;
+  useLayoutEffect(() => {
+    if (!group) return;
+    // Both sides of a partition started this group, so the text has the same readers there.
+    draftOf(group, thread).text.value ||= draftOf(id, thread).text.value;
+    showConversation(group, thread);
+  }, [id, group]);
+
   return html`
     <${thread ? ThreadHeader : Header} conversation=${conversation} />
     <${Banners} />

@@ -44,7 +44,10 @@ export const listedDirectConversations = computed(() => {
     .slice(0, Math.max(0, MIN_DIRECT_ENTRIES - opened.size));
   const groups = conversations
     .values()
-    .filter((conversation) => conversation.is_group && isListed(conversation))
+    .filter(
+      (conversation) =>
+        conversation.is_group && !conversation.merged_into && isListed(conversation),
+    )
     .sort((a, b) => (a.sort_key < b.sort_key ? -1 : 1));
   return [...[...opened, ...suggested].sort(onlineFirst).map(conversationWith), ...groups];
 });

@@ -1,6 +1,6 @@
 /** The list of the user's threads, and the header of an open thread. */
 
-import { connectionState, list } from "../api/client.js";
+import { connectionState, list, request } from "../api/client.js";
 import { jumpToMessage, onMessage, timelineOf } from "../conversation/messages.js";
 import { ThreadSummary } from "../conversation/thread-summary.js";
 import { StatusPill } from "../network/indicators.js";
@@ -10,9 +10,9 @@ import {
   showConversationList,
   showThreads,
 } from "../state/navigation.js";
-import { IconButton } from "../ui/button.js";
+import { Button, IconButton } from "../ui/button.js";
 import { safeName, safeText } from "../ui/format.js";
-import { showBackgroundError } from "../ui/toast.js";
+import { showBackgroundError, showError } from "../ui/toast.js";
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
 import { unreadReplyCount } from "./sections.js";
@@ -46,7 +46,7 @@ export function ThreadsView() {
   });
   const emptyState = html`<div class="empty-state">
     <h2>No threads yet</h2>
-    <p class="dim">When you write or are mentioned in a thread, you’ll find it here.</p>
+    <p class="dim">When you follow a thread, or write or are mentioned in one, you’ll find it here.</p>
   </div>`;
   return html`<header class="sheet-header conversation-header">
       <${IconButton} icon="left" label="Back" class="back phone-only" onClick=${showConversationList} />
@@ -62,8 +62,45 @@ export function ThreadHeader({ conversation }) {
   return html`<header class="sheet-header conversation-header">
     <${IconButton} icon="left" label="Close thread" class="back" aria-keyshortcuts="Escape" onClick=${() => leaveThread(conversation.id)} />
     <h1 class="grow truncate">Thread <bdi class="thread-place">${conversation.kind === "direct" ? "with" : "in"} ${safeName(conversation.name)}</bdi></h1>
+    <${FollowButton} room=${conversation.id} target=${currentThread.value} />
     <${StatusPill} />
   </header>`;
+}
+
+/** @param {{room: string, target: string}} props */
+function FollowButton({ room, target }) {
+  const [thread, setThread] = useState(/** @type {ThreadInfo | null} */ (null));
+  const isConnected = connectionState.value === "open";
+
+  useEffect(() => {
+    if (!isConnected) return undefined;
+    let isCurrent = true;
+
+    function load() {
+      // The message list reports a thread that cannot be loaded.
+      request("thread", { room, target }).then(
+        (info) => isCurrent && setThread(info),
+        () => undefined,
+      );
+    }
+
+    load();
+    // Writing in a thread, or being mentioned in it, follows it.
+    const unsubscribe = onMessage((message) => {
+      if (message.thread === target && (message.is_own || message.is_mention)) load();
+    });
+    return () => {
+      isCurrent = false;
+      unsubscribe();
+      setThread(null);
+    };
+  }, [room, target, isConnected]);
+
+  if (!thread) return null;
+  const change = { room, target, is_followed: !thread.is_followed };
+  return html`<${Button} onClick=${() => request("follow_thread", change).then(setThread, showError)}>
+    ${thread.is_followed ? "Unfollow" : "Follow"}
+  <//>`;
 }
 
 /**

@@ -78,6 +78,7 @@ export function unlisted(id, name, person = null) {
     kind: kinds[name[0]],
     person,
     is_group: false,
+    merged_into: null,
     topic: "",
     topic_spans: [],
     is_listed: false,
