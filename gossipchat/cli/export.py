@@ -159,8 +159,8 @@ def _attachment_html(message: schema.Message) -> str:
 def _quote_html(message: schema.Message) -> str:
     if message.quote is None or message.reply_to is None:
         return ""
-    place = "In a thread, in" if message.thread else "In"
-    quote = _note(f"{place} reply to {message.quote.text}")
+    prefix = "In a thread, in" if message.thread else "In"
+    quote = _note(f"{prefix} reply to {message.quote.text}")
     if message.quote.state is not ParentState.UNAVAILABLE:
         quote = f'<a href="#{escape(message.reply_to)}">{quote}</a>'
     return f'<blockquote class="quote">{quote}</blockquote>'

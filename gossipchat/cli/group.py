@@ -127,7 +127,7 @@ def gossipchat(context: click.Context) -> None:
 
 
 def command(
-    place: Section | CommandGroup,
+    parent: Section | CommandGroup,
     name: str | None = None,
     *,
     example: str,
@@ -138,7 +138,7 @@ def command(
     Return a decorator that turns a function into a subcommand of ``gossipchat``.
 
     Args:
-        place: The section of a top-level command, or the group of a nested one.
+        parent: The section of a top-level command, or the group of a nested one.
         name: The command's name, if it differs from the function's.
         example: A complete command line. A test checks that it parses.
         aliases: Other names that work directly after ``gossipchat``.
@@ -150,17 +150,17 @@ def command(
         epilog = f"\b\nExample:\n  {example}"
         to_command: _Decorator = click.command(name, epilog=epilog, **settings)
         created = to_command(function)
-        if isinstance(place, Section):
+        if isinstance(parent, Section):
             gossipchat.add_command(created)
             path = str(created.name)
         else:
-            gossipchat.add_command(place)
-            place.add_command(created)
-            path = f"{place.name} {created.name}"
+            gossipchat.add_command(parent)
+            parent.add_command(created)
+            path = f"{parent.name} {created.name}"
         entry = CatalogEntry(
             command=created,
             path=path,
-            section=place if isinstance(place, Section) else place.section,
+            section=parent if isinstance(parent, Section) else parent.section,
             example=example,
             aliases=tuple(aliases),
         )

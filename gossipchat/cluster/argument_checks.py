@@ -70,9 +70,7 @@ def _matches_type(value: Any, hint: Any) -> bool:
     if origin is float:
         return math.isfinite(value) if isinstance(value, float) else type(value) is int
     if origin is Callable:
-        result_is_ignored = type_args[-1] in (None, NoneType)
-        would_never_run = result_is_ignored and iscoroutinefunction(value)
-        return callable(value) and not would_never_run
+        return _is_usable_callback(value, result_type=type_args[-1])
     if origin is Mapping and isinstance(value, Mapping):
         return _items_match(value, type_args)
     if origin is Sequence and isinstance(value, Sequence):
@@ -80,6 +78,12 @@ def _matches_type(value: Any, hint: Any) -> bool:
             return False  # The caller probably forgot to put the string in a list.
         return all(_matches_type(item, type_args[0]) for item in value)
     return origin is Any or isinstance(value, origin)
+
+
+def _is_usable_callback(value: Any, result_type: Any) -> bool:
+    # Nothing would run the coroutine of a callback whose result is ignored.
+    would_never_run = result_type in (None, NoneType) and iscoroutinefunction(value)
+    return callable(value) and not would_never_run
 
 
 def _items_match(mapping: Mapping[Any, Any], type_args: tuple[Any, ...]) -> bool:

@@ -549,12 +549,7 @@ def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
     remote_nodes = {node.name: node for node in remote.nodes}
     effects: list[Effect] = []
     count = 0
-    for member in list(state.members.others()):
-        if member.state is not State.ALIVE or member.key is None:
-            continue
-        if member.serf_status is SerfStatus.LEAVING:
-            # A new incarnation would override the leave message that is about to come.
-            continue
+    for member in filter(_can_vouch_for, list(state.members.others())):
         node = remote_nodes.get(member.name)
         if node is None:
             # A list omits members that died long ago. So does that of a node that has
@@ -573,6 +568,13 @@ def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
         # If the list has this node as dead instead, the merge refutes that.
         effects += raise_incarnation(state)
     return [Count("heals", amount=count), *effects] if count else []
+
+
+def _can_vouch_for(member: MemberRecord) -> bool:
+    """Return whether a member is a gossipchat node that is alive and is staying."""
+    # A new incarnation would override the leave message that is about to come.
+    is_leaving = member.serf_status is SerfStatus.LEAVING
+    return member.state is State.ALIVE and member.key is not None and not is_leaving
 
 
 def _is_on_far_side(state: MembershipState, node: NodeState, now: float) -> bool:

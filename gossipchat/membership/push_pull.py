@@ -360,26 +360,43 @@ def _merge_accusation(
     pinged or suspected instead, which gives it a chance to refute.
     """
     member = state.members.get(node.name)
-    is_local = member is state.local
-    other = None if is_local else member
-    if other is not None and other.is_live:
-        remote_key = verified_key(node.meta, node.name, state.label)
-        if remote_key != other.key:
-            # The record describes a previous owner of the name.
-            return []
+    if member is not None and member is not state.local:
+        return _merge_accusation_of_peer(state, member, node, now)
+    is_own_death = member is state.local and node.state is State.DEAD
+    if node.state is State.LEFT or is_own_death:
+        return _apply_as_leave(state, node, now)
+    return _apply_as_suspicion(state, node, now)
 
-    if node.state is State.LEFT or (is_local and node.state is State.DEAD):
-        # For this node's own record, ``apply_dead`` refutes the claim.
-        dead = memberlist.Dead(
-            incarnation=node.incarnation, node=node.name, by=node.name
-        )
-        return apply_dead(state, dead, now)
-    if other and node.state is State.DEAD and not state.members.can_reach(other):
-        return _accept_death_unchecked(state, node, now)
-    if other is not None and other.state is State.ALIVE and state.config.check_deaths:
-        return ping_accused(state, other, node.incarnation, now)
-    if other is not None and is_left_to_accuser(state, other, now):
+
+def _merge_accusation_of_peer(
+    state: MembershipState, member: MemberRecord, node: NodeState, now: float
+) -> list[Effect]:
+    """Merge an accusation of another member that this node already lists."""
+    if member.is_live and verified_key(node.meta, node.name, state.label) != member.key:
+        # The record describes a previous owner of the name.
         return []
+    if node.state is State.LEFT:
+        return _apply_as_leave(state, node, now)
+    if node.state is State.DEAD and not state.members.can_reach(member):
+        return _accept_death_unchecked(state, node, now)
+    if member.state is State.ALIVE and state.config.check_deaths:
+        return ping_accused(state, member, node.incarnation, now)
+    if is_left_to_accuser(state, member, now):
+        return []
+    return _apply_as_suspicion(state, node, now)
+
+
+def _apply_as_leave(
+    state: MembershipState, node: NodeState, now: float
+) -> list[Effect]:
+    # For this node's own record, ``apply_dead`` refutes the claim.
+    dead = memberlist.Dead(incarnation=node.incarnation, node=node.name, by=node.name)
+    return apply_dead(state, dead, now)
+
+
+def _apply_as_suspicion(
+    state: MembershipState, node: NodeState, now: float
+) -> list[Effect]:
     suspicion = memberlist.Suspect(
         incarnation=node.incarnation, node=node.name, by=state.local.name
     )

@@ -20,8 +20,6 @@ few samples instead, and takes extra samples when they matter:
   the node measures some other members too.
 """
 
-from statistics import median_high
-
 from msgspec.structs import replace
 
 from gossipchat.effects import RoundTrip
@@ -136,7 +134,7 @@ def expected_rtt(state: MembershipState, member: MemberRecord) -> float | None:
         if not samples or member.name in state.probing.measurements:
             return None
         # Unlike the mean, the median is not affected by a few slow members.
-        typical = median_high(samples)
+        typical = sorted(samples)[len(samples) // 2]
     return min(max(samples), max(2 * typical, MAX_FAST_RTT))
 
 

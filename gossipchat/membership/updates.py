@@ -27,7 +27,7 @@ from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.refutation import refute_alive, refute_suspicion
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.membership.suspicion import Suspicion
-from gossipchat.types import NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
 from gossipchat.wire.serf import LeaveIntent
 
@@ -172,11 +172,7 @@ def _apply_in_team(
         return _update_member(state, member, claim, now, verified=False)
 
     others = [other for other in state.members if other is not member]
-    occupants = [
-        other
-        for other in others
-        if other.is_live and other.address == claim.address and other.key != key
-    ]
+    occupants = _live_devices_at(claim.address, others, other_than=key)
     if occupants and not verified:
         return [events.NameClaimed(claim)]
     if state.local in occupants:
@@ -195,6 +191,16 @@ def _apply_in_team(
     if member is None:
         return effects + _add_member(state, claim, now)
     return effects + _update_member(state, member, claim, now, verified=verified)
+
+
+def _live_devices_at(
+    address: Address, members: list[MemberRecord], *, other_than: AuthorKey | None
+) -> list[MemberRecord]:
+    return [
+        member
+        for member in members
+        if member.is_live and member.address == address and member.key != other_than
+    ]
 
 
 def _longest_unused(members: list[MemberRecord]) -> MemberRecord | None:
@@ -331,17 +337,11 @@ def _mark_alive(
     # A member restored from disk has incarnation 0. It was listed as dead only because
     # this node restarted.
     was_lost = previous_status is Status.DEAD and member.incarnation > 0
-    is_new_record = not member.has_same_record(claim)
     moved = member.address != claim.address
     previous_tags = member.tags
     stored_fields = _stored_fields(member)
 
-    effects: list[Effect] = [Spread(claim, is_new_record=is_new_record)]
-    verdict = _verdict_to_deliver(state, member, claim)
-    if is_new_record:
-        _copy_record(state, member, claim)
-    if verdict is not None:
-        effects.append(member.packet(verdict))
+    effects = _adopt_record(state, member, claim)
     if was_lost:
         state.healing.returned.put(member.name, now)
     if is_listed and not was_live:
@@ -350,15 +350,45 @@ def _mark_alive(
     state.members.set_state(member, claim.incarnation, State.ALIVE, now)
 
     # The return of a lost member changes nothing on disk, however many return at once.
-    is_news = _stored_fields(member) != stored_fields or not (was_live or was_lost)
-    if is_news or refuted:
+    is_new_arrival = not (was_live or was_lost)
+    needs_saving = is_new_arrival or _stored_fields(member) != stored_fields
+    if needs_saving or refuted:
         effects.append(events.MemberResponding(member.name, refuted=refuted))
-    if is_news:
+    if needs_saving:
         effects.append(_persist(member, now))
     if not was_live:
         state.last_addresses.pop(member.name, None)
         effects += diagnosis.update_alone_warning(state)
-    if is_news or previous_status is not Status.ALIVE or member.tags != previous_tags:
+    has_changed = needs_saving or member.tags != previous_tags
+    return effects + _report_alive(
+        member, previous_status, has_changed=has_changed, moved=moved
+    )
+
+
+def _adopt_record(
+    state: MembershipState, member: MemberRecord, claim: Alive
+) -> list[Effect]:
+    """Take a member's address and tags from an alive message, and spread it."""
+    is_new_record = not member.has_same_record(claim)
+    effects: list[Effect] = [Spread(claim, is_new_record=is_new_record)]
+    verdict = _verdict_to_deliver(state, member, claim)
+    if is_new_record:
+        _copy_record(state, member, claim)
+    if verdict is not None:
+        effects.append(member.packet(verdict))
+    return effects
+
+
+def _report_alive(
+    member: MemberRecord,
+    previous_status: Status | None,
+    *,
+    has_changed: bool,
+    moved: bool,
+) -> list[Effect]:
+    """Report a member that has become alive, or whose record has changed."""
+    effects: list[Effect] = []
+    if has_changed or previous_status is not Status.ALIVE:
         reason = _describe_alive(previous_status, moved=moved)
         effects.append(member.notify_changed(previous_status, reason))
     if previous_status is Status.DEAD:

@@ -75,7 +75,7 @@ class ForkedFeed:
                 if segment.first != start:
                     self._move(feed, self._open_provisional(segment.root), segment)
 
-    def place(self, batch: Batch) -> Feed:
+    def feed_for(self, batch: Batch) -> Feed:
         """
         Return the feed or branch that a new batch belongs to, creating it if necessary.
 

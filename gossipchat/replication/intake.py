@@ -502,7 +502,7 @@ class _Intake:
         elif is_first_fork:
             self._report_fork(signed, batch.last)
         forked.detach_unchained()
-        feed = forked.place(batch)
+        feed = forked.feed_for(batch)
         self._add([batch.with_feed(feed.id)])
         feed = forked.join(feed)
         if is_first_fork:

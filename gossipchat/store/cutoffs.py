@@ -54,13 +54,13 @@ def rewind(
         if tip.epoch not in feeds:
             feeds[tip.epoch] = _SignedFeed(database, device, tip.epoch)
         rewound.append(feeds[tip.epoch].rewind(tip, since_ms))
-    kept = [
+    attached_tips = [
         tip
         for tip in dict.fromkeys(rewound)
         if tip is not None and not feeds[tip.epoch].discard_if_detached(tip)
     ]
     discarded = sorted(n for feed in feeds.values() for n in feed.discarded)
-    return Rewound(tips=kept, discarded=discarded)
+    return Rewound(tips=attached_tips, discarded=discarded)
 
 
 def read_arrivals(

@@ -260,23 +260,21 @@ class RoomLoader:
         room = self._room
         record = stored.record
         change = try_decode(record.body, RoomChange)
-        statement = None if change is None else RoomStatement.load(change)
+        if change is None:
+            return True
+        statement = RoomStatement.load(change)
         if statement is None:
             return True
         holder = room.statements.get(statement.grant.authority or b"", statement)
         is_authorized = self._is_authorized(statement, holder)
         is_valid = is_authorized and self._is_valid(statement, holder, record)
         is_new = statement.id not in room.statements
-        is_known_copy = change is not None and change.is_copy and not is_new
+        is_known_copy = change.is_copy and not is_new
         is_original = record.id.author == statement.signed.signer and not is_known_copy
 
         # Anyone can publish a copy, so copies are charged only if they add a statement.
-        # What a thief has signed must not use up the space of the device's owner.
-        payer = holder.person if is_valid else f"invalid {holder.person}"
         is_charged = is_original or (is_new and is_valid)
-        if is_charged and not _charge(room.memory, payer, record):
-            if is_valid:
-                room.overflowing.add(holder.person)
+        if is_charged and not self._charge_holder(holder, record, is_valid=is_valid):
             return False
 
         if is_valid:
@@ -284,6 +282,19 @@ class RoomLoader:
         elif is_new and is_authorized:
             self._keep_discarded(statement, holder, stored)
         return True
+
+    def _charge_holder(
+        self, holder: RoomStatement, record: RoomRecord, *, is_valid: bool
+    ) -> bool:
+        """Count a record toward its signer's space. Return False if it does not fit."""
+        room = self._room
+        if not is_valid:
+            # What a thief has signed must not use up the space of the device's owner.
+            return _charge(room.memory, f"invalid {holder.person}", record)
+        fits = _charge(room.memory, holder.person, record)
+        if not fits:
+            room.overflowing.add(holder.person)
+        return fits
 
     def _keep_discarded(
         self, statement: RoomStatement, holder: RoomStatement, stored: StoredRecord

@@ -27,8 +27,9 @@ def announce_if_moved(
     key = (person.id, person.nick, room)
     # Sending a line can disconnect a client, which changes the collection.
     for client in list(clients):
-        is_news = client.user is not None and person.is_new_holder_for(client.user.id)
-        if is_news and key not in client.announced_nicks:
+        user = client.user
+        is_new_holder = user is not None and person.is_new_holder_for(user.id)
+        if is_new_holder and key not in client.announced_nicks:
             client.announced_nicks.put(key, None)
             notice = Reply(client.server_name, "NOTICE", [room or client.nick, text])
             client.relay(notice, person.devices[0] if person.devices else None)

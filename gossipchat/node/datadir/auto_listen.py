@@ -84,10 +84,8 @@ def plan_listen_address(
         host = _wildcard_host(resolved, saved)
     elif saved is not None:
         host = saved.host
-    elif _are_all_ipv6([seed_host for seed_host, _ in settings.seeds]):
-        host = "::1"
     else:
-        host = "127.0.0.1"
+        host = _loopback_host(settings)
     if host == ALL_INTERFACES and is_ipv6_only():
         host = "::"
 
@@ -152,6 +150,12 @@ def _may_be_remote(host: str) -> bool:
     name = (canonical_ip(host) or host).lower().removesuffix(".")
     is_loopback_name = name in LOOPBACK_NAMES or name.endswith(".localhost")
     return not (is_loopback_name or is_loopback(name))
+
+
+def _loopback_host(settings: NodeSettings) -> str:
+    """Return the loopback address from which seeds on this host can be reached."""
+    seed_hosts = [host for host, _ in settings.seeds]
+    return "::1" if _are_all_ipv6(seed_hosts) else "127.0.0.1"
 
 
 def _wildcard_host(

@@ -58,8 +58,8 @@ async def _link(call: Call, argument: str) -> list[str]:
 
 async def _show(call: Call, link: str) -> list[str]:
     message = await call.view.require_message(EntryId.parse(link))
-    place = call.view.name_of(message.conversation)
-    heading = f"{format_time(message.wall_ms)} in {place}: {_summarize(call, message)}"
+    room = call.view.name_of(message.conversation)
+    heading = f"{format_time(message.wall_ms)} in {room}: {_summarize(call, message)}"
     text_lines = [_printable(line) for line in message.text.splitlines()]
     # The heading has only an excerpt.
     rest = [] if text_lines and heading.endswith(message.text) else text_lines
