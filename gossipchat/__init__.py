@@ -18,7 +18,6 @@ if TYPE_CHECKING:
         Change,
         ChangeKind,
         Cluster,
-        ClusterService,
         IncomingQuery,
         Member,
         NodeStatus,
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
         UserEvent,
         owner_of,
     )
+    from gossipchat.cluster.service import ClusterService
 
 __all__ = [
     "BroadcastMessage",
@@ -53,6 +53,11 @@ def __getattr__(name: str) -> object:
         from pathlib import Path
 
         return Path(__file__).with_name("VERSION").read_text(encoding="ascii").strip()
+    if name == "ClusterService":
+        # Other programs do not need Twisted's application framework and plugin system.
+        from gossipchat.cluster.service import ClusterService
+
+        return ClusterService
     if name in __all__:
         from importlib import import_module
 

@@ -11,7 +11,7 @@ from gossipchat.cluster.broadcast_message import BroadcastMessage
 from gossipchat.cluster.hashing import owner_of
 from gossipchat.cluster.queries import IncomingQuery
 from gossipchat.cluster.threaded_cluster import Cluster
-from gossipchat.cluster.twisted_cluster import ClusterService, TwistedCluster
+from gossipchat.cluster.twisted_cluster import TwistedCluster
 from gossipchat.membership.events import Member, Status
 from gossipchat.node.runtime.changes import Change, ChangeKind, UserEvent
 from gossipchat.status import NodeStatus
@@ -21,7 +21,6 @@ __all__ = [
     "Change",
     "ChangeKind",
     "Cluster",
-    "ClusterService",
     "IncomingQuery",
     "Member",
     "NodeStatus",
