@@ -47,6 +47,7 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.monitoring.log_events import LogOutput
+from gossipchat.node.runtime.changes import ChangeTracker
 from gossipchat.node.runtime.driver import Driver
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
@@ -339,6 +340,7 @@ class InlineMember(RunningMember):
     def run(self, peer: Any, store: Store) -> FakeDriver:
         """Create the driver for a peer, and forget the services of an earlier run."""
         self.observers = Watchers()
+        self._changes = ChangeTracker(self.observers.notify)
         self.warning_sources.clear()
         self.memory_sources.clear()
         self.peer = peer

@@ -1,4 +1,4 @@
-"""Test data and a fake node for the chat tests."""
+"""Test data, and a harness for the chat state machine."""
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
@@ -147,7 +147,7 @@ class FakeLog:
         return [batch for feed, batch in registers if feed.author == author]
 
 
-class FakeChatNode:
+class ChatHarness:
     """
     A chat state machine with a fake disk.
 
@@ -193,7 +193,7 @@ class FakeChatNode:
             encryption_key=encryption_key_for(key),
         )
 
-    def start(self) -> "FakeChatNode":
+    def start(self) -> "ChatHarness":
         """Start the node, which publishes its introduction and its owner's name."""
         self.feed(Started())
         return self
@@ -245,7 +245,7 @@ class FakeChatNode:
             self.log.add(batch)
         return self.feed(BatchesArrived(batches))
 
-    def catch_up(self, *others: "FakeChatNode") -> None:
+    def catch_up(self, *others: "ChatHarness") -> None:
         """Receive and decode every new batch that the other nodes have published."""
         for other in others:
             for batch in other.published:

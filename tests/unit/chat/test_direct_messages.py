@@ -37,7 +37,7 @@ from tests.unit.chat.builders import (
     ANN,
     BOB,
     CARL,
-    FakeChatNode,
+    ChatHarness,
     key_of,
     of_type,
     owner_of,
@@ -57,10 +57,10 @@ ROOM_ONLY_BODIES = (
 )
 
 
-def acquainted_nodes() -> tuple[FakeChatNode, FakeChatNode]:
+def acquainted_nodes() -> tuple[ChatHarness, ChatHarness]:
     """Start Ann's and Bob's nodes, and let them learn each other's names."""
-    ann = FakeChatNode(ANN, name="ann").start()
-    bob = FakeChatNode(BOB, name="bob").start()
+    ann = ChatHarness(ANN, name="ann").start()
+    bob = ChatHarness(BOB, name="bob").start()
     ann.catch_up(bob)
     bob.catch_up(ann)
     return ann, bob
@@ -71,7 +71,7 @@ def test_direct_message_is_visible_only_to_sender_and_recipient(
     kind: type[Say | Emote | Notice],
 ) -> None:
     ann, bob = acquainted_nodes()
-    carl = FakeChatNode(CARL)
+    carl = ChatHarness(CARL)
     body = kind(text="psst")
 
     ann.feed(say(body, ANN_AND_BOB))
@@ -136,7 +136,7 @@ def test_direct_message_copied_into_another_nodes_log_is_not_shown_as_theirs() -
 
 
 def test_direct_message_to_an_unknown_person_is_rejected() -> None:
-    assert "no key is known" in FakeChatNode().start().rejection("hi", ANN_AND_BOB)
+    assert "no key is known" in ChatHarness().start().rejection("hi", ANN_AND_BOB)
 
 
 def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion() -> (
@@ -158,7 +158,7 @@ def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion
 
 def test_direct_message_is_refused_until_the_recipients_new_key_is_accepted() -> None:
     ann, _ = acquainted_nodes()
-    new_bob = FakeChatNode(CARL, name="bob").start()
+    new_bob = ChatHarness(CARL, name="bob").start()
     ann.catch_up(new_bob)
     conversation = DirectConversation.between(ann.owner, new_bob.owner)
     assert "key" in ann.rejection("psst", conversation)

@@ -23,7 +23,7 @@ from tests.unit.chat.builders import (
     BOB,
     CARL,
     WALL,
-    FakeChatNode,
+    ChatHarness,
     key_of,
     lobby_entry,
     next_batch,
@@ -43,13 +43,13 @@ BATCHES = {
 }
 
 
-def shown_texts(node: FakeChatNode) -> str:
+def shown_texts(node: ChatHarness) -> str:
     """Return the text of each shown message."""
     return " ".join(message.text for message in node.messages)
 
 
 def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     batch = BATCHES["question"]
     assert ann.fail_write(ann.begin_write(batch)) == [
         effects.BatchesNotPersisted((batch,))
@@ -87,7 +87,7 @@ def reaction_to(
 
 @pytest.mark.parametrize("kind", [*EntryKind, "x-future"])
 def test_malformed_entry_is_stored_but_not_shown(kind: str) -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     for epoch, body in enumerate(MALFORMED_BODIES, start=1):
         ann.receive(Author(BOB, epoch).compose([raw_entry(kind, body)]))
 
@@ -119,7 +119,7 @@ def test_malformed_entry_is_stored_but_not_shown(kind: str) -> None:
 def test_invalid_message_is_not_shown_but_uses_up_an_arrival_number(
     fields: dict[str, object],
 ) -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     bodies = payload(**fields), payload(body=reaction_to(bytes(32), 1, 1, 1))
     entries = [raw_entry(EntryKind.MESSAGE, body) for body in bodies]
 
@@ -129,7 +129,7 @@ def test_invalid_message_is_not_shown_but_uses_up_an_arrival_number(
 
 
 def test_message_with_unknown_keys_is_shown_with_its_text_and_tags_cleaned() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     body = {"kind": "say", "text": "h\0i", "mood": [{1: 2}]}
     packed = payload(body=body, tags="a\nb", thread=1)
 
@@ -141,7 +141,7 @@ def test_message_with_unknown_keys_is_shown_with_its_text_and_tags_cleaned() -> 
 def test_message_sender_is_always_a_person_on_the_node_that_signed_the_message() -> (
     None
 ):
-    ann = FakeChatNode()
+    ann = ChatHarness()
     packed = payload(account="12", sender=ann.owner)
 
     ann.receive(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
@@ -157,7 +157,7 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
     Parsing is slow even if it finds no formatting. Later batches wait their turn, and
     no receipt covers a batch that is still being decoded.
     """
-    ann = FakeChatNode()
+    ann = ChatHarness()
     slow = Author(BOB, 9).compose([lobby_entry(Say(text=text))] * 100)
     ann.receive(slow)
     ann.receive(BATCHES["other"])
@@ -176,7 +176,7 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
 
 
 def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     body = msgpack.encode({"topic": "t", "payload": b"hi"})
     batch = Author(BOB, 1).compose([raw_entry(EntryKind.BROADCAST, body)])
     ann.receive(batch)
@@ -188,7 +188,7 @@ def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
 
 
 def test_unreadable_batch_does_not_affect_other_batches_in_the_frame() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     batches: Any = BATCHES["question"], None, BATCHES["other"]
     (notification,) = of_type(effects.Notify, ann.feed(effects.BatchesArrived(batches)))
     assert isinstance(notification.event, effects.HandlingFailed)
@@ -196,13 +196,13 @@ def test_unreadable_batch_does_not_affect_other_batches_in_the_frame() -> None:
 
 
 def test_batches_that_arrive_together_are_shown_in_the_order_of_their_keys() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     ann.receive(BATCHES["answer"], BATCHES["question"])
     assert shown_texts(ann) == "question answer"
 
 
 def test_receipt_excludes_entries_that_are_not_yet_persisted() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     feed = BATCHES["answer"].feed
     query = DatagramMessage(feed.author, ReceiptQueryDatagram(feed, 1, 1))
     write = ann.begin_write(BATCHES["answer"])
@@ -217,7 +217,7 @@ def test_receipt_excludes_entries_that_are_not_yet_persisted() -> None:
 def test_message_from_the_future_is_shown_at_once_and_later_ones_sort_after_it(
     ahead_ms: int,
 ) -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     ann.receive(next_batch(Author(BOB, 1), "hi", wall_ms=WALL + ahead_ms))
     ann.feed(say("mine"))
 
@@ -235,7 +235,7 @@ def test_message_from_the_future_is_shown_at_once_and_later_ones_sort_after_it(
 def test_early_time_is_implausible_only_for_a_message_that_was_just_written(
     is_live: bool, key_ms: int, is_flagged: bool
 ) -> None:
-    ann = FakeChatNode().start()
+    ann = ChatHarness().start()
     entry = replace(lobby_entry(Say(text="hi")), order_key=key_ms << 16)
     batch = Author(BOB, 1).compose([replace(entry, wall_ms=WALL - HOUR_MS)])
 
@@ -247,13 +247,13 @@ def test_early_time_is_implausible_only_for_a_message_that_was_just_written(
 
 
 def test_due_messages_are_revealed_after_a_restart() -> None:
-    ann = FakeChatNode(stored={"has_due_messages": True})
+    ann = ChatHarness(stored={"has_due_messages": True})
     assert events.Reveal(WALL) in ann.feed(effects.Started())
 
 
 def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() -> None:
     """The store cannot divide a write, so a large one would exceed ``max_bytes``."""
-    node = FakeChatNode()
+    node = ChatHarness()
     author = Author(BOB, 1)
     batches = [author.compose([raw_entry("x", bytes(30_000))]) for _ in range(20)]
 

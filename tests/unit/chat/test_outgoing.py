@@ -40,7 +40,7 @@ from tests.unit.chat.builders import (
     ANN,
     BOB,
     CARL,
-    FakeChatNode,
+    ChatHarness,
     key_of,
     of_type,
     owner_of,
@@ -52,7 +52,7 @@ TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
 OWN_TARGET = Reference(EntryId(key_of(ANN), 2**64 - 1, 1), 2**64 - 1)
 
 
-def completed_seqs(node: FakeChatNode) -> dict[object, int]:
+def completed_seqs(node: ChatHarness) -> dict[object, int]:
     return {
         effect.request_id: effect.result.seq
         for effect in of_type(RequestCompleted, node.effects)
@@ -62,7 +62,7 @@ def completed_seqs(node: FakeChatNode) -> dict[object, int]:
 
 def test_message_is_published_and_acknowledged_only_after_it_is_persisted() -> None:
     """An epoch starts with an ``open`` entry, so the first message is number 2."""
-    ann = FakeChatNode()
+    ann = ChatHarness()
     write = ann.begin_write(say("hello"))
     publish, response, _ = ann.finish_write(write)
     assert write.is_local
@@ -72,7 +72,7 @@ def test_message_is_published_and_acknowledged_only_after_it_is_persisted() -> N
 
 
 def test_messages_sent_during_a_write_are_grouped_into_the_next_batch() -> None:
-    ann = FakeChatNode(max_pending=2)
+    ann = ChatHarness(max_pending=2)
     first = ann.begin_write(say("one"))
     assert ann.feed(say("two")) == ann.feed(say("three")) == []
     assert "already waiting" in ann.rejection("four")
@@ -82,7 +82,7 @@ def test_messages_sent_during_a_write_are_grouped_into_the_next_batch() -> None:
 
 def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
     """The sequence numbers of the failed batch are reused."""
-    ann = FakeChatNode()
+    ann = ChatHarness()
     write = ann.begin_write(say("one"))
     ann.feed(say("two"))
     assert ann.fail_write(write) == [
@@ -93,7 +93,7 @@ def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
 
 
 def test_messages_are_signed_immediately_until_the_signing_rate_limit_is_hit() -> None:
-    ann = FakeChatNode(signing_burst=3)
+    ann = ChatHarness(signing_burst=3)
     published_counts = [
         len(of_type(effects.Publish, ann.feed(say(text)))) for text in "abcde"
     ]
@@ -105,7 +105,7 @@ def test_messages_are_signed_immediately_until_the_signing_rate_limit_is_hit() -
 
 @pytest.mark.parametrize("size", [1, 8000, MAX_TEXT_BYTES])
 def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> None:
-    ann = FakeChatNode(signing_burst=1000, say_rate=0)
+    ann = ChatHarness(signing_burst=1000, say_rate=0)
     first = ann.begin_write(say("x", request_id=0))
     ann.feed(*(say("x" * size, request_id=request_id) for request_id in range(1, 300)))
     ann.finish_write(first)
@@ -139,13 +139,13 @@ def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> 
 def test_invalid_request_is_rejected_with_a_reason(
     say_request: events.Event, reason: str
 ) -> None:
-    (rejection,) = FakeChatNode().feed(say_request)
+    (rejection,) = ChatHarness().feed(say_request)
     assert isinstance(rejection, RequestRejected)
     assert reason in rejection.reason
 
 
 def test_reason_for_kicking_or_hiding_is_limited_to_400_bytes() -> None:
-    ann = FakeChatNode().start()
+    ann = ChatHarness().start()
     claim = ModeChange(mode="o", is_set=True, person=ann.owner)
     assert not ann.rejection(ModeChanges(changes=(claim,)))
     for body in (Hide(target=TARGET), Kick(person=ann.owner)):
@@ -154,7 +154,7 @@ def test_reason_for_kicking_or_hiding_is_limited_to_400_bytes() -> None:
 
 @pytest.mark.full
 def test_queue_of_long_messages_is_limited_by_size() -> None:
-    ann = FakeChatNode(say_rate=0)
+    ann = ChatHarness(say_rate=0)
     text = "x" * MAX_TEXT_BYTES
     write = ann.begin_write(say("first"))
     ann.feed(*[say(text)] * (MAX_WAITING_BYTES // MAX_TEXT_BYTES + 1))
@@ -164,7 +164,7 @@ def test_queue_of_long_messages_is_limited_by_size() -> None:
     assert not ann.rejection(text)
 
 
-def received_by(node: FakeChatNode) -> list[ChatMessage]:
+def received_by(node: ChatHarness) -> list[ChatMessage]:
     """Return the shown messages, and the actions that a real store would judge."""
     actions = [
         message
@@ -189,8 +189,8 @@ def received_by(node: FakeChatNode) -> list[ChatMessage]:
 def test_receiver_sees_the_same_message_as_the_sender(
     request_: events.SendRequest,
 ) -> None:
-    ann = FakeChatNode()
-    bob = FakeChatNode(BOB)
+    ann = ChatHarness()
+    bob = ChatHarness(BOB)
     ann.feed(request_)
     bob.catch_up(ann)
 
@@ -213,8 +213,8 @@ BODIES = st.one_of(
 def test_any_accepted_message_decodes_identically_on_another_node(
     body: SendableBody, room: str | None, extra: str
 ) -> None:
-    ann = FakeChatNode(name="ann").start()
-    bob = FakeChatNode(BOB, name="bob").start()
+    ann = ChatHarness(name="ann").start()
+    bob = ChatHarness(BOB, name="bob").start()
     ann.catch_up(bob)
     direct = DirectConversation.between(ann.owner, bob.owner)
     conversation = PublicRoom(RoomName(f"#{room}")) if room else direct
@@ -229,9 +229,9 @@ def test_sending_node_resolves_mentions_and_ignores_those_supplied_by_the_client
     None
 ):
     """Carl has never heard of Bob, but still learns whom the message mentions."""
-    ann = FakeChatNode(name="ann").start()
-    bob = FakeChatNode(BOB, name="bob").start()
-    carl = FakeChatNode(CARL)
+    ann = ChatHarness(name="ann").start()
+    bob = ChatHarness(BOB, name="bob").start()
+    carl = ChatHarness(CARL)
     ann.catch_up(bob)
 
     ann.feed(say(Say(text="**hi** @bob", mentions={"bob": carl.owner})))
@@ -244,8 +244,8 @@ def test_sending_node_resolves_mentions_and_ignores_those_supplied_by_the_client
 
 def test_broadcast_is_delivered_once_everywhere_and_is_not_a_chat_message() -> None:
     """The rate limit for people does not apply, because programs pace themselves."""
-    ann = FakeChatNode(signing_burst=100)
-    bob = FakeChatNode(BOB)
+    ann = ChatHarness(signing_burst=100)
+    bob = ChatHarness(BOB)
     for number in range(30):
         payload = bytes([number, 255])
         ann.feed(events.BroadcastRequest(request_id=number, topic="t", payload=payload))
@@ -260,13 +260,13 @@ def test_broadcast_is_delivered_once_everywhere_and_is_not_a_chat_message() -> N
 def test_oversized_broadcast_is_rejected() -> None:
     payload = bytes(MAX_TEXT_BYTES)
     request = events.BroadcastRequest(request_id=1, topic="t", payload=payload)
-    (rejection,) = of_type(RequestRejected, FakeChatNode().feed(request))
+    (rejection,) = of_type(RequestRejected, ChatHarness().feed(request))
     assert "30001 bytes" in rejection.reason
 
 
 def test_person_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
     """Invalid messages are not counted, and each person has a limit of their own."""
-    ann = FakeChatNode().start()
+    ann = ChatHarness().start()
     zoe = ann.chat.people.create(AccountId("1"), PersonKind.BOT, "zoe")
     assert "empty" in ann.rejection("")
     assert not any(ann.rejection("hi") for _ in range(20))
@@ -279,7 +279,7 @@ def test_person_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
 
 
 def test_new_node_publishes_its_first_log_entry_together_with_its_owners_name() -> None:
-    (batch,) = FakeChatNode().start().published
+    (batch,) = ChatHarness().start().published
     kinds = [entry.kind for entry in batch.entries()]
     assert kinds == [EntryKind.INTRODUCTION, EntryKind.PERSON]
 

@@ -20,7 +20,7 @@ from gossipchat.wire.datagrams import (
 )
 from tests.unit.chat.builders import (
     ADDRESS,
-    FakeChatNode,
+    ChatHarness,
     key_of,
     next_batch,
     of_type,
@@ -35,9 +35,9 @@ KEYS = list(map(key_of, SIGNING_KEYS))
 LOCAL_FEED = FeedId(KEYS[0], 7)
 
 
-def node_in_cluster(members: int, local: int = 0) -> FakeChatNode:
+def node_in_cluster(members: int, local: int = 0) -> ChatHarness:
     """Start a node in a cluster whose members are named by number."""
-    node = FakeChatNode(
+    node = ChatHarness(
         SIGNING_KEYS[local], name=str(local), say_rate=0, signing_interval=0
     )
     numbers = range(members)
@@ -63,7 +63,7 @@ def sent_to(effects: list[Effect]) -> list[int]:
     return [KEYS.index(datagram.to) for datagram in of_type(SendDatagram, effects)]
 
 
-def receipts(node: FakeChatNode) -> list[str]:
+def receipts(node: ChatHarness) -> list[str]:
     """
     Format each receipt as ``names/total``.
 

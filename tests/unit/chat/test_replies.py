@@ -20,7 +20,7 @@ from tests.unit.chat.builders import (
     BOB,
     CARL,
     WALL,
-    FakeChatNode,
+    ChatHarness,
     key_of,
     lobby_entry,
     next_batch,
@@ -42,7 +42,7 @@ def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
     ahead_ms: int,
 ) -> None:
     """In the last case, the parent has a key above the ceiling."""
-    ann = FakeChatNode()
+    ann = ChatHarness()
     ann.receive(next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms))
 
     ann.feed(say(reply_to(ann.messages[0])), after=61)
@@ -52,7 +52,7 @@ def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
 
 
 def test_reaction_sorts_after_a_key_above_the_ceiling_which_is_not_adopted() -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=MAX_WALL_MS))
     (bait,) = ann.messages
 
@@ -76,7 +76,7 @@ def test_reaction_sorts_after_a_key_above_the_ceiling_which_is_not_adopted() -> 
 def test_reply_to_an_invalid_or_later_dated_message_becomes_an_ordinary_message(
     reference: Reference, is_kept: bool
 ) -> None:
-    ann = FakeChatNode()
+    ann = ChatHarness()
     ann.receive(
         Author(BOB, 1).compose([lobby_entry(Say(text="a", reply_to=reference))])
     )

@@ -6,18 +6,18 @@ from gossipchat.chat.core import events
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
 from gossipchat.chat.machine import REVEAL_RETRY_DELAY
 from gossipchat.log.feed import Author
-from tests.unit.chat.builders import BOB, FakeChatNode, next_batch, of_type
+from tests.unit.chat.builders import BOB, ChatHarness, next_batch, of_type
 
 
-def node_with_held_reply() -> FakeChatNode:
-    node = FakeChatNode()
+def node_with_held_reply() -> ChatHarness:
+    node = ChatHarness()
     write = node.begin_write(next_batch(Author(BOB, 1), "answer"))
     node.feed(events.Persisted(write.number, first_n=1, held=frozenset({1})))
     assert node.messages == []
     return node
 
 
-def run_until_wait_ends(node: FakeChatNode, *, is_backfilling: bool = False) -> float:
+def run_until_wait_ends(node: ChatHarness, *, is_backfilling: bool = False) -> float:
     """Fire timers until the node stops waiting for parents, and return the time."""
     while True:
         if is_backfilling:
@@ -52,7 +52,7 @@ def test_endless_backfill_does_not_hold_a_reply_forever() -> None:
 
 
 def test_timeout_for_held_replies_starts_again_after_a_restart() -> None:
-    node = FakeChatNode(stored={"has_held_replies": True}).start()
+    node = ChatHarness(stored={"has_held_replies": True}).start()
 
     assert run_until_wait_ends(node) == BACKFILL_WAIT
 

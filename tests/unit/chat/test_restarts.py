@@ -2,15 +2,15 @@
 
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.log.feed import Author, FeedEnd
-from tests.unit.chat.builders import ANN, WALL, FakeChatNode, next_batch, say
+from tests.unit.chat.builders import ANN, WALL, ChatHarness, next_batch, say
 
 EARLIER = next_batch(Author(ANN, 7), "before the restart")
 
 
-def restarted_node(epoch: int = 8, **stored: int) -> FakeChatNode:
+def restarted_node(epoch: int = 8, **stored: int) -> ChatHarness:
     """Start a node whose log lacks its owner's name, which it must therefore write."""
     author = Author(ANN, epoch, resume=FeedEnd.of(EARLIER))
-    return FakeChatNode(author=author, stored=stored).start()
+    return ChatHarness(author=author, stored=stored).start()
 
 
 def test_automatic_entries_wait_five_seconds_for_a_neighbor() -> None:

@@ -12,20 +12,20 @@ from gossipchat.log.batch import SIGNATURE_BYTES
 from gossipchat.types import AuthorKey
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram, TypingDatagram
 from tests.ciphers import cipher_of, published_key_of
-from tests.unit.chat.builders import ANN, BOB, CARL, FakeChatNode, of_type, owner_of
+from tests.unit.chat.builders import ANN, BOB, CARL, ChatHarness, of_type, owner_of
 
 ANN_AND_BOB = DirectConversation.between(owner_of(ANN), owner_of(BOB))
 ANN_IS_TYPING = [Notify(PersonTyping(owner_of(ANN), ANN_AND_BOB))]
 
 
-def acquainted_nodes(*keys: Ed25519PrivateKey) -> list[FakeChatNode]:
-    nodes = [FakeChatNode(key, name=f"node{n}").start() for n, key in enumerate(keys)]
+def acquainted_nodes(*keys: Ed25519PrivateKey) -> list[ChatHarness]:
+    nodes = [ChatHarness(key, name=f"node{n}").start() for n, key in enumerate(keys)]
     for node in nodes:
         node.catch_up(*(other for other in nodes if other is not node))
     return nodes
 
 
-def hint_to_bob(ann: FakeChatNode) -> SendDatagram:
+def hint_to_bob(ann: ChatHarness) -> SendDatagram:
     (sent,) = of_type(SendDatagram, ann.feed(LocalTyping(ann.owner, ANN_AND_BOB)))
     return sent
 

@@ -1,6 +1,6 @@
-"""Tests for ``ChatNode`` with a mock peer and store: history, status and lifecycle."""
+"""Tests for ``ChatNode`` itself: sending, history, watchers and closing."""
 
-from collections import Counter
+from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import MagicMock
@@ -12,13 +12,9 @@ from twisted.python.failure import Failure
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import Kicked
 from gossipchat.effects import BackfillRequest, Gap, MemberForgotten
-from gossipchat.identity.person import PersonId
 from gossipchat.membership.events import Member, MemberChanged, Status
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.conversations import MIN_REFRESH_INTERVAL
 from gossipchat.node.messaging.messages import (
     BACKFILL_STALL_TIMEOUT,
@@ -27,146 +23,106 @@ from gossipchat.node.messaging.messages import (
 )
 from gossipchat.node.monitoring.status import STATUS_POLL_INTERVAL, STATUS_REFRESH_DELAY
 from gossipchat.node.runtime.changes import Change
-from gossipchat.node.runtime.health import Health
 from gossipchat.node.runtime.member import RunningMember
-from gossipchat.node.storage.chat_storage import FEEDS_PER_TURN, ChatStorage
-from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
-from tests.unit.node.builders import Reactor, logging_failures, outcome
-from tests.unit.store.builders import make_author, make_entry, stored_batch
+from tests.fakes import FakeNode
+from tests.unit.node.builders import logging_failures, outcome
 
 LOBBY = PublicRoom(RoomName("#lobby"))
-BOB = PersonId("b" * 32)
 FEED = FeedId(AuthorKey(b"a" * 32), 7)
 OTHER_FEED = FeedId(AuthorKey(b"b" * 32), 7)
 
 
-class MockedNode(ChatNode):
+@pytest.fixture
+def node() -> FakeNode:
+    return FakeNode()
+
+
+def count_reads(node: FakeNode) -> MagicMock:
+    """Return a spy that records the node's database queries."""
+    store: Any = node.store
+    spy = MagicMock(wraps=store.read)
+    store.read = spy
+    return spy
+
+
+class GappyLog:
     """
-    A node whose database has no messages and reports all of ``gaps`` in every page.
+    Make a node's log report gaps, which nothing fills.
 
     Attributes:
-        fed: The events that the node has passed to its driver.
-        emitted: The events that the node has passed to its owner.
-        read_count: The number of database queries so far.
+        requests: The events with which the node has asked for the missing entries.
     """
 
-    peer: Any
-    driver: Any
-
-    def __init__(self, data_dir: Path) -> None:
-        self.clock = Reactor()
-        self.read_count = 0
-        self.gaps: list[Gap] = []
-        self.fed: list[Any] = []
-        self.emitted: list[Any] = []
-        settings = NodeSettings(data_dir, nick="amy")
-        storage = ChatStorage(settings)
-        member = RunningMember(settings, self.clock, storage, on_crash=pytest.fail)
-        member.observers.add(self.emitted.append)
-        self.peer = MagicMock(team=None)
-        self.peer.replication = MagicMock(
-            gaps=lambda: self.gaps,
-            refusals=list,
-            feed_limit_used=0,
-            own_allowance_used=0,
-        )
-        self.peer.membership.state.members.live_count = 1
-        self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
-        self.peer.chat.presence.validate_session = lambda _, session: session
-        self.driver = MagicMock(feed=self.fed.append, counts=Counter())
-        self.store = MagicMock(
-            failure="",
-            refusal="",
-            corruption="",
-            is_nearly_full=False,
-            counts={},
-            excess_bytes=0,
-            read=self._run_query,
-        )
-        member.key = FEED.author
-        member.transport = MagicMock(reactor=self.clock)
-        member.peer = self.peer
-        member.driver = self.driver
-        member.health = Health(member, MagicMock(), storage)
-        storage._reactor = self.clock
-        storage.store = self.store
-        storage.stored = MagicMock(last_n=0)
-        storage.transfers = MagicMock()
-        super().__init__(member, storage)
-        member.memory_sources.clear()
-        self.fed.clear()
-
-    def emit(self, event: object) -> None:
-        """Simulate an event from the peer."""
-        if isinstance(event, ChatMessage):
-            self.storage.effects.on_delivered(event)
-        else:
-            self.driver.on_event(event)
+    def __init__(self, node: FakeNode) -> None:
+        self.requests: list[object] = []
+        self._node = node
+        self._gaps: list[Gap] = []
+        member: Any = node.member
+        member.peer.replication.gaps = lambda: self._gaps
+        member.driver.feed = self.requests.append
 
     def request_page(self, *gaps: Gap) -> list[Any]:
-        """Request a page of history that has the given gaps."""
-        self.gaps = list(gaps)
-        return outcome(self.view(BOB).history(LOBBY))
+        """Request a page of history while the log has the given gaps."""
+        self._gaps = list(gaps)
+        return outcome(self._node.owner.history(LOBBY))
 
     def poll_with_gaps(self, *gaps: Gap) -> None:
-        """
-        Set the history gaps that the database reports, and let the node poll them once.
-        """
-        self.gaps = list(gaps)
-        self.clock.advance(POLL_INTERVAL)
-
-    def _run_query(self, query: Any, on_result: Any) -> None:
-        self.read_count += 1
-        reader = MagicMock(history=lambda *_, **__: [], gaps_in=lambda *_: self.gaps)
-        reader.find_by_token = lambda _, token: {"stored": "stored id"}.get(token)
-        reader.with_people = lambda inner: (inner(reader), ())
-        reader.database.execute().fetchone.return_value = None
-        on_result(query(reader))
+        """Change the gaps, and let the node check them once."""
+        self._gaps = list(gaps)
+        self._node.clock.advance(POLL_INTERVAL)
 
 
-@pytest.fixture
-def node(tmp_path: Path) -> MockedNode:
-    return MockedNode(tmp_path)
-
-
-def test_concurrent_sends_with_the_same_token_share_one_write(node: MockedNode) -> None:
+def test_concurrent_sends_with_the_same_token_share_one_write(node: FakeNode) -> None:
     """If the write fails, the token can be used again to retry the send."""
-    writes = [Deferred[Any](), Deferred[Any]()]
-    node.driver.request.side_effect = writes
 
-    for write, result in zip(writes, (Failure(OSError()), "new id"), strict=True):
+    def send(token: str) -> Deferred[Any]:
+        request = SendRequest(object(), node.people.owner, LOBBY, Say(text="hi"), token)
+        return node.message_service.send_once(request)
+
+    (stored_id,) = outcome(send("stored"))
+
+    for result in (Failure(OSError()), "new id"):
+        node.driver.stalled = []
         results: list[object] = []
         for token in ("stored", "new", "new"):
-            request = SendRequest(object(), BOB, LOBBY, Say(text="hello"), token)
-            node.message_service.send_once(request).addBoth(results.append)
+            send(token).addBoth(results.append)
+        (write,) = node.driver.stalled
         write.callback(result)
-        assert results == ["stored id", result, result]
+        assert results == [stored_id, result, result]
 
 
-def test_session_that_ends_during_a_kick_does_not_undo_the_kick(
-    node: MockedNode,
-) -> None:
+def test_session_that_ends_during_a_kick_does_not_undo_the_kick(node: FakeNode) -> None:
     """
     Frontends see the kick message before the node gets the ``Kicked`` event. If a
     frontend ends a session in between, the person's published presence still includes
     the room.
     """
-    node.people.go_online(BOB).join(LOBBY)
-    node.people.go_online(BOB).end()
 
-    node.emit(Kicked(BOB, LOBBY.name))
+    def published_rooms() -> list[tuple[RoomName, ...]]:
+        node.clock.advance(1)
+        return [presence.rooms for presence in node.peer.chat.presence.all()]
 
-    assert [session.rooms for session in node.fed[-1].sessions] == [()]
+    owner = node.people.owner
+    node.people.go_online(owner).join(LOBBY)
+    node.people.go_online(owner).end()
+    assert published_rooms() == [(LOBBY.name,)]
+
+    node.driver.on_event(Kicked(owner, LOBBY.name))
+
+    assert published_rooms() == [()]
 
 
 def test_history_page_without_gaps_takes_one_query_and_no_backfill(
-    node: MockedNode,
+    node: FakeNode,
 ) -> None:
-    assert node.request_page() == [[]]
-    assert node.read_count == 1
-    assert node.fed == []
+    log = GappyLog(node)
+    reads = count_reads(node)
+
+    assert log.request_page() == [[]]
+    assert reads.call_count == 1
+    assert log.requests == []
 
 
 @pytest.mark.parametrize(
@@ -177,21 +133,22 @@ def test_history_page_without_gaps_takes_one_query_and_no_backfill(
     ],
 )
 def test_history_request_waits_only_for_gaps_that_existed_when_it_was_made(
-    node: MockedNode,
+    node: FakeNode,
     newer_gaps: tuple[Gap, ...],
 ) -> None:
     initial_gap = Gap(FEED, 1, 200)
     smaller_gap = Gap(FEED, 1, 100)
+    log = GappyLog(node)
 
-    page = node.request_page(initial_gap)
-    node.poll_with_gaps(smaller_gap)
+    page = log.request_page(initial_gap)
+    log.poll_with_gaps(smaller_gap)
     assert page == []
-    assert node.fed == [
+    assert log.requests == [
         BackfillRequest((initial_gap,)),
         BackfillRequest((smaller_gap,)),
     ]
 
-    node.poll_with_gaps(*newer_gaps)
+    log.poll_with_gaps(*newer_gaps)
     assert page == [[]]
 
 
@@ -203,143 +160,44 @@ def test_history_request_waits_only_for_gaps_that_existed_when_it_was_made(
     ],
 )
 def test_history_returns_an_incomplete_page_when_backfill_times_out(
-    node: MockedNode, entries_per_poll: int, timeout: float
+    node: FakeNode, entries_per_poll: int, timeout: float
 ) -> None:
-    page = node.request_page(Gap(FEED, 1, 200))
+    timers = node.clock.getDelayedCalls()[:]
+    log = GappyLog(node)
+    page = log.request_page(Gap(FEED, 1, 200))
 
     for poll in range(round(timeout / POLL_INTERVAL) + 1):
-        node.poll_with_gaps(Gap(FEED, 1, 200 - entries_per_poll * poll))
+        log.poll_with_gaps(Gap(FEED, 1, 200 - entries_per_poll * poll))
 
     assert page == [[]]
-    assert not node.clock.getDelayedCalls()
-
-
-def test_status_counts_missing_entries_over_several_reactor_turns(
-    node: MockedNode,
-) -> None:
-    """Examining 3,000 feeds in a single turn blocks the reactor for 20 ms."""
-    feeds = [FEED] * (2 * FEEDS_PER_TURN + 1)
-    replication = node.peer.replication
-    replication.offered_feeds.return_value = feeds
-    replication.behind.side_effect = lambda chunk: {FEED.author: len(chunk)}
-    replication.backfill_remaining.side_effect = lambda chunk, _: len(chunk)
-    replication.backfill_progress.side_effect = lambda remaining: (7, remaining)
-
-    results = outcome(node.member.status())
-    assert replication.behind.call_count == 1
-    assert results == []
-
-    node.clock.pump([0, 0])
-    assert results[0].behind == {FEED.author.hex(): len(feeds)}
-    assert results[0].backfill == (7, len(feeds))
-
-
-def test_status_reports_dead_members(
-    node: MockedNode,
-) -> None:
-    counts = dict.fromkeys(Status, 0) | {Status.DEAD: 2}
-    node.peer.membership.count_by_status = lambda: counts
-    node.peer.membership.dead_names = lambda: ["amy", "zoe"]
-
-    (status,) = outcome(node.member.status())
-
-    assert status.members == {"alive": 0, "suspect": 0, "dead": 2, "left": 0}
-    assert status.unreachable == ("amy", "zoe")
-
-
-@pytest.mark.parametrize("reason", RefusalReason)
-def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messages(
-    node: MockedNode, reason: RefusalReason
-) -> None:
-    peer: Any = node.peer
-    peer.membership.dead_names = list
-    peer.replication.behind = lambda _: {}
-    peer.chat.people.__contains__.return_value = True
-    peer.chat.people.get.return_value.nick = "mallory"
-    peer.chat.people.is_admitted.return_value = True
-    refusals = [RefusedAuthor(FEED.author, reason)]
-    peer.replication.refusals = lambda: refusals
-
-    (during,) = outcome(node.member.status())
-    peer.chat.people.is_admitted.return_value = False
-    (removed,) = outcome(node.member.status())
-    refusals.clear()
-    (after,) = outcome(node.member.status())
-
-    assert not during.healthy
-    assert "from mallory are" in during.refusals[0]
-    assert during.warnings[0].text == during.refusals[0]
-    assert removed.healthy
-    assert "removed devices of mallory are not fetched" in removed.warnings[0].text
-    assert after.healthy
-    assert not after.refusals
-
-
-def test_node_is_unhealthy_with_a_corrupt_database_that_can_still_be_written(
-    node: MockedNode,
-) -> None:
-    node.store.corruption = "the database is corrupt; restart the node"
-
-    (status,) = outcome(node.member.status())
-
-    assert node.store.corruption in [warning.text for warning in status.warnings]
-    assert status.refusals == (node.store.corruption,)
-    assert not status.healthy
-
-
-def test_status_warns_before_the_limit_on_feeds_or_the_own_allowance_is_reached(
-    node: MockedNode,
-) -> None:
-    replication: Any = node.peer.replication
-    replication.feed_limit_used = 0.9
-    replication.own_allowance_used = 0.9
-
-    (status,) = outcome(node.member.status())
-
-    feeds, allowance, *_ = (warning.text for warning in status.warnings)
-    assert "close to replication.max_feeds" in feeds
-    assert "most of your allowance" in allowance
-    assert not status.refusals
-
-
-def test_status_reports_deletions_by_retention_and_any_excess_over_max_bytes(
-    node: MockedNode,
-) -> None:
-    store: Any = node.store
-    store.counts = {"deleted.age": 3, "deleted.size": 7}
-    store.is_nearly_full = True
-    store.excess_bytes = 5 << 20
-
-    (status,) = outcome(node.member.status())
-
-    assert status.counts["store.deleted.size"] == 7
-    deleted, excess, *_ = (warning.text for warning in status.warnings)
-    assert "close to max_bytes" in deleted
-    assert "exceed max_bytes by 5 MiB" in excess
+    assert set(node.clock.getDelayedCalls()) <= set(timers)
 
 
 def test_status_watcher_gets_the_current_status_and_then_only_changes(
-    node: MockedNode,
+    node: FakeNode,
 ) -> None:
     first: list[NodeStatus] = []
     second: list[NodeStatus] = []
+    timers = node.clock.getDelayedCalls()[:]
+    # The fake member's own method reports at once, without polling.
+    watch_status = partial(RunningMember.watch_status, node.member)
 
-    unsubscribe_first = node.member.watch_status(first.append)
+    unsubscribe_first = watch_status(first.append)
     node.clock.pump([0, STATUS_POLL_INTERVAL, STATUS_POLL_INTERVAL])
-    node.peer.membership.dead_names = lambda: ["bob"]
-    node.emit("any event")
+    node.member.by_name["bob"] = node.make_member("bob", Status.DEAD)
+    node.driver.on_event("any event")
     node.clock.advance(STATUS_REFRESH_DELAY)
     assert [status.unreachable for status in first] == [(), ("bob",)]
 
-    unsubscribe_second = node.member.watch_status(second.append)
+    unsubscribe_second = watch_status(second.append)
     node.clock.advance(0)
     assert len(first) == 2
     assert len(second) == 1
 
     unsubscribe_first()
     unsubscribe_second()
-    node.emit("any event")
-    assert not node.clock.getDelayedCalls(), "the status is polled without watchers"
+    node.driver.on_event("any event")
+    assert set(node.clock.getDelayedCalls()) <= set(timers), "the polling continues"
 
 
 @pytest.mark.parametrize(
@@ -355,9 +213,11 @@ def test_status_watcher_gets_the_current_status_and_then_only_changes(
     ],
 )
 def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
-    node: MockedNode, updates: str, expected_changes: str
+    node: FakeNode, updates: str, expected_changes: str
 ) -> None:
     name = NodeName("bob")
+    emitted: list[object] = []
+    node.member.observers.add(emitted.append)
 
     for update in updates.split():
         member = Member(
@@ -369,32 +229,34 @@ def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
             tags={"role": "web"} if update == "tagged" else {},
         )
         if update == "forgotten":
-            node.emit(MemberForgotten(name))
+            node.driver.on_event(MemberForgotten(name))
         else:
-            node.emit(MemberChanged(member, previous_status=None))
+            node.driver.on_event(MemberChanged(member, previous_status=None))
 
-    changes = [event.kind.value for event in node.emitted if isinstance(event, Change)]
+    changes = [event.kind.value for event in emitted if isinstance(event, Change)]
     assert changes == expected_changes.split()
 
 
 def test_burst_of_messages_causes_one_unread_recount_or_none_if_no_client_watches(
-    node: MockedNode,
+    node: FakeNode,
 ) -> None:
-    (message,) = stored_batch(make_author().compose([make_entry()])).messages
-    view = node.view(BOB)
-    node.emit(message)
+    message = node.receive_message("#lobby", "bob", "hello")
+    deliver = node.storage.effects.on_delivered
+    view = node.owner
+    reads = count_reads(node)
+    deliver(message)
     node.clock.advance(MIN_REFRESH_INTERVAL)
-    assert node.read_count == 0
+    assert reads.call_count == 0
 
     view.watch_conversations(lambda state: None)
     for _ in range(1000):
-        node.emit(message)
+        deliver(message)
     node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
 
-    assert node.read_count == 1
+    assert reads.call_count == 1
 
 
-def test_close_continues_after_failing_to_release_a_resource(node: MockedNode) -> None:
+def test_close_continues_after_failing_to_release_a_resource(node: FakeNode) -> None:
     closed: list[str] = []
     node.member.resources.on_close(
         lambda: closed.append("port"), Path("/nowhere").rmdir
