@@ -153,6 +153,7 @@ bench-full: .venv/benched
 	$(BENCH)/rebalance.py
 	$(BENCH)/aging.py
 	$(BENCH)/irc_load.py
+	$(BENCH)/alert_storm.py
 	$(BENCH)/private_rooms.py
 	$(BENCH)/large_list.py --seconds 60
 	$(BENCH)/frontends.py web --messages 100000 --members 500

@@ -25,6 +25,9 @@ from gossipchat.frontends.web.slack_text import HERE, AlertWriter, emoji_named, 
 
 JsonObject = dict[str, Any]
 
+_LABELED_FIELD = re.compile(r"\*(?P<label>[^*\n]+)\*:? *\n(?P<value>.*)", re.DOTALL)
+"""A section's fields have no titles, so senders start them with a bold line."""
+
 _HEX_COLOR = re.compile(r"#?([0-9a-f]{6}|[0-9a-f]{3})")
 
 _NAMED_COLORS = {
@@ -152,11 +155,7 @@ def _write_attachment(writer: AlertWriter, attachment: JsonObject) -> None:
         _write_linked(writer, attachment, label="title", url="title_link")
     writer.write_mrkdwn(_string(attachment, "text"))
     for field in _objects(attachment, "fields"):
-        with writer.block(MarkStyle.FIELD):
-            if title := _string(field, "title"):
-                with writer.mark(MarkStyle.BOLD):
-                    writer.write(f"{unescape(title).removesuffix(':')}: ")
-            writer.write_mrkdwn(_string(field, "value"))
+        _write_field(writer, _string(field, "title"), _string(field, "value"))
     _write_blocks(writer, attachment)
     if _string(attachment, "image_url"):
         writer.end_line()
@@ -164,6 +163,14 @@ def _write_attachment(writer: AlertWriter, attachment: JsonObject) -> None:
     _write_buttons(writer, _objects(attachment, "actions"))
     with writer.block(MarkStyle.FOOTNOTE):
         writer.write_inline(_string(attachment, "footer"))
+
+
+def _write_field(writer: AlertWriter, label: str, value: str) -> None:
+    with writer.block(MarkStyle.FIELD):
+        if label:
+            with writer.mark(MarkStyle.BOLD):
+                writer.write_inline(f"{label.removesuffix(':')}: ")
+        writer.write_mrkdwn(value)
 
 
 def _write_linked(
@@ -207,8 +214,11 @@ def _write_header(writer: AlertWriter, block: JsonObject) -> None:
 def _write_section(writer: AlertWriter, block: JsonObject) -> None:
     _write_text(writer, _object(block, "text"))
     for field in _objects(block, "fields"):
-        with writer.block(MarkStyle.FIELD):
-            _write_text(writer, field)
+        if labeled := _LABELED_FIELD.fullmatch(_string(field, "text")):
+            _write_field(writer, labeled["label"], labeled["value"])
+        else:
+            with writer.block(MarkStyle.FIELD):
+                _write_text(writer, field)
     _write_buttons(writer, [_object(block, "accessory")])
 
 

@@ -128,7 +128,7 @@ def test_blocks_replace_the_text_and_an_unknown_block_leaves_a_note() -> None:
 
     assert spans_of(alert(text="fallback", blocks=blocks)) == (
         tree.Heading((Text("*Deploy* 🎉"),)),
-        tree.Field((bold("Env"), Text("\nprod"))),
+        tree.Field((bold("Env: "), Text("prod"))),
         *(link("graph"), Text("\n"), link("Open"), Text("\n• "), bold("one")),
         tree.Footnote((Text("a · b"),)),
         tree.Footnote((Text("(A block of type 'video' cannot be shown.)"),)),

@@ -52,11 +52,12 @@ export function buildRows(messages, firstNewId, folded = new Map(), expanded = n
  * Return whether a message can be shown without a header of its own.
  *
  * @param {Message} previous
- * @param {Pick<Message, "sender" | "time" | "summary" | "reply_to" | "thread">} message
+ * @param {Pick<Message, "sender" | "time" | "summary" | "reply_to" | "thread" | "is_alert">} message
  */
 export function continuesGroup(previous, message) {
   const hasQuote = message.reply_to && message.reply_to !== message.thread;
   if (previous.sender !== message.sender || previous.summary || message.summary) return false;
-  if (hasQuote || previous.thread !== message.thread) return false;
+  // The time of each alert matters, and two of them must not look like one.
+  if (hasQuote || message.is_alert || previous.thread !== message.thread) return false;
   return Math.abs(Date.parse(message.time) - Date.parse(previous.time)) < GROUP_INTERVAL_MS;
 }
