@@ -152,30 +152,12 @@ class WebFrontend(Service):
 
         address: Any = self._port.getHost()
         if is_public and self._endpoint is None and address.port != SERVER_PORT:
-            warning = (
-                f"port {SERVER_PORT} is in use or needs a privilege, so the web UI is"
-                f" on port {address.port}; open that port, or choose one with --web"
-            )
-            log.warn("{text}", text=warning)
-            member.warning_sources.append(lambda: [warning])
+            self._warn_of_other_port(address.port)
         is_tls_only = (self._endpoint or "").startswith("ssl:")
         if not is_tls_only and not is_loopback(address.host):
             self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
 
-        remote_host = _address_for_others(address.host)
-        if member.settings.server and address.host in WILDCARD_ADDRESSES:
-            remote_host = member.settings.domain or member.address.host
-        remote_url = _url("https", remote_host, address.port)
-        if address.host in WILDCARD_ADDRESSES or is_loopback(address.host):
-            local_host = WILDCARD_ADDRESSES.get(address.host, address.host)
-            scheme = "https" if is_tls_only else "http"
-            local_url = _url(scheme, local_host, address.port)
-        else:
-            local_url = remote_url
-        self._node.member.frontends["web"] = local_url
-        direct_url = local_url if is_loopback(address.host) else remote_url
-        self._default_url = self._public_url or direct_url
-        self._node.web_url = self._default_url
+        self._publish_urls(address, is_tls_only=is_tls_only)
         self._node.web_access = self
         self.is_fixed = self._public_url is not None or not is_loopback(address.host)
         self._reopen()
@@ -270,6 +252,32 @@ class WebFrontend(Service):
         self._port = None
         self._lan_port = None
         return DeferredList(stopping).addCallback(lambda _: self.factory.stop_site())
+
+    def _warn_of_other_port(self, port: int) -> None:
+        warning = (
+            f"port {SERVER_PORT} is in use or needs a privilege, so the web UI is"
+            f" on port {port}; open that port, or choose one with --web"
+        )
+        log.warn("{text}", text=warning)
+        self._node.member.warning_sources.append(lambda: [warning])
+
+    def _publish_urls(self, address: Any, *, is_tls_only: bool) -> None:
+        """Tell the node the web UI's addresses for this host and for sign-in links."""
+        member = self._node.member
+        remote_host = _address_for_others(address.host)
+        if member.settings.server and address.host in WILDCARD_ADDRESSES:
+            remote_host = member.settings.domain or member.address.host
+        remote_url = _url("https", remote_host, address.port)
+        if address.host in WILDCARD_ADDRESSES or is_loopback(address.host):
+            local_host = WILDCARD_ADDRESSES.get(address.host, address.host)
+            scheme = "https" if is_tls_only else "http"
+            local_url = _url(scheme, local_host, address.port)
+        else:
+            local_url = remote_url
+        member.frontends["web"] = local_url
+        direct_url = local_url if is_loopback(address.host) else remote_url
+        self._default_url = self._public_url or direct_url
+        self._node.web_url = self._default_url
 
     def _reopen(self) -> None:
         """
