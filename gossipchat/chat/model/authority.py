@@ -154,6 +154,12 @@ class Judge:
         appointment = self._admins.get(body.authority)
         if appointment is None and body.authority and not changes_operators(body):
             appointment = self._operators(room).get((action.sender, body.authority))
+        return self._verdict_under(appointment, action)
+
+    def _verdict_under(
+        self, appointment: Appointment | None, action: ChatMessage
+    ) -> ActionVerdict:
+        """Return whether the appointment that an action names authorizes it."""
         if appointment is None or appointment.person != action.sender:
             return ActionVerdict.VOID
         if appointment.cutoffs is None:
