@@ -1,9 +1,9 @@
 """
 Render a message's spans as text with IRC formatting codes.
 
-Bold, italics and strikethrough become codes. IRC has no equivalent of code, quotes and
-lists, so they keep their Markdown syntax, which is legible as it is. The lines of an
-alert start with a colored bar. The codes are described at
+Bold, italics and strikethrough become codes. IRC has no equivalent of code blocks,
+quotes and lists, so they keep their Markdown syntax, which is legible as it is. The
+lines of an alert start with a colored bar. The codes are described at
 https://modern.ircdocs.horse/formatting.
 """
 

@@ -97,10 +97,11 @@ class PersonNotifications:
         )
 
         def handle_message(message: ChatMessage) -> None:
+            shown = self._access.groups.shown_as(message.conversation)
             arrived = notifier.MessageArrived(
-                message=message,
+                message=replace(message, conversation=shown),
                 is_mention=is_mention(message, self._access.person),
-                level=self._preferences.choices.get(NOTIFY, message.conversation),
+                level=self._preferences.choices.get(NOTIFY, shown),
             )
             recipient.feed(arrived)
 
@@ -145,8 +146,9 @@ class PersonNotifications:
             )
 
         messages = []
-        for level in Level:
-            messages += await self._reading.query(info.conversation, find, level)
+        for room in self._access.groups.with_duplicates(info.conversation):
+            for level in Level:
+                messages += await self._reading.query(room, find, level)
         return list(map(self._describe, messages))
 
     def _describe(self, message: ChatMessage) -> notifier.UnreadMessage:

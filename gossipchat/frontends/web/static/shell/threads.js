@@ -63,7 +63,7 @@ export function ThreadHeader({ conversation }) {
     <${IconButton} icon="left" label="Close thread" class="back" aria-keyshortcuts="Escape" onClick=${() => leaveThread(conversation.id)} />
     <h1 class="grow truncate">Thread <bdi class="thread-place">${conversation.kind === "direct" ? "with" : "in"} ${safeName(conversation.name)}</bdi></h1>
     <${FollowButton} room=${conversation.id} target=${currentThread.value} />
-    <${StatusPill} />
+    <div class="row desktop-only"><${StatusPill} /></div>
   </header>`;
 }
 
