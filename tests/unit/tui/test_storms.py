@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.frontends.web.slack_payloads import parse_request
@@ -50,6 +52,7 @@ def test_storm_is_one_row_whose_alerts_stay_unread_until_it_is_expanded() -> Non
     assert sum("▌ Down" in row for row in ui.body) == 1
 
 
+@pytest.mark.full
 def test_storm_of_many_pages_does_not_push_the_conversation_off_the_screen() -> None:
     node = FakeNode()
     count = MAX_TIMELINE_ITEMS + 50
