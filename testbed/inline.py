@@ -45,6 +45,7 @@ from gossipchat.memory import MemoryCap
 from gossipchat.node.async_utils import Watchers
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.runtime.changes import ChangeTracker
@@ -449,6 +450,7 @@ class InlineNode(ChatNode, ABC):
             encryption_key=encryption_key_for(self._identity),
             roster=self._roster,
             person=self._person,
+            hosted=read_hosted_keys(self.member.settings.data, self._roster),
         )
 
 

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from gossipchat.node.datadir.data_dir import write_identity
+from gossipchat.node.datadir.hosted_keys import write_hosted_keys
 from gossipchat.node.datadir.team_files import write_team
 from testbed.simulator.encryption import encryption_key_for
 from testbed.simulator.roster_builder import RosterBuilder
@@ -17,3 +18,5 @@ class TeamBuilder(RosterBuilder):
         identity = self.identities[name]
         write_identity(data, identity, encryption_key_for(identity))
         write_team(data, self.stored(name, has_key=has_key))
+        if hosted := self.hosted_on(name):
+            write_hosted_keys(data, hosted)

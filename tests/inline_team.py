@@ -22,10 +22,13 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.errors import DecodeError
+from gossipchat.identity.person import OWNER, person_id
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.team.host import DeviceOffer, OfferDevice
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
@@ -177,6 +180,24 @@ class InlineTeam:
                 del self._links[link]
                 for end in pair:
                     self[end].driver.feed(LinkEnded(link, reason=None))
+
+    def host(self, name: str, *, on: str, to: str | None = None) -> PersonView:
+        """
+        Have a host create a device, link it, and return its person's view there.
+
+        See ``RosterBuilder.host``. All devices learn of the change.
+        """
+        host = self[on]
+        host.web_url = f"https://{on}.example/"
+        offers: list[DeviceOffer] = []
+        request = OfferDevice(is_for_newcomer=to is None)
+        asker = self[to or self.builder.owner]
+        asker.host_requests.ask(host.key, request).addCallback(offers.append)
+        person = self.builder.person(to) if to else person_id(offers[0].device, OWNER)
+        assert host.host is not None
+        self.builder.host(name, on=on, to=to, keys=host.host.keys_of(person))
+        self.announce(*self.nodes)
+        return host.view(person)
 
     def remove(self, name: str, *, by: str = "anna") -> None:
         """

@@ -24,7 +24,7 @@ from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import OnlineSession
 from gossipchat.store.reader import Thread
 from gossipchat.store.rows import Level
-from gossipchat.types import EntryId
+from gossipchat.types import AuthorKey, EntryId
 
 NAME_PREFIXES = ("#", "&", "@")
 """The first characters of a public room's, a private room's and a person's name."""
@@ -102,6 +102,19 @@ class Caller(ClusterCaller):
     def person(self) -> Person:
         """The person that the connection acts as."""
         return self.node.people.get(self._person_id)
+
+    @property
+    def device(self) -> AuthorKey:
+        """The device that signs what the connection's person writes."""
+        return self.node.people.hosted_device(self._person_id) or self.member.key
+
+    def require_own_computer(self, action: str, command: str) -> None:
+        """Refuse a session on another device something that would outlast it."""
+        if self.is_remote:
+            raise RefusedError(
+                f"you can {action} only from the computer that runs gossipchat; use the"
+                f" web UI there, or run `gossipchat {command}`"
+            )
 
     @property
     def view(self) -> PersonView:

@@ -22,6 +22,7 @@ from gossipchat.chat.core import events
 from gossipchat.chat.core.deletions import blank_erased, erasable_devices
 from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.chat.core.events import Deliver, Effect, Persist, StoredBatch
+from gossipchat.chat.core.local_devices import LocalDevice
 from gossipchat.chat.core.shared_items import read_room_keys
 from gossipchat.chat.core.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.delivery import incoming
@@ -32,7 +33,8 @@ from gossipchat.chat.delivery.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
 from gossipchat.chat.delivery.typing_hints import TypingHints
 from gossipchat.chat.devices.discarding import Discarding
-from gossipchat.chat.devices.handovers import Handovers, report_choices
+from gossipchat.chat.devices.erasing import Erasing
+from gossipchat.chat.devices.linked import LinkedDevices
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import Kick
 from gossipchat.chat.model.conversation import PrivateRoom, Room
@@ -54,12 +56,13 @@ from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.effects import Moment, Notify, RequestRejected, RosterChanged
 from gossipchat.errors import RateLimitError, StoreError, UsageError
 from gossipchat.identity.encryption_keys import Seal, SignedEncryptionKey, seal
+from gossipchat.identity.hosted import HostedKeys
 from gossipchat.identity.person import PersonChanged, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author, Segment, is_permanent
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey, EntryId, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 UNTRACKED_KINDS = (
@@ -110,8 +113,8 @@ class Chat:
 
     ``random_bytes`` returns the given number of cryptographically random bytes, for
     keys and nonces. ``encryption_key`` is this device's private encryption key, and
-    ``seal`` encrypts to other devices' keys. The other arguments are described in
-    ``ChatState``.
+    ``seal`` encrypts to other devices' keys. ``hosted`` has the keys of the devices
+    that this node hosts. The other arguments are described in ``ChatState``.
     """
 
     EVENTS = events.Event
@@ -130,6 +133,7 @@ class Chat:
         roster: TeamRoster | None = None,
         person: PersonId | None = None,
         seal: Seal = seal,
+        hosted: Iterable[HostedKeys] = (),
     ) -> None:
         state = ChatState(
             author,
@@ -137,6 +141,7 @@ class Chat:
             config,
             stored,
             log,
+            cipher=NodeCipher(author.feed.author, encryption_key, random_bytes, seal),
             roster=roster,
             person=person,
             encryption_key=SignedEncryptionKey.sign(author.signing_key, encryption_key),
@@ -146,15 +151,20 @@ class Chat:
         self.people = state.people
         self.discarded = state.discarded
         self.presence = PresenceTable(state)
-        cipher = NodeCipher(state.local_key, encryption_key, random_bytes, seal)
-        self.handovers = Handovers(
-            state, cipher, stored, self._append_entries, self._has_sent_room_keys
+        self.linked = LinkedDevices(
+            state, stored, self._append_entries, self._has_sent_room_keys
         )
-        self.private_rooms = PrivateRooms(
-            state, cipher, stored, self._handle_room_checked
-        )
+        self.handovers = self.linked.of(self.people.owner)
+        """The handovers of this node's own device."""
+        self._removed_at_start: list[LocalDevice] = []
+        for keys in hosted:
+            self.linked.add_hosted(keys)
+            # A person can have a new device before the old one has been erased.
+            self._removed_at_start += self.linked.drop_removed()
+        self._erasing = Erasing(state, self._settled_rooms)
+        self.private_rooms = PrivateRooms(state, stored, self._handle_room_checked)
         self._room_sharing = RoomSharing(
-            state, self.private_rooms, self.handovers, self._append_entries
+            state, self.private_rooms, self.linked, self._append_entries
         )
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(
@@ -170,7 +180,7 @@ class Chat:
             rooms=self.private_rooms,
             access=self.room_actions.access,
         )
-        self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
+        self._local_feed = LocalFeed(state, self.room_actions, self.linked)
         self._names = Names(state, self._append_entries)
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._has_due_messages = stored.has_due_messages
@@ -238,13 +248,14 @@ class Chat:
             **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
-            events.SharePreferences: self.handovers.set_preferences,
+            events.SharePreferences: self.linked.set_preferences,
             events.LocalTyping: self._typing.handle_local,
             # From the node
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,
             effects.TimerFired: self._handle_timer,
             RosterChanged: self._handle_roster_changed,
+            events.AddHostedDevice: self._handle_hosted_device_added,
             # From the store
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
@@ -253,7 +264,8 @@ class Chat:
             events.ActionsJudged: self._handle_actions_judged,
             events.RereadDone: self._handle_reread_done,
             events.RoomKeysFound: self._handle_room_keys_found,
-            events.UnsharedKeysFound: self.handovers.handle_keys_found,
+            events.UnsharedKeysFound: self.linked.handle_keys_found,
+            events.PrivateDataErased: self._erasing.handle_erased,
             events.MessagesOpened: self._handle_messages_opened,
             # From membership and replication
             effects.MemberIdentified: self._handle_member_identified,
@@ -279,8 +291,9 @@ class Chat:
             *self._discarding.start(),
             *self._judging.start(),
             *self._reveal(),
+            *self._erase(self._removed_at_start),
             *self._continue_room_changes(),
-            *self.handovers.start(),
+            *self.linked.start(),
         ]
 
     def _handle_leave(self, _: effects.LeaveRequest) -> list[Effect]:
@@ -298,9 +311,13 @@ class Chat:
         self._discarding.follow(change.roster)
         self.receipts.forget_removed()
         self.private_rooms.handle_roster_changed()
-        handovers = self.handovers.handle_roster_changed()
-        judging = self._judging.follow(change.roster)
-        return handovers + judging + self._continue_room_changes()
+        return [
+            *self.linked.handle_roster_changed(),
+            *self._erase(self.linked.drop_removed()),
+            *self._room_sharing.handle_roster_changed(),
+            *self._judging.follow(change.roster),
+            *self._continue_room_changes(),
+        ]
 
     def _handle_member_identified(
         self, member: effects.MemberIdentified
@@ -355,12 +372,17 @@ class Chat:
             # Do not publish the sender's name or presence. Both are public, and would
             # reveal who wrote to the private room.
             return self._sign()
-        self._local_feed.enqueue_entries(self._names.repeat_for(request.sender))
+        device = self._state.devices.writer_for(request.sender)
+        self._local_feed.enqueue_entries(
+            self._names.repeat_for(request.sender), device.key
+        )
         listed = self.presence.record_speaker(request.sender, request.conversation)
         return [*self._sign(), *listed]
 
-    def _append_entries(self, drafts: Iterable[EntryDraft]) -> list[Effect]:
-        self._local_feed.enqueue_entries(drafts)
+    def _append_entries(
+        self, drafts: Iterable[EntryDraft], device: AuthorKey
+    ) -> list[Effect]:
+        self._local_feed.enqueue_entries(drafts, device)
         return self._sign()
 
     def _handle_write_request(self, request: events.WriteRequest) -> list[Effect]:
@@ -384,9 +406,7 @@ class Chat:
             return [*rejections]
         if stored.records:
             stored = replace(stored, records=self.private_rooms.receive(stored.records))
-        if shared := self.handovers.items_in(stored.batch):
-            stored = replace(stored, shared=shared)
-        stored = self._with_sent_room_keys(stored)
+        stored = self._with_sent_room_keys(self.linked.with_local_items(stored))
         return [*self._write([stored], is_local=True), *rejections]
 
     def _sign_held_entries(self) -> list[Effect]:
@@ -394,13 +414,15 @@ class Chat:
         return self._sign()
 
     def _with_sent_room_keys(self, stored: StoredBatch) -> StoredBatch:
-        """Add the room keys that a local batch sends to the owner's other devices."""
-        cipher = self.private_rooms.cipher
+        """Add the room keys that a local batch sends to local people's devices."""
+        author = stored.batch.feed.author
         sent = tuple(
             shared
             for entry in stored.batch.entries()
             if entry.kind == EntryKind.ROOM_HISTORY
-            for shared in read_room_keys(self.people, cipher, cipher.local_key, entry)
+            for shared in read_room_keys(
+                self.people, self._state.devices, author, entry
+            )
         )
         return replace(stored, room_keys=sent) if sent else stored
 
@@ -412,6 +434,8 @@ class Chat:
         result: list[Effect] = [effects.Publish(stored.batch)]
         result += self._local_feed.handle_write_done(stored.batch)
         result += shown
+        # A hosted device may have been removed during the write.
+        result += self._discard_stragglers([stored.batch.feed.entry(stored.batch.last)])
         result += self._sign()
         last_entries = list(_last_entry_by_audience(stored).items())
         for room, id in last_entries[-MAX_TALLIES:]:
@@ -524,7 +548,8 @@ class Chat:
         return self._continue_room_changes()
 
     def _handle_room_checked(self, room: KnownRoom) -> list[Effect]:
-        self._local_feed.enqueue_entries(self.room_actions.automatic_changes(room))
+        for draft, device in self.room_actions.automatic_changes(room):
+            self._local_feed.enqueue_entries([draft], device)
         return self._room_sharing.check(room)
 
     def _handle_room_keys_found(self, found: events.RoomKeysFound) -> list[Effect]:
@@ -560,7 +585,7 @@ class Chat:
         """
         if self.people.roster is None:
             return []
-        return self.handovers.handle_persisted(write, done)
+        return self.linked.handle_persisted(write, done)
 
     def _has_sent_room_keys(self) -> bool:
         return self._room_sharing.is_idle
@@ -572,12 +597,37 @@ class Chat:
         return [
             *self._redeliver(opened.messages),
             *self._reveal(),
-            *self.handovers.handle_messages_opened(opened),
+            *self.linked.handle_messages_opened(opened),
         ]
 
     def _with_erasable_devices(self, stored: StoredBatch) -> StoredBatch:
         devices = erasable_devices(self.people, stored.batch)
         return stored if devices is None else replace(stored, may_erase=devices)
+
+    # --- Hosted devices ---------------------------------------------------------------
+
+    def _handle_hosted_device_added(
+        self, added: events.AddHostedDevice
+    ) -> list[Effect]:
+        self.linked.add_hosted(added.keys)
+        return []
+
+    def _erase(self, removed: list[LocalDevice]) -> list[Effect]:
+        """Erase what this node knew for hosted devices that have been removed."""
+        if not removed:
+            return []
+        self.private_rooms.handle_hosted_devices_removed()
+        for device in removed:
+            self.room_actions.forget_keys_of(device.person)
+        effects = self._erasing.add(removed)
+        removed.clear()
+        return effects
+
+    def _settled_rooms(self) -> dict[RoomName, bytes] | None:
+        rooms = self.private_rooms
+        if rooms.is_checking or self._decoder.is_mid_batch:
+            return None
+        return {name: summary.id for name, summary in rooms.by_name.items()}
 
     # --- Persistence ------------------------------------------------------------------
 
@@ -597,7 +647,7 @@ class Chat:
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
-        choices = [] if is_local else report_choices(batches)
+        choices = [] if is_local else self.linked.report_choices(batches)
         return [*self._names.before_write(write), *choices, write]
 
     def _handle_persisted(self, done: events.Persisted) -> list[Effect]:
@@ -664,7 +714,7 @@ class Chat:
             rejected = self._local_feed.handle_write_failed(batches[0], failure.reason)
             return [
                 *rejected,
-                *self.handovers.handle_write_failed(),
+                *self.linked.handle_write_failed(),
                 *self._room_sharing.handle_write_failed(),
             ]
         return [effects.BatchesNotPersisted(batches)]
@@ -722,7 +772,7 @@ class Chat:
         return [
             *self._redeliver(revealed.messages),
             *self._reveal(),
-            *self.handovers.handle_messages(revealed.messages),
+            *self.linked.handle_messages(revealed.messages),
         ]
 
     def _retry_reveal(self) -> list[Effect]:

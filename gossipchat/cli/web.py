@@ -59,7 +59,11 @@ def print_sign_in_link(
 ) -> None:
     """Print a one-time link for the node's owner or for an account."""
     with _connect_or_start(data_dir, node_options) as client:
-        result = client.request(schema.LinkRequest(account=account))
+        print_link(client.request(schema.LinkRequest(account=account)))
+
+
+def print_link(result: schema.SignInLink) -> None:
+    """Print a sign-in link, and on standard error its QR code and an explanation."""
     link = result.url
     is_for_other_devices = urlsplit(link).hostname not in LOOPBACK_HOSTS
     if is_for_other_devices and sys.stderr.isatty():

@@ -394,7 +394,7 @@ def format_private_room(
         if not member.joined:
             details.append("invited")
         if member.host is not None:
-            details.append(f"on {escape_invisible(member.host)}'s node")
+            details.append(f"hosted by {escape_invisible(member.host)}")
         lines.append(f"  {', '.join(details)}")
     if room.state is schema.MembershipState.INVITED and room.invited_by:
         inviter = escape_invisible(room.invited_by.nick)

@@ -183,7 +183,8 @@ class DownloadQueue:
             return
         download.phase = _Phase.FETCHING
         ranked = rank_members(self._members, file, MAX_CANDIDATES)
-        candidates = dict.fromkeys([file.uploader, *download.requesters, *ranked])
+        uploader = self._members.node_of(file.uploader)
+        candidates = dict.fromkeys([uploader, *download.requesters, *ranked])
         self.fetches[file] = FileFetch(
             file,
             opened.missing,

@@ -27,7 +27,7 @@ from gossipchat.files import events
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.downloads import DownloadQueue, PendingDownload
 from gossipchat.files.events import Effect
-from gossipchat.files.members import MemberView, ranks_within
+from gossipchat.files.members import MemberView, is_uploaded_here, ranks_within
 from gossipchat.files.messages import (
     BlockRequest,
     CopyState,
@@ -207,7 +207,7 @@ class FileTransfers:
         *,
         is_kept: bool,
     ) -> None:
-        if is_kept or file.uploader == self._members.local:
+        if is_kept or is_uploaded_here(self._members, file):
             self._stored[file] = CopyState.KEPT
             self._replicas.add(file, replicas, now)
         else:
@@ -220,7 +220,7 @@ class FileTransfers:
             self._repair(file)
 
     def _repair(self, file: FileRef) -> None:
-        is_ours = file.uploader == self._members.local
+        is_ours = is_uploaded_here(self._members, file)
         is_replica = self._stored[file] is CopyState.KEPT and not is_ours
         self._downloads.want(file, is_replica=is_replica)
 
@@ -271,7 +271,7 @@ class FileTransfers:
         return (
             self._keep_queries[requester] <= MAX_KEEP_QUERIES_PER_TICK
             and file.size <= MAX_REPLICATED_BYTES
-            and file.uploader != self._members.local
+            and not is_uploaded_here(self._members, file)
             and ranks_within(self._members, file, MAX_ACCEPTED_RANK)
             and self._downloads.replicate(file, requester)
         )

@@ -32,6 +32,9 @@ class MemberView(Protocol):
     def is_server(self, key: AuthorKey) -> bool:
         """Return whether a member is one of a team's servers."""
 
+    def node_of(self, device: AuthorKey) -> AuthorKey:
+        """Return the member that runs a device: its host, or the device itself."""
+
     def absence_of(self, key: AuthorKey, now: float) -> float:
         """
         Return the seconds since a member was last live, or infinity if it is unknown.
@@ -47,6 +50,11 @@ class MemberView(Protocol):
         """Return the relays of a member and of this node, if both are behind NAT."""
 
 
+def is_uploaded_here(members: MemberView, file: FileRef) -> bool:
+    """Return whether this node, or a device that it hosts, has uploaded a file."""
+    return members.node_of(file.uploader) == members.local
+
+
 def rank_members(members: MemberView, file: FileRef, count: int) -> list[AuthorKey]:
     """
     Return the best ``count`` live members to store a copy of a file, best first.
@@ -57,7 +65,8 @@ def rank_members(members: MemberView, file: FileRef, count: int) -> list[AuthorK
     this node are omitted.
     """
     file_id = file.id
-    others = (key for key in members.storing_members() if key != file.uploader)
+    uploader = members.node_of(file.uploader)
+    others = (key for key in members.storing_members() if key != uploader)
     return nlargest(count, others, key=lambda key: _score(members, file_id, key))
 
 
@@ -65,10 +74,11 @@ def ranks_within(members: MemberView, file: FileRef, count: int) -> bool:
     """Return whether this node is among a file's top ``count`` replica candidates."""
     file_id = file.id
     our_score = _score(members, file_id, members.local)
+    uploader = members.node_of(file.uploader)
     ahead = (
         key
         for key in members.storing_members()
-        if key != file.uploader and _score(members, file_id, key) > our_score
+        if key != uploader and _score(members, file_id, key) > our_score
     )
     return len(list(islice(ahead, count))) < count
 

@@ -18,7 +18,7 @@ from msgspec import Struct, field
 from gossipchat.effects import Notify
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import REPLICA_COUNT, Effect, ReplicasChanged
-from gossipchat.files.members import MemberView, rank_members
+from gossipchat.files.members import MemberView, is_uploaded_here, rank_members
 from gossipchat.files.messages import CopyState, FileQuery, FileReport
 from gossipchat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.types import AuthorKey
@@ -133,7 +133,8 @@ class ReplicaPlanner:
         self._short.pop(file, None)
         if placement is None or not is_evicted:
             return
-        for peer in filter(self._members.is_live, (file.uploader, *placement.replicas)):
+        uploader = self._members.node_of(file.uploader)
+        for peer in filter(self._members.is_live, (uploader, *placement.replicas)):
             self._channels.send(peer, FileReport(file, CopyState.REFUSED), now)
 
     def retry_soon(self, now: float) -> None:
@@ -262,7 +263,7 @@ class ReplicaPlanner:
         return expected
 
     def _shortfall(self, file: FileRef) -> int:
-        is_local_replica = file.uploader != self._members.local
+        is_local_replica = not is_uploaded_here(self._members, file)
         count = len(self._placements[file].replicas) + is_local_replica
         return max(0, REPLICA_COUNT - count)
 

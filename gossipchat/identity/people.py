@@ -36,6 +36,7 @@ from gossipchat.identity.handles import (
     validate_display_name,
     validate_handle,
 )
+from gossipchat.identity.hosted import account_of
 from gossipchat.identity.person import (
     OWNER,
     AccountId,
@@ -158,6 +159,9 @@ class People:
         self._people: dict[PersonId, Person] = {}
         self._by_nick: dict[str, PersonId] = {}
         self._local: dict[PersonId, AccountId] = {}
+        self._hosted_keys: Mapping[PersonId, AuthorKey] = {}
+        self._hosted_accounts: dict[PersonId, AccountId] = {}
+        """The latest account of everyone whom this process has hosted."""
         self._online_guests: set[PersonId] = set()
         self._claims = ClaimIndex()
         self._remote: set[PersonId] = set()
@@ -339,9 +343,29 @@ class People:
 
         Use ``sender_of`` for log entries, which must name their person.
         """
-        if account != OWNER or self._team is None:
+        team = self._team
+        if team is None:
             return person_id(device, account)
-        return self.owner if device == self._local_key else self._team.user_of(device)
+        if account == OWNER:
+            return self.owner if device == self._local_key else team.user_of(device)
+        hosted = team.hosted_accounts.get((device, account))
+        return person_id(device, account) if hosted is None else team.user_of(hosted)
+
+    def node_of(self, device: AuthorKey) -> AuthorKey:
+        """Return the node that runs or ran a device: its host, or the device itself."""
+        team = self._team
+        return device if team is None else team.roster.hosts.get(device, device)
+
+    def hosted_device(self, id: PersonId) -> AuthorKey | None:
+        """Return the current device that this node hosts for a person, if any."""
+        device = self._hosted_keys.get(id)
+        if device is None or self._team is None:
+            return None
+        return device if self._team.roster.devices.get(device) == id else None
+
+    def has_local_device(self, id: PersonId) -> bool:
+        """Return whether a person owns this node, or has a hosted device on it."""
+        return id == self.owner or self.hosted_device(id) is not None
 
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's current devices. An unknown person has none."""
@@ -400,8 +424,8 @@ class People:
         """
         Return whether a device is on the team's roster. Outside a team, this is true.
 
-        A removed device is not admitted even if a member links it again. Otherwise, the
-        accounts that it hosted would return to their private rooms.
+        A removed device is not admitted even if a member links it again. Otherwise, its
+        bots and guests would return to their private rooms.
         """
         return self._team is None or self._team.is_admitted(device)
 
@@ -440,8 +464,9 @@ class People:
         """
         Return the name that a team's device last had in the member list, if known.
         """
-        record = self._records.get(self.person_on(device))
-        return None if record is None else record.device_names.get(device)
+        node = self.node_of(device)
+        record = self._records.get(self.person_on(node))
+        return None if record is None else record.device_names.get(node)
 
     def knows_device(self, device: AuthorKey) -> bool:
         """
@@ -459,6 +484,8 @@ class People:
             return OWNER
         if self._team is not None and self._team.has_pair(id, device):
             return OWNER
+        if device == self._local_key and id in self._hosted_accounts:
+            return self._hosted_accounts[id]
         record = self._records.get(id)
         return record.statement.account if record and record.device == device else None
 
@@ -466,6 +493,8 @@ class People:
         """Return a person's account on this node, or None if remote or removed."""
         if id == self.owner:
             return OWNER
+        if self.hosted_device(id) is not None:
+            return self._hosted_accounts[id]
         if id not in self._local or self._people[id].is_removed:
             return None
         return self._local[id]
@@ -474,9 +503,8 @@ class People:
         """Return the person on this node who claims a handle, ignoring case."""
         wanted = casefold_handle(handle)
         for claim in self._claims.on(handle):
-            is_current = (
-                claim.person in self._local and claim.rank is not ClaimRank.LAPSED
-            )
+            is_local = claim.person in self._local or self.hosted_device(claim.person)
+            is_current = is_local and claim.rank is not ClaimRank.LAPSED
             if is_current and casefold_handle(claim.handle) == wanted:
                 return self._people[claim.person]
         return None
@@ -506,9 +534,14 @@ class People:
         """
         return [record for record in self._records.values() if record.device == device]
 
+    def is_published_locally(self, record: PersonRecord) -> bool:
+        """Return whether a person's name came from their device on this node."""
+        return record.device == (self.hosted_device(record.id) or self._local_key)
+
     def local_records(self) -> list[PersonRecord]:
         """Return the records of the local people whose names should be published."""
-        records = (self._records[id] for id in self._local)
+        hosted = filter(self.hosted_device, self._hosted_keys)
+        records = (self._records[id] for id in (*self._local, *hosted))
         return [
             record
             for record in records
@@ -538,17 +571,18 @@ class People:
         """
         Check that this node may add an account, guest or bot.
 
-        In a team, only an admin's node may add accounts and guests. Any node may add
-        bots.
+        A team has hosted devices instead of accounts, and only an admin's node may add
+        guests to it. Any node may add bots.
 
         Raises:
-            RefusedError: The node is in a team, and its owner is not an admin.
+            RefusedError: The node is in a team, and may not add such a person.
         """
         if self._team is None or kind is PersonKind.BOT:
             return
+        if kind is PersonKind.ACCOUNT:
+            raise RefusedError("a team has no accounts; ask an admin for an invite")
         if not self.is_team_admin(self.owner):
-            action = "allow guests" if kind is PersonKind.GUEST else "create accounts"
-            raise RefusedError(f"only the team's admins can {action}; ask an admin")
+            raise RefusedError("only the team's admins can allow guests; ask an admin")
 
     def memory_usage(self) -> MemoryUsage:
         """Return the estimated size and limit, in bytes, of remote people's records."""
@@ -570,6 +604,18 @@ class People:
                 self._recalled.put(id, self._recalled.get(id, record))
 
     # --- Changes by local users -------------------------------------------------------
+
+    def set_hosted_keys(self, devices: Mapping[PersonId, AuthorKey]) -> None:
+        """Set the hosted devices whose keys this node has, on the roster or not."""
+        self._hosted_keys = devices
+        for id, device in devices.items():
+            self._hosted_accounts[id] = account_of(device)
+
+    def count_admin_sign_in(self, id: PersonId) -> None:
+        """Announce that an admin has been given a way to sign in as a hosted person."""
+        statement = self._local_statement(id)
+        count = min(statement.admin_sign_ins + 1, MAX_STATEMENT_NUMBER)
+        self._revise(id, statement, replace(statement, admin_sign_ins=count))
 
     def name_owner(self, handle: str, *, is_default: bool = False) -> None:
         """
@@ -597,9 +643,11 @@ class People:
         if record is None:
             # A default handle gets number 0. If the database was lost, any name that
             # peers still have then overrides it.
-            self._issue(NameStatement(number=0 if is_default else 1, handle=handle))
+            number = 0 if is_default else 1
+            self._issue(self.owner, NameStatement(number=number, handle=handle))
         elif not is_default:
-            self._revise(record.statement, _with_handle(record.statement, handle))
+            renamed = _with_handle(record.statement, handle)
+            self._revise(self.owner, record.statement, renamed)
         self._put(replace(self._records[self.owner], configured_handle=configured))
 
     def create(
@@ -629,7 +677,7 @@ class People:
         self._make_room_for_local_person()
         if kind is PersonKind.GUEST:
             self._online_guests.add(id)
-        self._issue(statement)
+        self._issue(id, statement)
         return self._people[id]
 
     def rename(
@@ -654,13 +702,13 @@ class People:
             self._require_available(id, statement)
             if id == self.owner:
                 self._chosen_handle = statement.handle
-        self._revise(previous, statement)
+        self._revise(id, previous, statement)
         return self._people[id]
 
     def announce(self, profile: ServerProfile) -> None:
         """As a server, publish a profile unless it is the current one."""
         statement = self._local_statement(self.owner)
-        self._revise(statement, replace(statement, server=profile))
+        self._revise(self.owner, statement, replace(statement, server=profile))
 
     def remove(self, id: PersonId) -> None:
         """
@@ -672,7 +720,7 @@ class People:
         if id == self.owner:
             raise RefusedError("the owner of a node cannot be removed")
         statement = self._local_statement(id)
-        self._revise(statement, replace(statement, is_removed=True))
+        self._revise(id, statement, replace(statement, is_removed=True))
 
     def accept_key(self, id: PersonId, by: PersonId) -> Person:
         """
@@ -805,11 +853,11 @@ class People:
         Queue a local person's name to be published again, through ``take_changes``.
         """
         record = self._records[id]
-        if record.device != self._local_key:
-            # Another of the owner's devices signed the statement, so this device issues
-            # its own with a higher number.
+        if not self.is_published_locally(record):
+            # Another of the person's devices signed the statement, so this device
+            # issues its own with a higher number.
             statement = record.statement
-            self._revise(statement, replace(statement, number=statement.number + 1))
+            self._revise(id, statement, replace(statement, number=statement.number + 1))
             return
         self._unpublished[id] = None
 
@@ -817,8 +865,9 @@ class People:
         """
         Record that the log entry announcing a local person's name was not written.
         """
-        if id in self._local and self._records[id].device == self._local_key:
-            self._put(replace(self._records[id], entry=None))
+        record = self._records.get(id)
+        if record is not None and self.is_published_locally(record):
+            self._put(replace(record, entry=None))
 
     def set_online(self, id: PersonId, *, is_online: bool) -> None:
         """
@@ -942,6 +991,8 @@ class People:
         statement = record.statement
         if self._team is not None and statement.account == OWNER:
             return self._team.role_of(record.id) is None
+        if self._team is not None and statement.kind is PersonKind.ACCOUNT:
+            return True
         return statement.is_removed or not self.is_admitted(record.device)
 
     def _current_devices(self, record: PersonRecord) -> tuple[AuthorKey, ...]:
@@ -1009,20 +1060,25 @@ class People:
             return
         if self._restorations < MAX_RESTORATIONS:
             self._restorations += 1
-            self._revise(current, _with_handle(current, self._chosen_handle))
+            restored = _with_handle(current, self._chosen_handle)
+            self._revise(self.owner, current, restored)
 
-    def _revise(self, previous: NameStatement, statement: NameStatement) -> None:
+    def _revise(
+        self, id: PersonId, previous: NameStatement, statement: NameStatement
+    ) -> None:
         if statement != previous:
             number = min(previous.number + 1, MAX_STATEMENT_NUMBER)
-            self._issue(replace(statement, number=number))
+            self._issue(id, replace(statement, number=number))
 
-    def _issue(self, statement: NameStatement) -> None:
-        id = self.person_on(self._local_key, statement.account)
+    def _issue(self, id: PersonId, statement: NameStatement) -> None:
+        hosted = self.hosted_device(id)
         statement = replace(
-            statement, person=self.linked_to, encryption_key=self._encryption_key
+            statement,
+            person=self.linked_to if hosted is None else id,
+            encryption_key=self._encryption_key,
         )
         known = self._records.get(id)
-        self._put(self._updated_record(known, self._local_key, statement))
+        self._put(self._updated_record(known, hosted or self._local_key, statement))
         self._unpublished[id] = None
 
     # --- Changed keys -----------------------------------------------------------------
@@ -1043,11 +1099,14 @@ class People:
             return replace(record, has_changed_key=self._is_changed_key(record, own=()))
         record = replace(known, device=device, statement=statement, entry=None)
         previous = known.statement
+        if _is_handed_to_admin(previous, statement) and record.id != self.owner:
+            return replace(record, accepted=0, confirmed_by=(), has_changed_key=True)
         if (previous.handle, previous.kind) == (statement.handle, statement.kind):
             return record
 
         # A disputed handle never becomes a former one. Otherwise an impostor could
         # clear the warning by renaming away and back, or by starting out as a bot.
+        is_unconfirmed = known.has_changed_key and previous.admin_sign_ins > 1
         own = known.former_handles
         if previous.kind is not statement.kind:
             own = ()
@@ -1058,7 +1117,7 @@ class People:
             accepted=0,
             confirmed_by=(),
             former_handles=own[-MAX_FORMER_HANDLES:],
-            has_changed_key=self._is_changed_key(record, own),
+            has_changed_key=is_unconfirmed or self._is_changed_key(record, own),
         )
 
     def _is_changed_key(self, record: PersonRecord, own: Iterable[str]) -> bool:
@@ -1330,8 +1389,9 @@ def describe_changed_key(person: Person) -> str:
     """Explain that a person's key is new, and how to accept it."""
     nick = person.nick
     return (
-        f"{person.handle} has a new key: the nick has moved to another person, or their"
-        f" node was reinstalled. Compare safety numbers with `/verify {nick}`, and"
+        f"{person.handle} has a new key: the nick has moved to another person, their"
+        f" node was reinstalled, or an admin has issued a new sign-in link for them."
+        f" Compare safety numbers with `/verify {nick}`, and"
         f" confirm with `/verify {nick} accept` (on IRC, `/msg *status verify {nick}"
         f" accept`; in a shell, `gossipchat verify {nick} --accept`)"
     )
@@ -1368,6 +1428,17 @@ def _ambiguity_error(nick: str, candidates: list[Person]) -> AmbiguousHandleErro
     if len(changed) == 1:
         message += ". " + describe_changed_key(changed[0])
     return AmbiguousHandleError(message)
+
+
+def _is_handed_to_admin(previous: NameStatement, statement: NameStatement) -> bool:
+    """
+    Return whether someone else may have signed in as a person between two statements.
+
+    The first link is how the person joins, so there is nobody to mistake them for. Nor
+    is there on a node that knew the person only from the roster.
+    """
+    is_repeated = statement.admin_sign_ins > max(previous.admin_sign_ins, 1)
+    return is_repeated and previous.number > 0
 
 
 def _with_handle(statement: NameStatement, handle: str) -> NameStatement:

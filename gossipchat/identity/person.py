@@ -31,9 +31,9 @@ class PersonKind(StrEnum):
     """How a person is connected to the cluster."""
 
     OWNER = "owner"
-    """The person runs a node."""
+    """The person runs a node, or is on a team's roster."""
     ACCOUNT = "account"
-    """The person signs in to someone else's node."""
+    """Outside a team, the person signs in to someone else's node."""
     BOT = "bot"
     """A program that a node's owner runs under a name of its own."""
     GUEST = "guest"
@@ -64,7 +64,7 @@ class Person(Struct, frozen=True, kw_only=True):
     """The display name, such as "Cara Jones", or empty if there is none."""
     kind: PersonKind = PersonKind.OWNER
     devices: tuple[AuthorKey, ...] = ()
-    """The nodes that can sign for the person and read their direct messages."""
+    """The devices that can sign for the person and read their direct messages."""
     primary_device: AuthorKey | None = None
     """In a team, the device that signs the person's changes to the roster."""
     role: Role | None = None

@@ -3,7 +3,8 @@
 from functools import cached_property
 
 from gossipchat.identity.handles import suggest_handle
-from gossipchat.identity.person import OWNER, PersonId, Role, person_id
+from gossipchat.identity.hosted import account_of
+from gossipchat.identity.person import OWNER, AccountId, PersonId, Role, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
     DeviceList,
@@ -31,6 +32,8 @@ class RosterIndex:
         first_devices: For each person who has or had a device, the key that their ID is
             derived from.
         encryption_keys: The public encryption key of each current device.
+        hosted_accounts: Each current or former hosted device, by its host and the
+            account that it has there.
         servers: The IDs of the current and former servers.
     """
 
@@ -52,6 +55,9 @@ class RosterIndex:
                 self.encryption_keys[proof.device] = proof.consent.key
             if listed.devices:
                 self.first_devices[person] = listed.devices[0].first
+        self.hosted_accounts: dict[tuple[AuthorKey, AccountId], AuthorKey] = {
+            (host, account_of(device)): device for device, host in roster.hosts.items()
+        }
         self.servers = {
             id
             for (id, _), former in roster.former_devices.items()

@@ -65,6 +65,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_removed: bool = False
     encryption_key: SignedEncryptionKey | None = None
     """Outside a team, the encryption key of the signing device."""
+    admin_sign_ins: Annotated[int, Meta(ge=0, le=MAX_STATEMENT_NUMBER)] = 0
+    """How often an admin has been given a way to sign in as this hosted person."""
     server: ServerProfile | None = None
     """For the kind ``SERVER``, which has a profile instead of a name."""
 

@@ -16,6 +16,9 @@ known yet are kept in a *provisional* branch.
 Entries that other nodes will always need go into a *permanent feed*, which accompanies
 the device's ordinary feed. It differs only in that retention never deletes it.
 
+A node also writes the feeds of the devices that it hosts. They have the same epoch as
+its own feed, so all of them are continued or abandoned together.
+
 A *register* is a special feed in which only the latest batch matters. Registers hold
 state that needs no history, such as presence, and are kept only in memory. They use
 fixed epochs, so restarts do not create new ones.
@@ -26,7 +29,7 @@ from __future__ import annotations
 import hmac
 import struct
 from bisect import bisect_left
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from hashlib import sha256
 from operator import attrgetter
 from typing import NamedTuple
@@ -427,6 +430,7 @@ class Author:
         self.clock_step = 1
         self._salt = epoch.to_bytes(8)
         self._permanent: Author | None = None
+        self._hosted: dict[AuthorKey, Author] = {}
         if resume is not None and resume.feed.author == self.feed.author:
             self.feed = resume.feed
             self.next_seq = resume.last + 1
@@ -454,7 +458,29 @@ class Author:
         Args:
             stored: The stored parts of ``permanent.feed`` and of its branches.
         """
-        writer = self.permanent
+        self._resume(self.permanent, stored)
+
+    def add_hosted(
+        self, key: Ed25519PrivateKey, stored: Callable[[FeedId], Sequence[Feed]]
+    ) -> Author:
+        """
+        Return the writer for a device that this node hosts.
+
+        Args:
+            key: The hosted device's identity key.
+            stored: Returns the stored parts of a feed and of its branches.
+        """
+        writer = Author(key, self.feed.epoch)
+        self._hosted[writer.feed.author] = writer
+        self._resume(writer, stored(writer.feed))
+        self._resume(writer.permanent, stored(writer.permanent.feed))
+        return writer
+
+    def remove_hosted(self, device: AuthorKey) -> None:
+        """Forget the writer of a hosted device, and with it the device's key."""
+        del self._hosted[device]
+
+    def _resume(self, writer: Author, stored: Sequence[Feed]) -> None:
         for feed in stored:
             if feed.id != writer.feed:
                 self.start_new_epoch(feed.end.prev)
@@ -462,8 +488,9 @@ class Author:
             writer.next_seq, writer.tip = feed.end
 
     def is_writing(self, feed: FeedId) -> bool:
-        """Return whether this author appends to a feed."""
-        return feed in (self.feed, self.permanent.feed)
+        """Return whether this author, or a device that it hosts, appends to a feed."""
+        writer = self._hosted.get(feed.author, self)
+        return feed in (writer.feed, writer.permanent.feed)
 
     def compose(self, entries: Sequence[Entry]) -> Batch:
         """
@@ -522,10 +549,12 @@ class Author:
         salt keeps a disk snapshot that is restored twice from choosing one epoch twice.
         """
         seed = _EPOCH_DOMAIN + self.feed.epoch.to_bytes(8) + self.tip + other_tip
-        self.feed = FeedId(self.feed.author, _derive_epoch(seed + self._salt))
-        self.next_seq = 1
-        self.tip = GENESIS
-        self._permanent = None
+        epoch = _derive_epoch(seed + self._salt)
+        for writer in (self, *self._hosted.values()):
+            writer.feed = FeedId(writer.feed.author, epoch)
+            writer.next_seq = 1
+            writer.tip = GENESIS
+            writer._permanent = None
 
     def roll_back(self, batch: Batch) -> None:
         """
@@ -534,7 +563,8 @@ class Author:
         None of those batches may have left the node. The call does nothing if the batch
         was already discarded or belongs to an earlier epoch.
         """
-        for writer in (self, self.permanent):
+        author = self._hosted.get(batch.signed.author, self)
+        for writer in (author, author.permanent):
             if batch.signed == writer.feed and batch.first < writer.next_seq:
                 writer.next_seq = batch.first
                 writer.tip = batch.prev

@@ -48,7 +48,9 @@ from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
 from gossipchat.node.team.enrollment import Enrollment
+from gossipchat.node.team.host import Host
 from gossipchat.node.team.host_requests import HostRequests
+from gossipchat.node.team.hosting import Hosting
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.node.team.servers import Servers
 from gossipchat.node.team.team_admin import TeamAdmin
@@ -100,6 +102,8 @@ class ChatNode:
         host_requests: Asks other nodes of the team to do something, and answers them.
         webhooks: The secret URLs at which other programs post alerts.
         team_admin: Changes the team's roster. It is None outside a team.
+        host: Runs the devices that this node hosts. It is None outside a team.
+        hosting: Arranges hosted devices for our user. It is None outside a team.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
         invites: This device's invites. The service sets this.
@@ -123,11 +127,14 @@ class ChatNode:
         self.web_url: str | None = None
         self.web_access: WebAccess | None = None
         self.team_admin: TeamAdmin | None = None
+        self.host: Host | None = None
+        self.hosting: Hosting | None = None
         self._reactor = member.reactor
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }
-        self._shared_preferences: SharedPreferences | None = None
+        self._shared_preferences: dict[PersonId, SharedPreferences] = {}
+        self._undos: dict[PersonId, PreferenceUndo] = {}
         self._views: dict[PersonId, PersonView] = {}
         self._refreshes = RefreshScheduler(self._reactor, self._conversation_lists)
         self._open_services(new_file_worker)
@@ -150,6 +157,24 @@ class ChatNode:
     def prepare_newcomer(self, data_dir: Path, person: PersonId, now_ms: int) -> None:
         """Record in a new data directory that the team's history is not unread."""
         self._preferences.write_newcomer(data_dir, person, now_ms)
+
+    def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
+        """Keep the preferences of a person for whom chat has just been given keys."""
+        self._share_preferences(person)
+        if is_newcomer:
+            self._preferences.start_newcomer(person, self.partitions.wall_ms())
+
+    @deferred
+    async def forget_hosted(self, person: PersonId) -> None:
+        """
+        Delete the sessions and the preferences of a person's former hosted device.
+        """
+        if shared := self._shared_preferences.pop(person, None):
+            shared.stop()
+            self._undos.pop(person).stop()
+        await self.accounts.sign_out(person)
+        self._preferences.delete(person)
+        await self.storage.write(partial(forget_person, person=person))
 
     @cached_property
     def file_links(self) -> FileLinks:
@@ -245,6 +270,7 @@ class ChatNode:
             member.settings.data / "partitions.json",
             wall_ms=wall_ms,
             local_key=member.key,
+            node_of=self.people.node_of,
             last_n=stored.last_n,
         )
         member.watch_members(self.partitions.handle_member)
@@ -252,13 +278,16 @@ class ChatNode:
         self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
         self.webhooks.serve(self.host_requests)
         if member.peer.chat.people.roster is not None:
-            self._share_preferences()
+            self._open_host()
         if member.peer.team is not None:
             self.team_admin = TeamAdmin(
                 member, member.peer.team, self.people, self._reactor, storage
             )
             member.warning_sources.append(self.team_admin.warnings)
             member.resources.on_close(self.team_admin.stop)
+            self.hosting = Hosting(
+                member, self.people, self.servers, self.host_requests, self.team_admin
+            )
 
     def start(self) -> None:
         """
@@ -291,6 +320,9 @@ class ChatNode:
     def _handle_event(self, event: object) -> None:
         if isinstance(event, events.RevocationsFound):
             self.revocations.learn(event.ids)
+        elif isinstance(event, events.HostedDeviceErased) and self.host is not None:
+            self.host.handle_erased(event.device)
+            self._history_trimmed()
         elif not self.file_service.handle_event(event):
             self._handle_chat_event(event)
 
@@ -311,8 +343,8 @@ class ChatNode:
         elif isinstance(event, events.PrivateRoomChanged):
             self._handle_room_changed(PrivateRoom(event.room))
         elif isinstance(event, events.PreferencesChanged | events.ChoicesShared):
-            if self._shared_preferences is not None:
-                self._shared_preferences.handle_event(event)
+            if shared := self._shared_preferences.get(event.person):
+                shared.handle_event(event)
             return
         elif isinstance(event, events.MessagesDiscarded):
             self._messages_discarded(event.messages)
@@ -340,11 +372,27 @@ class ChatNode:
         self.member.driver.feed_from_thread(erased)
         self._reactor.callFromThread(self.file_service.records_changed)
 
-    def _share_preferences(self) -> None:
-        preferences = self._preferences.of(self.people.owner, is_guest=False)
+    def _open_host(self) -> None:
+        self.host = Host(self)
+        people = [each.person for each in self.member.peer.chat.linked]
+        for person in dict.fromkeys([self.people.owner, *people]):
+            self._share_preferences(person)
+        shared = self._shared_preferences
+        self.member.warning_sources.append(shared[self.people.owner].warnings)
+        self.member.resources.on_close(self._stop_sharing_preferences)
+        self._watching[events.EntriesDiscarded].add(self._undo_preferences)
+
+    def _stop_sharing_preferences(self) -> None:
+        for person, shared in self._shared_preferences.items():
+            shared.stop()
+            self._undos[person].stop()
+
+    def _share_preferences(self, person: PersonId) -> None:
+        preferences = self._preferences.of(person, is_guest=False)
         preferences.choices.watchers.add(self._preference_applied)
-        shared = SharedPreferences(
+        self._shared_preferences[person] = SharedPreferences(
             self.member.peer.chat,
+            person,
             preferences,
             self._reactor,
             feed=self.member.driver.feed,
@@ -352,19 +400,19 @@ class ChatNode:
             write=self.storage.write,
             on_applied=self._preference_applied,
         )
-        self._shared_preferences = shared
-        self.member.warning_sources.append(shared.warnings)
-        self.member.resources.on_close(shared.stop)
-        undo = PreferenceUndo(
+        self._undos[person] = PreferenceUndo(
             self.member.peer.chat,
+            person,
             preferences.choices,
             feed=self.member.driver.feed,
             read=self.storage.read,
             write=self.storage.write,
             on_undone=self._refreshes.mark_all_changed,
         )
-        self._watching[events.EntriesDiscarded].add(undo.handle_event)
-        self.member.resources.on_close(undo.stop)
+
+    def _undo_preferences(self, event: events.EntriesDiscarded) -> None:
+        for undo in self._undos.values():
+            undo.handle_event(event)
 
     def _handle_room_changed(self, room: PrivateRoom) -> None:
         self._preferences.handle_rooms_changed()
@@ -397,7 +445,11 @@ class ChatNode:
         person = change.person.id
         if not Access(person, self.people, self.room_service).is_active:
             self._views.pop(person, None)
-            if self._preferences.delete(person):
+            if person in self._shared_preferences:
+                # The hosted device is not on the roster yet, or no longer.
+                self.people.take_offline(person)
+                self.accounts.sign_out(person).addErrback(Failure.trap, StoreError)
+            elif self._preferences.delete(person):
                 self._clean_up(partial(forget_person, person=person))
         # A direct conversation is named after the other person.
         for viewer, view in self._views.items():

@@ -93,6 +93,7 @@ class Routing:
             site=counters.get(reachability.SITE_COUNTER, UNKNOWN_SITE),
             devices=None if roster is None else roster.devices,
             servers=() if roster is None else roster.servers,
+            hosts={} if roster is None else roster.hosts,
             # Peers must not mistake our packets for copies of those before a restart.
             last_serial=rng.getrandbits(31),
         )

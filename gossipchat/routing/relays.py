@@ -144,6 +144,7 @@ def handle_roster_changed(
     devices = change.roster.devices
     state.devices = devices
     state.servers = change.roster.servers
+    state.hosts = change.roster.hosts
     for key in [key for key in state.seed_addresses if key not in devices]:
         del state.seed_addresses[key]
     return schedule_review(state, now)

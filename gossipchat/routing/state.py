@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
@@ -155,6 +155,8 @@ class RoutingState:
     """The devices on the team's roster, or None outside a team."""
     servers: Container[AuthorKey] = ()
     """The team's servers."""
+    hosts: Mapping[AuthorKey, AuthorKey] = field(default_factory=dict)
+    """The host of each of the team's hosted devices."""
 
     members: RouteDirectory = field(default_factory=RouteDirectory)
     links: dict[AuthorKey, OpenLink] = field(default_factory=dict)

@@ -48,6 +48,10 @@ class TransferRoutes:
         """Return whether a member is one of a team's servers."""
         return key in self._state.servers
 
+    def node_of(self, device: AuthorKey) -> AuthorKey:
+        """Return the member that runs a device: its host, or the device itself."""
+        return self._state.hosts.get(device, device)
+
     def absence_of(self, key: AuthorKey, now: float) -> float:
         """
         Return the seconds since a member was last live, or infinity for a non-member.

@@ -547,13 +547,13 @@ SCHEMA = f"""
     ) STRICT, WITHOUT ROWID;
     CREATE INDEX awaiting_senders ON room_senders (awaited_seq) WHERE awaited_seq > 0;
 
-    -- The room keys that were sent to or from the owner's devices after publication.
+    -- The room keys that were sent to or from local devices after publication.
     CREATE TABLE shared_room_keys (
         room BLOB NOT NULL,
         key_hash BLOB NOT NULL,
         author BLOB NOT NULL,  -- the device that first sent it
         key BLOB NOT NULL,
-        holders BLOB NOT NULL,  -- the keys of the owner's devices that were sent it
+        holders BLOB NOT NULL,  -- the local people's devices that were sent it
         PRIMARY KEY (room, key_hash)
     ) STRICT, WITHOUT ROWID;
 
@@ -566,7 +566,7 @@ SCHEMA = f"""
         PRIMARY KEY (room, recipient)
     ) STRICT, WITHOUT ROWID;
 
-    -- The keys of direct messages that the owner's devices have handed to each other.
+    -- The keys of direct messages that a person's devices have handed to each other.
     CREATE TABLE message_keys (
         name BLOB NOT NULL UNIQUE,  -- see shared_items.message_key_name
         run INTEGER NOT NULL,  -- the latest batch that contained the key
@@ -582,11 +582,12 @@ SCHEMA = f"""
 
     -- The other items that those devices share, which outlive their batches.
     CREATE TABLE shared_items (
+        account TEXT NOT NULL,  -- of the local device, which is empty unless hosted
         kind TEXT NOT NULL,
         name BLOB NOT NULL,
         item BLOB NOT NULL,  -- as MessagePack
         holders BLOB NOT NULL,
-        UNIQUE (kind, name)
+        UNIQUE (account, kind, name)
     ) STRICT;
 
     -- The credentials that this device has revoked, which outlive their batches.
@@ -654,7 +655,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``boot``: the kernel's boot ID while the store is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
-    - ``written_at``: the wall time at which that end was written.
+    - ``written_at``: the wall time at which the node last wrote to any of its feeds.
     - ``clock``, ``clock_at``: the ``RetentionClock``, and the wall time of its reading.
     - ``marker``: the inode number and change time of the marker file.
     - ``restored``: set when the database turns out to be a copy, until ``suspended``

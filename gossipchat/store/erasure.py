@@ -211,7 +211,7 @@ class Eraser:
         self._database.execute(f"{_ENQUEUE} VALUES (?)", (n,))
         self._skipped.discard(n)
         self.has_backlog = True
-        self._record_traces()
+        self.record_traces()
 
     def retry_corrupt(self) -> None:
         """Make ``step`` try the corrupt batches again, and report those that remain."""
@@ -307,7 +307,7 @@ class Eraser:
                 "UPDATE runs SET encoded = ? WHERE n = ?", (batch.encoded, run.n)
             )
             self.originals.append(run.batch.encoded)
-            self._record_traces()
+            self.record_traces()
             written_bytes += COPIES_OF_TEXT * len(run.batch.encoded)
         erased = {
             seq: entry
@@ -346,7 +346,7 @@ class Eraser:
                 " search_text = NULL, spans = NULL, mentions = NULL WHERE n = ?",
                 (msgpack.encode(body), n),
             )
-            self._record_traces()
+            self.record_traces()
         return without_rows
 
     def _insert_placeholders(self, run: _Run, erased: Mapping[int, Entry]) -> None:
@@ -403,7 +403,8 @@ class Eraser:
         )
         self._placeholders.append(Reference(run.batch.feed.entry(seq), entry.order_key))
 
-    def _record_traces(self) -> None:
+    def record_traces(self) -> None:
+        """Note that the files may still contain text that has been deleted."""
         if not self.has_left_traces:
             self.has_left_traces = True
             set_mark(self._database, "unerased", 1)

@@ -156,6 +156,7 @@ class FileDraft:
     ) -> None:
         self.path = path
         self.key = secrets.token_bytes(FILE_KEY_BYTES)
+        self.uploader = uploader
         self.charge = charge_for(FileRef(uploader, size, digest=b""))
         self.writer = _Writer(path, min_free_bytes, expected_bytes=self.charge)
         self._encryptor = FileEncryptor(uploader, self.key)
@@ -201,6 +202,7 @@ class FileStore:
         config: The limits.
         local_key: This node's key.
         on_evicted: Called with each file that has been deleted to make room.
+        node_of: Returns the node that runs a device. It must be thread-safe.
     """
 
     def __init__(
@@ -209,11 +211,13 @@ class FileStore:
         config: FilesConfig,
         local_key: AuthorKey,
         on_evicted: Callable[[DiskFile], None],
+        node_of: Callable[[AuthorKey], AuthorKey] = lambda device: device,
     ) -> None:
         self._directory = allow_long_paths(directory)
         self._config = config
         self._local_key = local_key
         self._on_evicted = on_evicted
+        self._node_of = node_of
         self._files: dict[AuthorKey, dict[FileRef, DiskFile]] = {}
         """Each uploader's files, starting with the least recently used."""
         self._charges: Counter[AuthorKey] = Counter()
@@ -283,16 +287,21 @@ class FileStore:
 
     # --- Uploads ----------------------------------------------------------------------
 
-    def new_draft(self, size: int) -> FileDraft:
-        """Make room for a local file of the given size, and start writing it."""
-        charge = charge_for(FileRef(self._local_key, size, digest=b""))
+    def new_draft(self, size: int, uploader: AuthorKey | None = None) -> FileDraft:
+        """
+        Make room for a local file of the given size, and start writing it.
+
+        ``uploader`` is the hosted device that sends the file, if any.
+        """
+        uploader = uploader or self._local_key
+        charge = charge_for(FileRef(uploader, size, digest=b""))
         with _explaining_errors(self._directory):
             directory = self._subdirectory("drafts")
-            self._make_room(self._local_key, charge, charge, SpacePurpose.UPLOAD)
+            self._make_room(uploader, charge, charge, SpacePurpose.UPLOAD)
             path = directory / secrets.token_hex(16)
-            draft = FileDraft(path, self._local_key, size, self._config.min_free_bytes)
+            draft = FileDraft(path, uploader, size, self._config.min_free_bytes)
         self._drafts.add(draft)
-        self._charge(self._local_key, draft.charge)
+        self._charge(uploader, draft.charge)
         return draft
 
     def commit_draft(self, draft: FileDraft, file: FileRef) -> None:
@@ -317,7 +326,7 @@ class FileStore:
         """
         if draft in self._drafts:
             self._drafts.remove(draft)
-            self._charge(self._local_key, -draft.charge)
+            self._charge(draft.uploader, -draft.charge)
             draft.writer.close()
             with suppress(OSError):
                 draft.path.unlink()
@@ -640,7 +649,7 @@ class FileStore:
         return self._kept_bytes - self._config.max_bytes // 2
 
     def _evictable(self, owner: AuthorKey, *, is_kept: bool) -> Iterator[DiskFile]:
-        is_own = is_kept and owner == self._local_key
+        is_own = is_kept and self._node_of(owner) == self._local_key
         for stored in self._files[owner].values():
             is_only_copy = is_own and not stored.has_copies
             is_busy = stored.file in self._downloads

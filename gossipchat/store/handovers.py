@@ -1,7 +1,7 @@
 """
 Store the keys and preferences that one person's devices send to each other.
 
-The devices of this node's owner share these items in encrypted log entries, called
+The devices of a local person share these items in encrypted log entries, called
 *handovers*, so that each device can read the person's direct messages. This module also
 finds the messages for which another device still needs the key.
 
@@ -38,6 +38,7 @@ from gossipchat.chat.core.shared_items import (
 )
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.identity.person import AccountId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import ValidRanges
 from gossipchat.log.entry import MAX_SEQ
@@ -57,7 +58,7 @@ from gossipchat.types import AuthorKey, EntryId
 
 MAX_SCANNED_ROWS = 50_000
 """Maximum range of arrival numbers that is scanned in one step of the search for direct
-messages that another of the owner's devices cannot decrypt."""
+messages that another of a person's devices cannot decrypt."""
 
 MAX_OPENED_MESSAGES = 64
 """Maximum number of direct messages that are decrypted in one step. The messages of a
@@ -76,7 +77,7 @@ _CONTAINS_ENTRY = (
 
 class SharedItemTables:
     """
-    Store the keys and preferences that are shared among the owner's devices.
+    Store the keys and preferences that are shared among a person's devices.
 
     Keys of direct messages are in the ``message_keys`` table, and the other items are
     in ``shared_items``, except for choices, which the node keeps in a file, and the
@@ -96,7 +97,7 @@ class SharedItemTables:
 
     def add(self, stored: StoredBatch, n: int, now_ms: int, *, is_local: bool) -> bool:
         """
-        Store the keys and preferences that a batch shares among the owner's devices.
+        Store the keys and preferences that a batch shares among a person's devices.
 
         ``n`` is the arrival number of the batch's first entry.
 
@@ -109,30 +110,32 @@ class SharedItemTables:
                 self._add_message_key(held, n, is_due=not is_local)
                 has_new_keys = not is_local
             elif held.item.kind in MAX_ITEMS:
-                self._add_item(held)
+                self._add_item(stored.account, held)
             elif page := page_in(held.item):
                 merge_page(self._database, page, held.holders, now_ms)
         for kind in {held.item.kind for held in stored.shared} & MAX_ITEMS.keys():
             self._database.execute(
                 "DELETE FROM shared_items WHERE rowid IN ("
-                "SELECT rowid FROM shared_items"
-                " WHERE kind = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?)",
-                (kind.value, MAX_ITEMS[kind]),
+                "SELECT rowid FROM shared_items WHERE account = ? AND kind = ?"
+                " ORDER BY rowid DESC LIMIT -1 OFFSET ?)",
+                (stored.account, kind.value, MAX_ITEMS[kind]),
             )
         if self._may_have_keys and not is_local:
             has_new_keys |= self._mark_keys_due(stored.batch)
         return has_new_keys
 
-    def _add_item(self, arrived: HeldItem) -> None:
-        key = (arrived.item.kind.value, arrived.item.name)
+    def _add_item(self, account: AccountId, arrived: HeldItem) -> None:
+        key = (account, arrived.item.kind.value, arrived.item.name)
         row = self._database.execute(
-            "SELECT item, holders FROM shared_items WHERE kind = ? AND name = ?", key
+            "SELECT item, holders FROM shared_items"
+            " WHERE account = ? AND kind = ? AND name = ?",
+            key,
         ).fetchone()
         known = _held_item(*row) if row else None
         merged = arrived.merge(known)
         if merged != known:
             self._database.execute(
-                "REPLACE INTO shared_items VALUES (?, ?, ?, ?)",
+                "REPLACE INTO shared_items VALUES (?, ?, ?, ?, ?)",
                 (*key, msgpack.encode(merged.item), pack_devices(merged.holders)),
             )
 
@@ -142,11 +145,13 @@ class SharedItemTables:
         _, holders = self._message_key(item.name)
         self._database.execute(
             "INSERT INTO message_keys VALUES (:name, :n, :is_due, :key, :holders)"
-            " ON CONFLICT DO UPDATE SET run = :n, holders = :holders",
+            " ON CONFLICT DO UPDATE SET run = :n, holders = :holders,"
+            " is_due = max(is_due, :is_due AND :is_new_holder)",
             {
                 "name": item.name,
                 "n": n,
                 "is_due": int(is_due),
+                "is_new_holder": not arrived.holders <= holders,
                 "key": item.value,
                 "holders": pack_devices(holders | arrived.holders),
             },
@@ -163,7 +168,7 @@ class SharedItemTables:
         """
         Queue a batch's direct messages for decryption if their keys are stored already.
 
-        Another of the owner's devices can send a message's key before the message
+        Another of a person's devices can send a message's key before the message
         itself arrives. The result is whether any such key was found.
         """
         if all(entry.kind != EntryKind.DIRECT_MESSAGE for entry in batch.entries()):
@@ -182,7 +187,7 @@ class SharedItemTables:
         self, request: FindUnsharedKeys, last_n: int
     ) -> UnsharedKeysFound:
         """
-        Collect the next few direct-message keys that the owner's other devices lack.
+        Collect the next few direct-message keys that a person's other devices lack.
 
         The search ends at arrival number ``last_n``.
         """
@@ -219,6 +224,7 @@ class SharedItemTables:
             if batch is not None and batch.first <= seq <= batch.last:
                 items += self._unshared_key(request, batch, seq)
         return UnsharedKeysFound(
+            account=request.account,
             devices=request.devices,
             items=tuple(items),
             resume_after=end,
@@ -230,17 +236,18 @@ class SharedItemTables:
         Return the arrival number after which to look for message keys to share.
 
         If the request has a position, that position is saved and returned. Otherwise
-        the search resumes at the saved position, or starts over if the owner's devices
+        the search resumes at the saved position, or starts over if a person's devices
         have changed.
         """
         devices = sha256(pack_devices(request.devices)).digest()
+        shared_with, shared_up_to = scan_marks(request.account)
         if request.after is not None:
-            set_mark(self._database, "shared_with", devices)
-            set_mark(self._database, "shared_up_to", request.after)
+            set_mark(self._database, shared_with, devices)
+            set_mark(self._database, shared_up_to, request.after)
             return request.after
-        if get_mark(self._database, "shared_with") != devices:
+        if get_mark(self._database, shared_with) != devices:
             return 0
-        position: int = get_mark(self._database, "shared_up_to")
+        position: int = get_mark(self._database, shared_up_to)
         return position
 
     def _unshared_key(
@@ -359,15 +366,23 @@ def handovers_after(
     return {n: read_batch(database, n) for (n,) in rows.fetchall()}
 
 
-def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
-    """Return the deletion secrets and completion markers, oldest first."""
-    kinds = (ItemKind.DELETION_SECRET.value, ItemKind.COMPLETION.value)
+def scan_marks(account: AccountId) -> tuple[str, str]:
+    """Return the marks that say to which devices, and how far, keys have been sent."""
+    return f"shared_with{account}", f"shared_up_to{account}"
+
+
+def read_shared_items(database: sqlite3.Connection) -> dict[AccountId, list[HeldItem]]:
+    """Return each local device's deletion secrets and completions, oldest first."""
     rows = database.execute(
-        "SELECT item, holders FROM shared_items WHERE kind IN (?, ?) ORDER BY +rowid",
-        kinds,
+        "SELECT account, item, holders FROM shared_items WHERE kind IN (?, ?)"
+        " ORDER BY +rowid",
+        (ItemKind.DELETION_SECRET.value, ItemKind.COMPLETION.value),
     )
-    decoded = (_held_item(item, holders) for item, holders in rows.fetchall())
-    return tuple(held for held in decoded if held is not None)
+    items: dict[AccountId, list[HeldItem]] = {}
+    for account, item, holders in rows.fetchall():
+        if (held := _held_item(item, holders)) is not None:
+            items.setdefault(account, []).append(held)
+    return items
 
 
 def _held_item(encoded: bytes, holders: bytes) -> HeldItem | None:

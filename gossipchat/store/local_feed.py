@@ -18,7 +18,9 @@ from pathlib import Path
 
 from msgspec import msgpack
 
+from gossipchat.chat.core.events import StoredBatch
 from gossipchat.errors import DecodeError
+from gossipchat.identity.person import OWNER
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.store.database import fetch_value, get_mark, set_mark, to_signed
@@ -38,9 +40,13 @@ MAX_IDLE_MS = 30 * 86_400_000
 reverted to one snapshot every day could otherwise fork its feed without end."""
 
 
-def record_local_end(database: sqlite3.Connection, batch: Batch, wall_ms: int) -> None:
-    """Record the end of the local feed, in the transaction that stores its batch."""
-    set_mark(database, "written", msgpack.encode(FeedEnd.of(batch)))
+def record_local_end(
+    database: sqlite3.Connection, stored: StoredBatch, wall_ms: int
+) -> None:
+    """Record the end of the local feed, in the transaction that stores a batch."""
+    # The feed of a hosted device is continued whenever the node's own feed is.
+    if stored.account == OWNER:
+        set_mark(database, "written", msgpack.encode(FeedEnd.of(stored.batch)))
     set_mark(database, "written_at", wall_ms)
 
 

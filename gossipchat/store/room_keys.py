@@ -268,11 +268,12 @@ class RoomKeyTables:
         return (row[0], unpack_devices(row[1])) if row else (b"", frozenset())
 
     def _add_secrets(self, author: AuthorKey, shared: SharedRoomKeys) -> list[bytes]:
-        """Store shared keys, and return the hashes of those that are new."""
+        """Store shared keys, and return the hashes of those that have new holders."""
         new = []
         for key_hash, key in shared.by_hash().items():
             known, holders = self._secret(shared.room, key_hash)
-            if not known:
+            # A second local device that is given a key may have to pass it on too.
+            if not known or not shared.holders <= holders:
                 new.append(key_hash)
             self._database.execute(
                 "INSERT INTO shared_room_keys VALUES (?, ?, ?, ?, ?)"
@@ -493,13 +494,15 @@ class RoomKeyTables:
     def _unshared_key(
         self, request: FindRoomKeys, author: AuthorKey, room_key: RoomKey
     ) -> bytes:
-        """Return a key that we have and the recipient lacks, or else empty bytes."""
+        """Return a key that the sender has and the recipient lacks, or empty bytes."""
         devices = request.recipient.devices
         lacking = devices - room_key.envelope.readers_among(devices)
         secret, holders = self._secret(request.room, room_key.envelope.sum)
         if lacking <= holders:
             return b""
-        return secret or request.unwrap(author, room_key)
+        if request.recipient.sender in holders:
+            return secret
+        return request.unwrap(author, room_key)
 
     def _needs_copy(self, room_key: RoomKey, id: EntryId) -> bool:
         """Return whether retention has deleted a key's entry, but not all messages."""

@@ -41,7 +41,7 @@ from gossipchat.log.feed import is_permanent
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
-from gossipchat.store import discarding
+from gossipchat.store import discarding, private_data
 from gossipchat.store.accounting import (
     INDEX_BYTES_PER_TEXT_BYTE,
     Charge,
@@ -276,7 +276,7 @@ class LogTables:
         has_due_replies = self._wake_replies(chain(shown, placeholders))
         _save_order_key(self.database, request.highest_order_key)
         if request.is_local and batches and not is_permanent(batches[-1].batch):
-            record_local_end(self.database, batches[-1].batch, request.arrived_ms)
+            record_local_end(self.database, batches[-1], request.arrived_ms)
         has_due_room_messages, changed_rooms = self.room_keys.add(
             new_batches, is_local=request.is_local
         )
@@ -481,6 +481,21 @@ class LogTables:
                 return self._shared.find_unshared(request, last_n=self.next_n - 1)
             case events.OpenMessages():
                 return self._open_messages(request)
+            case events.ErasePrivateData():
+                return self._erase_private_data(request)
+
+    def _erase_private_data(
+        self, request: events.ErasePrivateData
+    ) -> events.PrivateDataErased:
+        # The messages may include the one with the highest arrival number.
+        set_mark(self.database, "n", self.next_n - 1)
+        count = private_data.erase_messages(self.database, request)
+        if not count:
+            private_data.erase_keys(self.database, request)
+        self.written_bytes += WAL_BYTES_PER_ROW * count
+        self.eraser.record_traces()
+        self.clear_caches()
+        return events.PrivateDataErased(has_more=count > 0)
 
     def _reveal(self, request: events.Reveal) -> events.Revealed:
         """
@@ -618,7 +633,7 @@ class LogTables:
 
     def _open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
         """
-        Decrypt the next few direct messages with keys from the owner's other devices.
+        Decrypt the next few direct messages with keys from a person's other devices.
         """
         decrypted, has_more = self._shared.open_due(request)
         opened = []

@@ -12,7 +12,7 @@ from msgspec import Struct
 
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.handles import skeletons, validate_handle
-from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.person import OWNER, CheckedPersonId, PersonId, person_id
 from gossipchat.identity.roster.changes import sign_device_list, sign_grant
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
@@ -22,6 +22,7 @@ from gossipchat.identity.roster.statements import (
     RosterStatement,
     TeamRank,
     endorse_device,
+    is_valid_proof,
     public_key_of,
 )
 from gossipchat.log.batch import is_valid_signature
@@ -46,6 +47,10 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
     creator: str | None = None
     """The ID of the session that created the invite, which ends with that session."""
     is_revoked: bool = False
+    person: CheckedPersonId | None = None
+    """The hosted person who wants to link a computer with this invite, if any."""
+    applicant: DeviceProof | None = None
+    """The computer that has used such an invite, and needs an admin's approval."""
     used_by: AuthorKey | None = None
     statement: bytes = b""
     """The roster statement that admits the device ``used_by``. It is stored before it
@@ -102,7 +107,13 @@ class Inviter(Struct, frozen=True, kw_only=True):
                 "only the team's owner and admins can invite people; to add a device of"
                 " your own, run `gossipchat invite --device`"
             )
-        if person.primary != device:
+        if device in self.roster.hosts:
+            if person.primary is not None:
+                raise RefusedError(
+                    "you already have a computer; run `gossipchat invite --device`"
+                    " there"
+                )
+        elif person.primary != device:
             raise RefusedError(
                 "only your primary device can create invites; `gossipchat people` shows"
                 " which one that is"
@@ -129,6 +140,10 @@ class Inviter(Struct, frozen=True, kw_only=True):
         if invite.used_by is not None:
             is_repeat = invite.used_by == device and not self._has_left(device)
             return None if is_repeat else DenialReason.USED
+        if invite.applicant is not None and invite.applicant.device != device:
+            return DenialReason.USED
+        if invite.applicant is not None and device in self.roster.devices:
+            return None
         if invite.is_revoked:
             return DenialReason.REVOKED
         if invite.is_expired(now_ms):
@@ -171,11 +186,20 @@ class Inviter(Struct, frozen=True, kw_only=True):
             if invite.is_for_device:
                 return self._link(application)
             handle = validate_handle(application.handle)
-            if self._is_taken(handle, handles_in_use):
+            if is_handle_taken(self.roster, handle, handles_in_use):
                 return DenialReason.HANDLE_TAKEN
             return self._grant(application, handle)
         except UsageError:
             return DenialReason.INVALID
+
+    def propose(self, application: JoinApplication) -> DeviceProof | DenialReason:
+        """As a hosted device, endorse a computer, which only an admin can then link."""
+        proof = self._endorse(application)
+        if self._is_known(application.device) or not is_valid_proof(
+            self.roster.team.id, proof
+        ):
+            return DenialReason.INVALID
+        return proof
 
     def admit_server(self, application: JoinApplication) -> RosterStatement:
         """
@@ -202,15 +226,6 @@ class Inviter(Struct, frozen=True, kw_only=True):
         is_former = any(device == former for _, former in self.roster.former_devices)
         return is_former and device not in self.roster.devices
 
-    def _is_taken(self, handle: str, handles_in_use: Collection[str]) -> bool:
-        people = self.roster.people.values()
-        admitted = [person.handle for person in people if not person.is_server]
-        wanted = set(skeletons(handle))
-        return any(
-            not wanted.isdisjoint(skeletons(other))
-            for other in {*admitted, *handles_in_use}
-        )
-
     def _grant(
         self, application: JoinApplication, handle: str, *, is_server: bool = False
     ) -> RosterStatement:
@@ -232,16 +247,37 @@ class Inviter(Struct, frozen=True, kw_only=True):
         )
 
     def _link(self, application: JoinApplication) -> RosterStatement:
+        devices = [*self.roster.people[self.person].devices, self._endorse(application)]
+        return sign_device_list(
+            self.roster, self.key, person=self.person, devices=devices
+        )
+
+    def _endorse(self, application: JoinApplication) -> DeviceProof:
         devices = self.roster.people[self.person].devices
         own_key = public_key_of(self.key)
         own_proof = next(proof for proof in devices if proof.device == own_key)
-        proof = endorse_device(
+        return endorse_device(
             self.roster.team,
             self.key,
             own_proof,
             application.device,
             application.consent,
         )
-        return sign_device_list(
-            self.roster, self.key, person=self.person, devices=[*devices, proof]
-        )
+
+
+def describe_computer(device: AuthorKey) -> str:
+    """Return the digits by which a person tells an admin which computer is theirs."""
+    return device[:6].hex("-", 2)
+
+
+def is_handle_taken(
+    roster: TeamRoster, handle: str, handles_in_use: Collection[str]
+) -> bool:
+    """Return whether a handle looks like one that is in use, or was admitted."""
+    people = roster.people.values()
+    admitted = [person.handle for person in people if not person.is_server]
+    wanted = set(skeletons(handle))
+    return any(
+        not wanted.isdisjoint(skeletons(other))
+        for other in {*admitted, *handles_in_use}
+    )

@@ -86,6 +86,10 @@ class DenialReason(StrEnum):
     """The roster's rules or limits do not allow this device."""
     UNAVAILABLE = "unavailable"
     """The inviter cannot write to its disk, or is shutting down."""
+    AWAITING_APPROVAL = "awaiting_approval"
+    """
+    An admin has yet to approve a hosted person's computer, which should ask again.
+    """
 
 
 class _Message(Struct, frozen=True, array_like=True, kw_only=True):

@@ -75,6 +75,7 @@ class NetworkSummary:
             for person in people
             if person.kind is schema.PersonKind.OWNER
             for device in person.devices
+            if device.host is None
         }
         server_ids = set()
         for server in servers:
@@ -121,7 +122,7 @@ class NetworkSummary:
     def is_partitioned(self, person: schema.PersonInfo) -> bool:
         """Return whether any of a person's devices is behind a partition."""
         lost = {member.id for member in self.partitioned}
-        return any(device.id in lost for device in person.devices)
+        return any((device.host or device.id) in lost for device in person.devices)
 
     def describe_partition(self) -> str | None:
         """

@@ -206,5 +206,5 @@ def _describe_membership_changes(
 def _describe_new_member(member: schema.RoomMemberInfo, room: str) -> str:
     text = f"{member.nick} can now read {room}."
     if member.host is not None:
-        text += f" So can {member.host}, who runs the node that {member.nick} uses."
+        text += f" So can their host, {member.host}."
     return text

@@ -39,7 +39,7 @@ from gossipchat.chat.model.authority import Judge, changes_operators, is_action
 from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import Rename
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import is_still_valid
@@ -177,7 +177,7 @@ class SimulatedDisk:
         self.highest_order_key = max(self.highest_order_key, request.highest_order_key)
         if not request.is_local:
             arrivals = [each for each in arrivals if not is_action(each)]
-        elif not is_permanent(batches[-1].batch):
+        elif batches[-1].account == OWNER and not is_permanent(batches[-1].batch):
             self._last_written = FeedEnd.of(batches[-1].batch)
         shown, held = self._show_or_hold(arrivals, request)
         return Persisted(

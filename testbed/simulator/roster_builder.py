@@ -6,6 +6,7 @@ from typing import Self
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from gossipchat.identity.hosted import HostedKeys
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.changes import (
     sign_device_list,
@@ -46,6 +47,7 @@ class RosterBuilder:
         self.rng = Random(seed)
         self.owner = owner
         self.identities: dict[str, Ed25519PrivateKey] = {}
+        self.hosted: dict[str, HostedKeys] = {}
         self.proofs: dict[str, DeviceProof] = {}
         self.recovery_key = self._new_key()
         self.team = Team.from_recovery_key(public_key_of(self.recovery_key))
@@ -133,6 +135,50 @@ class RosterBuilder:
         )
         devices = [*view.people[self.person(to)].devices, self.proofs[name]]
         return self._list_devices(to, devices, view, tips=None)
+
+    def host(
+        self,
+        name: str,
+        *,
+        on: str,
+        to: str | None = None,
+        keys: HostedKeys | None = None,
+    ) -> RosterStatement:
+        """
+        Add a hosted device called ``name``, whose host is the device ``on``.
+
+        It belongs to the person whose primary device is ``to``, or else to a new person
+        whom the owner admits. The device gets new keys unless ``keys`` is given.
+        """
+        person = None if to is None else self.person(to)
+        keys = self.hosted[name] = keys or HostedKeys.generate(
+            person, self.rng.randbytes
+        )
+        host = self.device(on)
+        consent = keys.consent(self.team, host)
+        if to is None:
+            proof = self.proofs[name] = DeviceProof(keys.device, (), consent, host=host)
+            return self._grant(
+                None, name, TeamRank.MEMBER, [proof], view=None, handle=name
+            )
+        self.proofs[name] = endorse_device(
+            self.team,
+            self.identities[to],
+            self.proofs[to],
+            keys.device,
+            consent,
+            host=host,
+        )
+        view = self.roster
+        devices = [*view.people[keys.person].devices, self.proofs[name]]
+        return self._list_devices(to, devices, view, tips=None)
+
+    def hosted_on(self, name: str) -> list[HostedKeys]:
+        """Return the keys of the devices that a device hosts or has hosted."""
+        hosted = self.hosted.items()
+        return [
+            keys for each, keys in hosted if self.proofs[each].host == self.device(name)
+        ]
 
     def unlink(
         self,

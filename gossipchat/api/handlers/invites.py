@@ -17,6 +17,7 @@ from gossipchat.node.datadir.recovery_key import recovery_key_path
 from gossipchat.node.team.enrollment import Enrollment, InviteEffect
 from gossipchat.node.times import iso_time
 from gossipchat.team.inviter import IssuedInvite
+from gossipchat.team.join_code import JoinCode
 
 HANDLERS = Handlers()
 
@@ -46,6 +47,13 @@ async def _invite(
     invite, code = await caller.invite_services().invites.create(
         seconds=request.expires, is_for_device=request.device, creator=caller.session
     )
+    return describe_code(caller, invite, code)
+
+
+def describe_code(
+    caller: ClusterCaller, invite: IssuedInvite, code: JoinCode
+) -> schema.InviteCode:
+    """Describe a new invite to its creator."""
     text = code.format()
     return schema.InviteCode(
         id=invite.id.hex(),

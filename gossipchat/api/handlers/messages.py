@@ -332,7 +332,7 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
     return Listing(
         no_items,
         lambda change: _receipt_info(change.id, change.receipt),
-        watch=_OwnReceipts(caller.view, caller.node.member.key).watch,
+        watch=_OwnReceipts(caller.view, caller.device).watch,
         key=lambda change: change.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )

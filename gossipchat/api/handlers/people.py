@@ -7,19 +7,27 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
+from gossipchat.api.handlers.invites import describe_code
 from gossipchat.api.irc_settings import describe_irc_settings
 from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing, call_all
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.identity.person import Person, PersonChanged, PersonId
+from gossipchat.identity.person import Person, PersonChanged, PersonId, PersonKind
 from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.people.accounts import validate_password
+from gossipchat.node.team.host import WEB_UI_DISABLED, HostedLink
+from gossipchat.node.team.hosting import Hosting
 from gossipchat.node.times import iso_time
+from gossipchat.team.inviter import describe_computer
 
 HANDLERS = Handlers()
 
-WEB_UI_DISABLED = "the web UI is disabled; restart the node without --web none"
+COMPUTER_CODE_SECONDS = 24 * 3600
+"""
+Lifetime of the code that links a hosted person's computer, including its approval.
+"""
 
 _PersonUpdate = tuple[PersonId, str | None]
 """A person who has changed, and the reason that they gave for leaving, if any."""
@@ -34,6 +42,7 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
             id=key.hex(),
             name=people.node_name(key),
             is_primary=key == person.primary_device,
+            host=None if people.node_of(key) == key else people.node_of(key).hex(),
         )
         for key in person.devices
     )
@@ -46,6 +55,7 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
         role=person.role,
         conversation=DirectConversation.between(reader, person.id).id,
         devices=devices,
+        host=None if person.kind is PersonKind.BOT else people.host_nick(person),
         is_self=person.id == reader,
         is_muted=caller.view.is_person_muted(person.id),
         do_not_disturb=(
@@ -163,19 +173,31 @@ def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification
 
 @HANDLERS.register
 def _accounts(caller: Caller, request: schema.AccountsRequest) -> ItemStream:
-    return Listing(
-        caller.node.accounts.all, lambda person: _account_info(caller, person)
-    )
+    hosting = caller.node.hosting
+    people = caller.node.accounts.all if hosting is None else hosting.phone_only_people
+    return Listing(people, lambda person: _account_info(caller, person))
 
 
 @HANDLERS.register
 async def _add_account(
     caller: Caller, request: schema.AddAccountRequest
 ) -> schema.AccountInfo:
-    accounts = caller.node.accounts
-    person = await accounts.add(
-        request.account, request.password, request.name, creator=caller.session
-    )
+    node = caller.node
+    if node.hosting is None and request.server is None:
+        person = await node.accounts.add(
+            request.account, request.password, request.name, creator=caller.session
+        )
+        return _account_info(caller, person)
+    # Unlike an account, the person would not end with the session of a stolen phone.
+    caller.require_own_computer("add a person without a computer", "account add")
+    if request.password is not None and request.server is not None:
+        raise UsageError("a person on a server chooses their own password")
+    if request.password is not None:
+        validate_password(request.password)
+    hosting = _hosting(caller)
+    person = await hosting.add_person(request.account, request.name, request.server)
+    if request.password is not None:
+        await _set_password_of(caller, person.id, request.password)
     return _account_info(caller, person)
 
 
@@ -183,7 +205,12 @@ async def _add_account(
 async def _remove_account(
     caller: Caller, request: schema.RemoveAccountRequest
 ) -> schema.Done:
-    await caller.node.accounts.remove(_account(caller, request.account))
+    node = caller.node
+    person = node.people.get(_account(caller, request.account))
+    if node.hosting is not None and person.kind is PersonKind.OWNER:
+        await node.hosting.remove_person(person)
+    else:
+        await node.accounts.remove(person.id)
     return schema.Done()
 
 
@@ -191,11 +218,16 @@ async def _remove_account(
 async def _set_password(
     caller: Caller, request: schema.SetPasswordRequest
 ) -> schema.Done:
-    person = _account(caller, request.account)
-    await caller.node.accounts.set_password(
-        person, request.password, creator=caller.session
-    )
+    await _set_password_of(caller, _account(caller, request.account), request.password)
     return schema.Done()
+
+
+async def _set_password_of(caller: Caller, person: PersonId, password: str) -> None:
+    node = caller.node
+    if node.host and person != caller.person.id and node.people.hosted_device(person):
+        validate_password(password)
+        node.host.allow_admin_sign_in(person)
+    await node.accounts.set_password(person, password, creator=caller.session)
 
 
 def list_sessions(
@@ -237,16 +269,20 @@ async def revoke_session(
 
 
 @HANDLERS.register
-def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
+async def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
     person = _account(caller, request.account)
+    hosting = caller.node.hosting
+    if hosting is not None and person != caller.person.id:
+        if caller.node.people.hosted_device(person) is None:
+            caller.require_own_computer("create this link", "web --account NICK")
+        return _link_info(await hosting.sign_in_other(person, caller.session))
     url = caller.node.web_url
     if url is None:
         raise RefusedError(WEB_UI_DISABLED)
     secret = caller.node.accounts.create_sign_in_link(person, creator=caller.session)
-    link = f"{url}#{secret}"
     access = caller.node.web_access
     fingerprint = "" if access is None else access.fingerprint
-    return schema.SignInLink(url=link, qr=qr_rows(link), fingerprint=fingerprint)
+    return _link_info(HostedLink(f"{url}#{secret}", fingerprint))
 
 
 @HANDLERS.register
@@ -281,6 +317,97 @@ async def irc_settings(
     return describe_irc_settings(caller.node, caller.person, password)
 
 
+# --- Hosted devices -------------------------------------------------------------------
+
+
+@HANDLERS.register
+async def _phone(caller: Caller, request: schema.PhoneRequest) -> schema.PhoneLink:
+    caller.require_own_computer("sign in at a server", "phone")
+    hosting = _hosting(caller)
+    host, link = await hosting.sign_in_phone(request.server, has_agreed=request.agree)
+    return schema.PhoneLink(
+        link=_link_info(link),
+        host=caller.node.people.node_name(host),
+        has_history=link.has_history,
+    )
+
+
+@HANDLERS.register
+async def _end_hosting(
+    caller: Caller, request: schema.EndHostingRequest
+) -> schema.HostingEnded:
+    confirmed = await _hosting(caller).end(request.server)
+    name_of = caller.node.people.node_name
+    return schema.HostingEnded(
+        hosts=tuple(map(name_of, confirmed)),
+        unconfirmed=tuple(name_of(host) for host in confirmed if not confirmed[host]),
+    )
+
+
+@HANDLERS.register
+async def _sign_out_hosted(
+    caller: Caller, request: schema.SignOutHostedRequest
+) -> schema.Done:
+    await _hosting(caller).sign_out(_account(caller, request.account))
+    return schema.Done()
+
+
+@HANDLERS.register
+async def _link_computer(
+    caller: Caller, request: schema.LinkComputerRequest
+) -> schema.InviteCode:
+    person = caller.person.id
+    if caller.node.people.hosted_device(person) is None:
+        raise RefusedError(
+            "this is only for hosted people; on your own computer, run `gossipchat"
+            " invite --device`"
+        )
+    invite, code = await caller.node.invites.create(
+        seconds=COMPUTER_CODE_SECONDS,
+        is_for_device=True,
+        creator=caller.session,
+        person=person,
+    )
+    return describe_code(caller, invite, code)
+
+
+@HANDLERS.register
+async def _approve_computer(
+    caller: Caller, request: schema.ApproveComputerRequest
+) -> schema.WaitingComputer:
+    caller.require_own_computer("approve a computer", "account approve")
+    hosting = _hosting(caller)
+    person = caller.resolve_person(request.account)
+    proof = await hosting.waiting_computer(person.id)
+    if request.device not in (None, proof.device.hex()):
+        raise RefusedError(f"another computer of {person.nick} is waiting now")
+    if request.device is not None:
+        await hosting.approve_computer(proof)
+    return schema.WaitingComputer(
+        nick=person.nick,
+        device=proof.device.hex(),
+        check=describe_computer(proof.device),
+    )
+
+
+def _hosting(caller: Caller) -> Hosting:
+    if caller.node.hosting is None:
+        raise RefusedError(
+            "only a team has servers and hosted devices; to use this node from a phone,"
+            ' choose "Sign in on a phone" in `gossipchat web`'
+        )
+    return caller.node.hosting
+
+
+def _link_info(link: HostedLink) -> schema.SignInLink:
+    return schema.SignInLink(
+        url=link.url, qr=qr_rows(link.url), fingerprint=link.fingerprint
+    )
+
+
+# --- Helpers --------------------------------------------------------------------------
+
+
 def _account(caller: Caller, name: str | None) -> PersonId:
     """
     Return the ID of the named person, or the caller's ID if ``name`` is None.
@@ -297,7 +424,10 @@ def _account(caller: Caller, name: str | None) -> PersonId:
 
 
 def _account_info(caller: Caller, person: Person) -> schema.AccountInfo:
+    people = caller.node.people
+    is_local = people.uses_this_node(person.id)
     return schema.AccountInfo(
+        server=None if is_local else people.node_name(person.devices[0]),
         id=person.id,
         nick=person.nick,
         name=person.name,

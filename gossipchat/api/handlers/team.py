@@ -93,12 +93,7 @@ def _servers(caller: Caller, request: schema.ServersRequest) -> ItemStream:
 async def _add_server(
     caller: Caller, request: schema.AddServerRequest
 ) -> schema.ServerInfo:
-    if caller.is_remote:
-        # The server would outlast the session of a stolen phone.
-        raise RefusedError(
-            "you can add a server only from the computer that runs gossipchat; use the"
-            " web UI there, or run `gossipchat server add`"
-        )
+    caller.require_own_computer("add a server", "server add")
     id = await add_server(caller.member, request.code)
     return _server_info(caller, caller.node.servers.find(id))
 
@@ -227,8 +222,8 @@ def _roster_person(caller: Caller, reference: str) -> Person:
         raise RefusedError(f"{person.nick} is not in the team")
     host = caller.node.people.node_name(person.devices[0])
     raise RefusedError(
-        f"{person.nick} has only an account on {host}, and no device or role; to remove"
-        f" the account, run `gossipchat account remove {person.nick}` on that computer"
+        f"{person.nick} is a bot or guest of {host}, with no device or role; to remove"
+        f" a bot, run `gossipchat account remove {person.nick}` on that computer"
     )
 
 

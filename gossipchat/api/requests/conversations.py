@@ -48,8 +48,8 @@ class RoomMemberInfo(Result, frozen=True, kw_only=True):
     joined: bool
     """False if the person has not accepted the invitation yet."""
     host: str | None = None
-    """If the person signs in to someone else's node, the nick of whoever runs that
-    node. The host can read the room too."""
+    """If the person signs in to someone else's node, the nick of whoever runs it, or
+    ``the server NAME``. The host can read the room too."""
 
 
 class MembershipState(StrEnum):

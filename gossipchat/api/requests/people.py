@@ -15,13 +15,19 @@ from gossipchat.identity.person import PersonId, PersonKind, Role
 
 
 class DeviceInfo(Result, frozen=True, kw_only=True):
-    """A node that a person uses."""
+    """A node that a person uses, or a device that another node hosts for them."""
 
     id: str
     name: str | None
     """The node's last known member name, or else the start of its ID."""
     is_primary: bool = False
     """Whether the device signs its person's changes to the team's roster."""
+    host: str | None = None
+    """For a hosted device, the ID of its host, whose name it has."""
+
+    def describe(self) -> str:
+        """Return the device's name, and say if it is hosted."""
+        return (self.name or self.id[:8]) + (" (hosted)" if self.host else "")
 
 
 class PersonInfo(Result, frozen=True, kw_only=True):
@@ -41,6 +47,9 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     conversation: ConversationId
     """The reader's direct conversation with the person."""
     devices: tuple[DeviceInfo, ...] = ()
+    host: str | None = None
+    """If the person signs in to someone else's node, the nick of whoever runs it, or
+    ``the server NAME``. The host can read, write and delete as the person."""
     is_self: bool = False
     is_muted: bool = False
     do_not_disturb: DoNotDisturbInfo | None = None
@@ -65,7 +74,7 @@ class PersonInfo(Result, frozen=True, kw_only=True):
         """List the devices by name, and mark the primary one if there are several."""
         has_several = len(self.devices) > 1
         return ", ".join(
-            (device.name or device.id[:8])
+            device.describe()
             + (" (primary)" if device.is_primary and has_several else "")
             for device in self.devices
         )
@@ -80,12 +89,54 @@ class Verification(Result, frozen=True, kw_only=True):
 
 
 class AccountInfo(Result, frozen=True, kw_only=True):
-    """A person who signs in to this node."""
+    """
+    A person who has no computer of their own, and signs in to someone else's node.
+    """
 
     id: PersonId
     nick: str
     name: str = ""
     has_password: bool = False
+    server: str | None = None
+    """The name of the node that hosts the person, unless it is this one."""
+
+
+class SignInLink(Result, frozen=True, kw_only=True):
+    """A link that signs one browser in to the web UI."""
+
+    url: str
+    qr: tuple[str, ...] = ()
+    """The URL as the rows of a QR code, in which ``1`` is a dark module."""
+    fingerprint: str = ""
+    """The SHA-256 hash of the certificate, if the node itself serves HTTPS."""
+
+
+class PhoneLink(Result, frozen=True, kw_only=True):
+    """A link that signs a browser in to your hosted device."""
+
+    link: SignInLink
+    host: str
+    has_history: bool
+    """Whether the host has the keys of your earlier messages. If not, this computer has
+    to stay online for a while."""
+
+
+class HostingEnded(Result, frozen=True, kw_only=True):
+    """The result of removing your hosted devices."""
+
+    hosts: tuple[str, ...]
+    unconfirmed: tuple[str, ...] = ()
+    """The hosts that have not confirmed that they have erased the keys. A host does so
+    when it learns of the removal."""
+
+
+class WaitingComputer(Result, frozen=True, kw_only=True):
+    """A computer that a person who has none wants to link."""
+
+    nick: str
+    device: str
+    check: str
+    """The start of ``device``, as the computer shows it while it waits."""
 
 
 class SessionInfo(Result, frozen=True, kw_only=True):
@@ -104,16 +155,6 @@ class SessionInfo(Result, frozen=True, kw_only=True):
     """Whether the session no longer works, because it was not used for 90 days."""
     is_current: bool = False
     """Whether this is the session of the connection that asked."""
-
-
-class SignInLink(Result, frozen=True, kw_only=True):
-    """A link that signs one browser in to the web UI."""
-
-    url: str
-    qr: tuple[str, ...] = ()
-    """The URL as the rows of a QR code, in which ``1`` is a dark module."""
-    fingerprint: str = ""
-    """The SHA-256 hash of the certificate, if the node itself serves HTTPS."""
 
 
 class WebAccessInfo(Result, frozen=True, kw_only=True):
@@ -219,7 +260,7 @@ class VerifyRequest(
 class AccountsRequest(
     StreamRequest[AccountInfo], frozen=True, kw_only=True, tag="accounts"
 ):
-    """List the accounts on this node."""
+    """List the accounts on this node, or in a team the people without a computer."""
 
     access = Access.OWNER
 
@@ -229,6 +270,8 @@ class AddAccountRequest(
 ):
     """
     Create an account. An account without a password signs in with a one-time link.
+
+    In a team, an admin adds a person whose only device is hosted instead.
     """
 
     access = Access.OWNER
@@ -237,12 +280,14 @@ class AddAccountRequest(
     """The handle."""
     password: str | None = None
     name: str = ""
+    server: str | None = None
+    """The server that is to host the person, instead of this node."""
 
 
 class RemoveAccountRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="remove_account"
 ):
-    """Remove an account and end its sessions."""
+    """Remove an account or a bot, or a team's person who has no computer."""
 
     access = Access.OWNER
 
@@ -290,12 +335,66 @@ class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="lin
     """
     Create a one-time link that signs you in to the web UI.
 
-    The node's owner can also create a link for any account.
+    The node's owner can also create a link for any account. In a team, they and the
+    admins can create one for a person who has never had a computer. Every such link
+    after the first is announced to the team like a moved nick.
     """
 
     access = Access.SIGNED_IN
 
     account: PersonRef | None = None
+
+
+class PhoneRequest(SingleRequest[PhoneLink], frozen=True, kw_only=True, tag="phone"):
+    """
+    Create a one-time link that signs you in at a server, which hosts a device for you.
+
+    If you have no device there yet, the request needs ``agree``. Without it, the error
+    ``confirmation_needed`` says what you would agree to. A session on another device
+    cannot send this request.
+    """
+
+    access = Access.OWNER
+
+    server: str | None = None
+    """The default is your current host, or else the team's only online server."""
+    agree: bool = False
+
+
+class EndHostingRequest(
+    SingleRequest[HostingEnded], frozen=True, kw_only=True, tag="end_hosting"
+):
+    """Remove your hosted devices, whose hosts then erase their keys."""
+
+    access = Access.OWNER
+
+    server: str | None = None
+    """The default is every host."""
+
+
+class SignOutHostedRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="sign_out_hosted"
+):
+    """Sign out all sessions of your hosted devices. An admin can do this for anyone."""
+
+    access = Access.OWNER
+
+    account: PersonRef | None = None
+
+
+class ApproveComputerRequest(
+    SingleRequest[WaitingComputer], frozen=True, kw_only=True, tag="approve_computer"
+):
+    """
+    As an admin, make a waiting computer the primary device of a person who has none.
+
+    Without ``device``, this only returns the computer.
+    """
+
+    access = Access.OWNER
+
+    account: PersonRef
+    device: str | None = None
 
 
 class WebAccessRequest(

@@ -252,6 +252,18 @@ class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"
     follow: bool = False
 
 
+class LinkComputerRequest(
+    SingleRequest[InviteCode], frozen=True, kw_only=True, tag="link_computer"
+):
+    """
+    As a hosted person without a computer, create a code with which one asks to join.
+
+    The computer then waits for ``approve_computer``. The code replaces any earlier one.
+    """
+
+    access = Access.SIGNED_IN
+
+
 class InvitesRequest(
     StreamRequest[InviteInfo], frozen=True, kw_only=True, tag="invites"
 ):

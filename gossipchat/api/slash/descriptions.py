@@ -166,5 +166,5 @@ def _describe_member(member: schema.RoomMemberInfo) -> str:
     if not member.joined:
         details.append("invited")
     if member.host is not None:
-        details.append(f"on {member.host}'s node")
+        details.append(f"hosted by {member.host}")
     return ", ".join(details)

@@ -94,18 +94,20 @@ class Envelope(Struct, frozen=True):
         """Return those of the given devices that are listed as readers."""
         return frozenset(filter(self.is_for, devices))
 
-    def for_reader(self, reader: AuthorKey, listed: Iterable[bytes]) -> Envelope:
+    def for_readers(
+        self, readers: Iterable[AuthorKey], listed: Iterable[bytes]
+    ) -> Envelope:
         """
-        Return a copy without the sealed secrets that ``reader`` cannot use.
+        Return a copy without the sealed secrets that ``readers`` cannot use.
 
         Args:
-            reader: This node's key.
+            readers: The keys of this node's devices.
             listed: The keys or fingerprints of the other devices that stay listed as
                 readers, if they are readers.
         """
         others = sorted(map(_fingerprint, listed))
         sealed = {other: b"" for other in others if other in self.sealed}
-        if self.is_for(reader):
+        for reader in filter(self.is_for, readers):
             sealed[_fingerprint(reader)] = self.sealed[_fingerprint(reader)]
         return replace(self, sealed=sealed)
 
@@ -227,10 +229,6 @@ class NodeCipher:
         padded = _padded(note, pad)
         box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, padded, associated_data)
         return key, Envelope(sealed=sealed, sum=sha256(key).digest(), box=box)
-
-    def can_open(self, envelope: Envelope) -> bool:
-        """Return whether an envelope is addressed to this node."""
-        return envelope.is_for(self.local_key)
 
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope

@@ -29,7 +29,8 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.effects import RosterChanged
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.hosted import HostedKeys
+from gossipchat.identity.person import OWNER, AccountId, PersonId
 from gossipchat.identity.roster.admins import Admins
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
@@ -72,8 +73,9 @@ class PrivateRoomChanged(Struct, frozen=True):
 
 
 class PreferencesChanged(Struct, frozen=True):
-    """A notification that the owner's read sets or devices have changed."""
+    """A notification that a local person's read sets or devices have changed."""
 
+    person: PersonId
     pages: tuple[ReadPage, ...] | None = None
     """The pages that have been merged on disk, or None if the devices changed."""
     is_from_other_device: bool = False
@@ -81,13 +83,14 @@ class PreferencesChanged(Struct, frozen=True):
 
 class ChoicesShared(Struct, frozen=True):
     """
-    A notification of the choices in log entries that the owner's devices have written.
+    A notification of the choices in log entries that a local person's devices wrote.
 
     The store does not save choices. For a remote entry, this therefore comes before the
     ``Persist``: if the node crashes before it has saved them, it fetches the entry
     again.
     """
 
+    person: PersonId
     items: tuple[HeldItem, ...]
 
 
@@ -97,6 +100,12 @@ class EntriesDiscarded(Struct, frozen=True, kw_only=True):
     device: AuthorKey
     valid: ValidRanges
     """The device's entries that remain valid."""
+
+
+class HostedDeviceErased(Struct, frozen=True):
+    """A notification that the database has nothing left of a removed hosted device."""
+
+    device: AuthorKey
 
 
 class MessagesDiscarded(Struct, frozen=True):
@@ -204,7 +213,9 @@ class StoredBatch(Struct, frozen=True):
     broadcasts: tuple[Broadcast, ...] = ()
     """The store ignores these, because a broadcast is delivered only on arrival."""
     shared: tuple[HeldItem, ...] = ()
-    """The keys and preferences that the batch shares among the owner's devices."""
+    """The keys and preferences that the batch shares among its author's devices."""
+    account: AccountId = OWNER
+    """If the author's person has a hosted device on this node, its account."""
     room_keys: tuple[SharedRoomKeys, ...] = ()
     """The earlier keys of private rooms that the batch sends to this node."""
     may_erase: frozenset[AuthorKey] | None = None
@@ -323,8 +334,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     room_source: RoomSource = field(default_factory=RoomSource)
     rooms_checked: RoomsChecked = RoomsChecked()
     room_names: tuple[RememberRoom, ...] = ()
-    shared: tuple[HeldItem, ...] = ()
-    """The deletion secrets and completion markers of the owner's devices."""
+    shared: Mapping[AccountId, Sequence[HeldItem]] = field(default_factory=dict)
+    """The deletion secrets and completion markers that each local device has."""
     has_due_room_messages: bool = False
     """Whether stored messages are waiting for a ``Reread``."""
     has_due_actions: bool = False
@@ -361,8 +372,9 @@ class SendRequest(Struct, frozen=True):
 
 
 class SharePreferences(Struct, frozen=True):
-    """A request to send changed preferences to the owner's other devices."""
+    """A request to send changed preferences to a local person's other devices."""
 
+    person: PersonId
     pages: Sequence[ReadPage] = ()
     """What is still unshared. These replace any earlier pages that are not sent yet."""
     choices: tuple[SharedItem, ...] = ()
@@ -370,6 +382,12 @@ class SharePreferences(Struct, frozen=True):
     """Whether more pages will follow, as after a link, so that none should wait."""
     drops_queued_pages: bool = False
     """Whether to abandon the earlier pages that have not been sent yet."""
+
+
+class AddHostedDevice(Struct, frozen=True):
+    """New keys, already on disk, for a person who has no device on this node."""
+
+    keys: HostedKeys
 
 
 class LocalTyping(Struct, frozen=True):
@@ -570,11 +588,12 @@ class RoomKeysFound(Struct, frozen=True, kw_only=True):
 
 class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
     """
-    The direct message keys that the owner's other devices lack, as found by the store.
+    The direct message keys that a person's other devices lack, as found by the store.
 
     This is the response to ``FindUnsharedKeys``.
     """
 
+    account: AccountId = OWNER
     devices: frozenset[AuthorKey] = frozenset()
     items: tuple[SharedItem, ...] = ()
     resume_after: int = 0
@@ -598,6 +617,13 @@ class MessagesOpened(Struct, frozen=True, kw_only=True):
     failed: bool = False
 
 
+class PrivateDataErased(Struct, frozen=True, kw_only=True):
+    """The response to ``ErasePrivateData``."""
+
+    has_more: bool = False
+    failed: bool = False
+
+
 StoreResponse = (
     Revealed
     | RemovalApplied
@@ -606,6 +632,7 @@ StoreResponse = (
     | RoomKeysFound
     | UnsharedKeysFound
     | MessagesOpened
+    | PrivateDataErased
 )
 """The responses to a ``StoreRequest``."""
 
@@ -619,6 +646,7 @@ _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = (
     _FromUsers
     | SharePreferences
+    | AddHostedDevice
     | effects.ValidEntriesChanged
     | _FromNode
     | _FromStore
@@ -724,14 +752,17 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
 
     id: bytes
     """The name under which the store saves the progress of the transfer."""
+    sender: AuthorKey
+    """The local device that sends the keys. It sends only those that it was given
+    itself, and not those that the node has for other people."""
     devices: frozenset[AuthorKey]
     readers: frozenset[AuthorKey]
-    """The devices for which the keys are encrypted. If this node is one of them, it
-    stores which devices have been sent each key."""
+    """The devices for which the keys are encrypted. If a local device is one of them,
+    the node stores which devices have been sent each key."""
     since: int = 0
     """The order key of the earliest key that the person may have."""
     invitation: tuple[bytes, ...] | None = None
-    """The invitation's tags, or None for the owner's devices."""
+    """The invitation's tags, or None for the sender's own person."""
     snapshots: frozenset[bytes] = frozenset()
     """The hashes of the snapshots' keys that the person may have."""
 
@@ -763,7 +794,7 @@ class FindRoomKeys(Struct, frozen=True, kw_only=True):
     """The ``resume_after`` of the previous response, once its keys have been sent. The
     store persists this position, and resumes from it if a request passes None."""
     unwrap: Callable[[AuthorKey, RoomKey], bytes]
-    """See ``Reread.unwrap``."""
+    """Like ``Reread.unwrap``, but only with the key of the recipient's ``sender``."""
 
 
 class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
@@ -775,6 +806,8 @@ class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
     """
 
     person: PersonId
+    account: AccountId
+    """The account of the person's local device."""
     devices: frozenset[AuthorKey]
     after: int | None
     """The arrival number of the last message whose key has been sent to the devices.
@@ -795,6 +828,25 @@ class OpenMessages(Struct, frozen=True, kw_only=True):
     read: Callable[[Batch, int, bytes], ChatMessage | None]
     """Decrypts the entry with a sequence number in a batch, given its key."""
     wall_ms: int
+
+
+class ErasePrivateData(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to delete the keys and plaintext that it had for one hosted device.
+
+    The encrypted entries stay, as on any other node. Each request deletes a limited
+    number of messages. The store responds with ``PrivateDataErased``.
+    """
+
+    person: PersonId
+    account: AccountId
+    device: AuthorKey
+    remaining: tuple[AuthorKey, ...]
+    """The other local devices."""
+    people: frozenset[PersonId]
+    """The people who still use this node."""
+    rooms: Mapping[RoomName, bytes]
+    """The IDs of the private rooms that a local person may still read, by name."""
 
 
 class RememberRoom(Struct, frozen=True):
@@ -837,6 +889,7 @@ StoreRequest = (
     | FindRoomKeys
     | FindUnsharedKeys
     | OpenMessages
+    | ErasePrivateData
 )
 """The requests for one step of background work. See ``Store.execute``."""
 
@@ -846,13 +899,15 @@ _RESPONSE_TYPES: dict[type[StoreRequest], type[StoreResponse]] = {
     JudgeActions: ActionsJudged,
     Reread: RereadDone,
     FindRoomKeys: RoomKeysFound,
-    FindUnsharedKeys: UnsharedKeysFound,
     OpenMessages: MessagesOpened,
+    ErasePrivateData: PrivateDataErased,
 }
 
 
 def failure_of(request: StoreRequest) -> StoreResponse:
     """Return the response which says that the store could not carry out a request."""
+    if isinstance(request, FindUnsharedKeys):
+        return UnsharedKeysFound(account=request.account, failed=True)
     return _RESPONSE_TYPES[type(request)](failed=True)
 
 

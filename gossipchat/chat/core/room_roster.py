@@ -375,7 +375,7 @@ class RoomRoster:
         roster: The last value that ``evaluate_room`` yields for the statements.
         statements: The valid statements by ID, in order of arrival.
         people: Supplies the devices.
-        local_key: The key of this node.
+        local_key: The key of this node. Its hosted devices count as local too.
         with_lapsed: The members as computed with the statements of devices since
             removed from the team, or None if there are no such statements.
         with_discarded: Likewise, but also with the grants from devices that their own
@@ -424,13 +424,19 @@ class RoomRoster:
         self._find_members()
         self._admins = admins_of(roster)
 
-        local = (with_lapsed or self)._grants_for(local_key)
+        ever_local = (with_lapsed or self)._grants_for(local_key)
+        local = [
+            item
+            for item in ever_local
+            if people.hosted_device(item.person)
+            or local_key in item.all_devices(people)
+        ]
         # A grant that is still valid takes precedence over a lapsed one.
         self.local_grants = {
             item.person: self.members.get(item.person, item)
             for item in sorted(local, key=lambda item: item.id in statements)
         }
-        self._earliest_starts = _earliest_starts(local)
+        self._earliest_starts = _earliest_starts(ever_local)
         self.local_invitations_with_history = self._invitations_with_history(local_key)
         self.audience = self._hash_audience(with_lapsed or self)
 
@@ -483,13 +489,15 @@ class RoomRoster:
         """
         Return whether a local person may read the room.
 
-        Every member may read the room. The node's owner also keeps the history after
-        leaving or being removed, unless someone else on this node has been in the room.
-        The node may then have decrypted messages that were not meant for the owner.
+        Every member may read the room. A person with a local device also keeps the
+        history after leaving or being removed, unless someone else on this node has
+        been in the room. The node may then have decrypted messages for that other
+        person.
         """
         if person in self.members:
             return True
-        return person == self._people.owner and self.local_grants.keys() == {person}
+        is_alone = self._earliest_starts.keys() == {person}
+        return is_alone and self._people.has_local_device(person)
 
     def history_start(self, person: PersonId) -> int:
         """
@@ -583,17 +591,22 @@ class RoomRoster:
                 self.members[person] = grant
                 self.readers.update(devices)
 
-    def _grants_for(self, device: AuthorKey) -> list[RoomStatement]:
-        """Return the grants of roles to the people on a device, oldest first."""
+    def _grants_for(self, node: AuthorKey) -> list[RoomStatement]:
+        """Return the grants to the people who use or used a node, oldest first."""
         signers = self.roster.team.signers or {}
+        people = {
+            person
+            for person, devices in signers.items()
+            if node in map(self._people.node_of, devices)
+        }
         grants = [
             item
             for item in self.statements.values()
-            if item.gives_role and device in signers.get(item.person, ())
+            if item.gives_role and item.person in people
         ]
         return sorted(grants, key=lambda item: (item.terms.order_key, item.id))
 
-    def _invitations_with_history(self, signer: AuthorKey) -> list[RoomStatement]:
+    def _invitations_with_history(self, node: AuthorKey) -> list[RoomStatement]:
         invitations = (
             self.statements.get(grant.invitation, grant)
             for grant in self.members.values()
@@ -602,7 +615,7 @@ class RoomRoster:
             item
             for item in invitations
             if item.terms.shares_history
-            and item.signed.signer == signer
+            and self._people.node_of(item.signed.signer) == node
             and item.person in self.members
             and self._is_current(self._authority_of(item))
         ]

@@ -22,6 +22,7 @@ from msgspec import Meta, Raw, Struct, msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.core.encryption import KEY_BYTES, Envelope, NodeCipher, RoomId
+from gossipchat.chat.core.local_devices import LocalDevices
 from gossipchat.chat.model.entries import (
     Bytes32,
     EntryDraft,
@@ -201,7 +202,7 @@ class _Note(Struct, frozen=True):
 
 
 def message_key_item(signed_id: EntryId, key: bytes) -> SharedItem:
-    """Wrap a direct message's key for sharing with the owner's other devices."""
+    """Wrap a direct message's key for sharing with the person's other devices."""
     name = message_key_name(signed_id, sha256(key).digest())
     return SharedItem(ItemKind.MESSAGE_KEY, name, key)
 
@@ -237,17 +238,17 @@ def page_in(item: SharedItem) -> ReadPage | None:
 
 
 def write_handover(
-    people: People, cipher: NodeCipher, items: Sequence[SharedItem]
+    people: People, person: PersonId, cipher: NodeCipher, items: Sequence[SharedItem]
 ) -> EntryDraft:
     """
-    Build a log entry that shares keys and preferences among the owner's devices.
+    Build a log entry that shares keys and preferences among the person's devices.
 
-    The entry is encrypted for all of the owner's current devices, including this one.
+    The entry is encrypted for all of the person's current devices, including this one.
     """
     note = _Note(items=[Raw(msgpack.encode(item)) for item in items])
     _, envelope = cipher.make_envelope(
-        _context(people),
-        to=people.encryption_keys_of(people.owner),
+        _context(people, person),
+        to=people.encryption_keys_of(person),
         note=msgpack.encode(note),
         pad=_PADDING,
     )
@@ -255,48 +256,57 @@ def write_handover(
 
 
 def read_handover(
-    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry, ceiling: int
+    people: People,
+    person: PersonId,
+    cipher: NodeCipher,
+    author: AuthorKey,
+    entry: Entry,
+    ceiling: int,
 ) -> list[HeldItem]:
     """
-    Decrypt the keys and preferences that one of the owner's devices shared.
+    Decrypt the keys and preferences that one of the person's devices shared.
 
     Invalid items are skipped. The list is empty if the entry is from someone else's
-    device, or was not encrypted for this node. ``ceiling`` is ``OrderClock.ceiling``.
+    device, or was not encrypted for the device of ``cipher``. ``ceiling`` is
+    ``OrderClock.ceiling``.
     """
     if people.roster is None or entry.is_erasable:
         return []
-    current = people.devices_of(people.owner)
-    if author not in current and author not in people.former_devices_of(people.owner):
+    current = people.devices_of(person)
+    if author not in current and author not in people.former_devices_of(person):
         return []
     envelope = try_decode(entry.body, Envelope)
     if envelope is None:
         return []
-    _, plaintext = cipher.open_envelope(_context(people), author, envelope)
+    _, plaintext = cipher.open_envelope(_context(people, person), author, envelope)
     items = decode_items(plaintext)
     if author not in current:
         # A replaced laptop's keys are still needed, and a wrong key decrypts nothing.
         # Its preferences, however, may be a thief's.
         items = [item for item in items if item.kind not in PREFERENCES]
-    holders = envelope.readers_among(current)
+    holders = envelope.readers_among([*current, cipher.local_key])
     return [
         HeldItem(item, holders)
         for item in items
         if _is_valid(item, ceiling)
         and (
-            item.kind is not ItemKind.READ_POSITION
-            or _is_own_page(item, people.owner, entry)
+            item.kind is not ItemKind.READ_POSITION or _is_own_page(item, person, entry)
         )
     ]
 
 
 def read_preferences(
-    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry
+    people: People,
+    person: PersonId,
+    cipher: NodeCipher,
+    author: AuthorKey,
+    entry: Entry,
 ) -> list[SharedItem]:
     """Decrypt the preferences in a handover, whether or not they are valid."""
     envelope = try_decode(entry.body, Envelope)
     if envelope is None:
         return []
-    _, plaintext = cipher.open_envelope(_context(people), author, envelope)
+    _, plaintext = cipher.open_envelope(_context(people, person), author, envelope)
     return [item for item in decode_items(plaintext) if item.kind in PREFERENCES]
 
 
@@ -321,7 +331,7 @@ def write_room_keys(
 
 
 def read_room_keys(
-    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry
+    people: People, devices: LocalDevices, author: AuthorKey, entry: Entry
 ) -> list[SharedRoomKeys]:
     """
     Decrypt the room keys in an entry. The list is empty if they are not for this node.
@@ -332,18 +342,23 @@ def read_room_keys(
     envelope = try_decode(entry.body, Envelope)
     if envelope is None or entry.is_erasable:
         return []
-    _, plaintext = cipher.open_envelope(_ROOM_HISTORY_CONTEXT, author, envelope)
+    _, plaintext = devices.open_envelope(_ROOM_HISTORY_CONTEXT, author, envelope)
     shared = try_decode(plaintext, SharedRoomKeys)
     if shared is None:
         return []
-    holders = envelope.readers_among(people.devices_of(people.owner))
+    holders = envelope.readers_among(
+        key
+        for local in devices
+        if envelope.is_for(local.key)
+        for key in (local.key, *people.devices_of(local.person))
+    )
     return [SharedRoomKeys(room=shared.room, keys=shared.keys, holders=holders)]
 
 
-def _context(people: People) -> bytes:
+def _context(people: People, person: PersonId) -> bytes:
     roster = people.roster
     team = b"" if roster is None else roster.team.id
-    return _CONTEXT + team + people.owner.encode()
+    return _CONTEXT + team + person.encode()
 
 
 def _is_own_page(item: SharedItem, person: PersonId, entry: Entry) -> bool:

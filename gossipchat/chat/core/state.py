@@ -6,13 +6,15 @@ from typing import NamedTuple, Protocol
 
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.discarded import DiscardedEntries
+from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.chat.core.events import Effect, StoredChat
+from gossipchat.chat.core.local_devices import LocalDevice, LocalDevices
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.people import People
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import OrderClock
@@ -87,6 +89,7 @@ class ChatState:
         config: The chat settings.
         stored: The state that was loaded from disk.
         log: The view of the replicated log.
+        cipher: The cipher of this node's own device.
         roster: The team's roster, or None outside a team.
         person: In a team, the person whom this device belongs to.
         encryption_key: This device's public encryption key.
@@ -100,6 +103,7 @@ class ChatState:
         stored: StoredChat,
         log: LogView,
         *,
+        cipher: NodeCipher,
         roster: TeamRoster | None = None,
         person: PersonId | None = None,
         encryption_key: SignedEncryptionKey | None = None,
@@ -125,6 +129,10 @@ class ChatState:
             person=person,
             encryption_key=encryption_key,
         )
+        own = LocalDevice(
+            person=self.people.owner, account=OWNER, author=author, cipher=cipher
+        )
+        self.devices = LocalDevices(own, self.people)
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from gossipchat.chat.core.decoding import formatting_of
 from gossipchat.chat.core.deletions import check_target
-from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.chat.core.events import (
     BroadcastRequest,
     JoinRoomRequest,
@@ -40,8 +39,8 @@ from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.model.validation import validate_body, validate_token_and_tags
 from gossipchat.chat.private_rooms.room_actions import Step, changes_members
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.identity.person import Person, PersonId, PersonKind
-from gossipchat.types import room_name
+from gossipchat.identity.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.types import AuthorKey, room_name
 
 
 class _Pending(Struct, frozen=True, kw_only=True):
@@ -53,6 +52,8 @@ class _Pending(Struct, frozen=True, kw_only=True):
     """The size in bytes of the encoded body, if it is known yet."""
     formatting: Spans | None = None
     """The parsed text of a message. Parsing it on arrival keeps signing fast."""
+    device: AuthorKey | None = None
+    """The local device that signs the item. None stands for the node's own."""
 
 
 class ReadyEntry(_Pending, frozen=True, kw_only=True):
@@ -92,10 +93,10 @@ Pending = ReadyEntry | UnencryptedMessage | UnplannedChange | KeylessJoin
 class Drafter:
     """Turn requests into items for the signing queue. This changes no state."""
 
-    def __init__(self, state: ChatState, cipher: NodeCipher) -> None:
+    def __init__(self, state: ChatState) -> None:
         self._people = state.people
         self._max_text_bytes = state.config.max_text_bytes
-        self._cipher = cipher
+        self._devices = state.devices
 
     def prepare(self, request: WriteRequest) -> Pending:
         """
@@ -108,14 +109,19 @@ class Drafter:
         if isinstance(request, SendRequest):
             valid = self._validate(request)
             pending = self._prepare_message(valid)
-            return replace(pending, formatting=formatting_of(valid.body))
+            device = self._devices.writer_for(request.sender).key
+            return replace(pending, formatting=formatting_of(valid.body), device=device)
         if isinstance(request, BroadcastRequest):
             return self._prepare_broadcast(request)
         if isinstance(request, RevokeRequest):
             body = msgpack.encode(Revocation(ids=request.ids))
             entry = ready_entry(EntryDraft(EntryKind.REVOCATION, body))
             return replace(entry, request_id=request.request_id)
-        return UnplannedChange(request_id=request.request_id, request=request)
+        return UnplannedChange(
+            request_id=request.request_id,
+            device=self._devices.writer_for(request.sender).key,
+            request=request,
+        )
 
     def prepare_step(self, step: Step) -> Pending:
         """
@@ -173,7 +179,7 @@ class Drafter:
         if not isinstance(request.body, Redaction):
             self._require_available(recipient)
             self._people.require_trusted(recipient.id, request.sender)
-        body = self._cipher.encrypt(
+        body = self._devices.writer_for(request.sender).cipher.encrypt(
             self._encode_payload(request, to=recipient.id),
             readers=self._people.encryption_keys_of(request.sender, recipient.id),
         )
@@ -209,9 +215,10 @@ class Drafter:
         if account is None:
             nick = self._people.get(request.sender).nick
             raise RefusedError(f"{nick} has no account on this node")
+        is_hosted = self._people.hosted_device(request.sender) is not None
         payload = MessagePayload(
-            account=account,
-            person=self._people.linked_to,
+            account=OWNER if is_hosted else account,
+            person=request.sender if is_hosted else self._people.linked_to,
             body=request.body,
             room=room,
             to=to,

@@ -38,6 +38,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
+from gossipchat.identity.person import OWNER, AccountId
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -95,6 +96,7 @@ class _PartialBatch(Struct):
     messages: list[ChatMessage] = field(default_factory=list)
     broadcasts: list[Broadcast] = field(default_factory=list)
     shared: list[HeldItem] = field(default_factory=list)
+    account: AccountId = OWNER
     room_keys: list[SharedRoomKeys] = field(default_factory=list)
 
     @property
@@ -108,6 +110,7 @@ class _PartialBatch(Struct):
             records=self.incoming.records,
             broadcasts=tuple(self.broadcasts),
             shared=tuple(self.shared),
+            account=self.account,
             room_keys=tuple(self.room_keys),
         )
 
@@ -212,11 +215,11 @@ class BatchDecoder:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
         elif entry.kind == EntryKind.HANDOVER:
-            current.shared += self._decode_handover(id, entry)
+            self._decode_handover(current, id, entry)
         elif entry.kind == EntryKind.ROOM_HISTORY:
             self._microseconds_left -= ENVELOPE_MICROSECONDS
             current.room_keys += read_room_keys(
-                self._state.people, self._rooms.cipher, id.author, entry
+                self._state.people, self._state.devices, id.author, entry
             )
         elif entry.kind == EntryKind.PERSON:
             self._microseconds_left -= STATEMENT_MICROSECONDS
@@ -277,19 +280,24 @@ class BatchDecoder:
 
     def _decode_direct_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
         self._microseconds_left -= ENVELOPE_MICROSECONDS
-        plaintext = self._rooms.cipher.decrypt(id.author, entry.body)
+        plaintext = self._state.devices.decrypt(id.author, entry.body)
         return build_direct_message(id, entry, plaintext, self._state.people)
 
-    def _decode_handover(self, id: EntryId, entry: Entry) -> list[HeldItem]:
+    def _decode_handover(
+        self, current: _PartialBatch, id: EntryId, entry: Entry
+    ) -> None:
         state = self._state
-        cipher = self._rooms.cipher
+        people = state.people
+        device = state.devices.writer_for(people.person_on(id.author))
+        if current.shared and device.account != current.account:
+            return  # The roster has changed in the middle of the batch.
         items = read_handover(
-            state.people, cipher, id.author, entry, state.clock.ceiling
+            people, device.person, device.cipher, id.author, entry, state.clock.ceiling
         )
-        self._microseconds_left -= ENVELOPE_MICROSECONDS + ITEM_MICROSECONDS * len(
-            items
-        )
-        return items
+        current.shared += items
+        current.account = device.account
+        item_microseconds = ITEM_MICROSECONDS * len(items)
+        self._microseconds_left -= ENVELOPE_MICROSECONDS + item_microseconds
 
 
 def receive_batch(

@@ -148,7 +148,7 @@ class Moderation:
             case DirectConversation() if isinstance(body, Action):
                 raise UsageError(f"cannot use '{body.kind}' in a direct message")
         if isinstance(body, RuleChange) and isinstance(conversation, Room):
-            self._check_room_for_rules(conversation, body)
+            self._check_room_for_rules(sender, conversation, body)
             self._check_can_take_effect(conversation, body)
 
     def with_authority(self, request: SendRequest) -> SendRequest:
@@ -226,10 +226,13 @@ class Moderation:
         else:
             yield change
 
-    def _check_room_for_rules(self, room: Room, body: RuleChange) -> None:
+    def _check_room_for_rules(
+        self, sender: PersonId, room: Room, body: RuleChange
+    ) -> None:
         if isinstance(body, Kick):
             return  # A kick removes the person even if it leaves no rule behind.
-        if not self._state.rules.has_room_for(self._state.local_key, room, body):
+        device = self._state.devices.writer_for(sender).key
+        if not self._state.rules.has_room_for(device, room, body):
             raise RefusedError(
                 f"this device cannot add any more modes, bans or invitations to"
                 f" {room.name}, because there are too many already; change an existing"
@@ -381,6 +384,10 @@ class Moderation:
         """
         if self.is_operator(person, room):
             return
+        if self._is_in_team(room) and self._state.people.is_team_admin(person):
+            raise RefusedError(
+                "a hosted device cannot act as an admin; do this on your computer"
+            )
         if self._is_in_team(room):
             raise RefusedError(
                 f"you are not an operator of {room.name}; ask one of the team's admins"
@@ -413,8 +420,10 @@ class Moderation:
         return isinstance(room, PublicRoom) and self._state.people.roster is not None
 
     def _is_admin_in(self, person: PersonId, room: Room) -> bool:
-        """Return whether a room is public, and the person is an admin of the team."""
-        return isinstance(room, PublicRoom) and self._state.people.is_team_admin(person)
+        """Return whether a room is public, and the person is an admin on this node."""
+        people = self._state.people
+        has_rank = people.is_team_admin(person) and not people.hosted_device(person)
+        return isinstance(room, PublicRoom) and has_rank
 
     def _is_in_room_or_enters(self, sender: PersonId, room: PublicRoom) -> bool:
         """
@@ -440,10 +449,11 @@ class Moderation:
         person = state.people.get(id)
         # A person has the same mask on all devices, so a ban applies to all of them.
         device = person.devices[0] if person.devices else state.local_key
-        is_local = device == state.local_key
+        node = state.people.node_of(device)
+        is_local = node == state.local_key
         mask = mask_of(
             person,
-            node=state.name if is_local else self._presence.node_name(device),
+            node=state.name if is_local else self._presence.node_name(node),
             device=device,
             username=presence.username if presence else "",
         )

@@ -6,7 +6,8 @@ together as one batch of the local feed, which gives each of them its ID. Only o
 is written at a time, and the requests that arrive in the meantime form the next batch.
 
 Revocations and the actions of moderators in public rooms go into the permanent feed
-instead (see ``log.feed``), in batches of their own.
+instead (see ``log.feed``), in batches of their own. So do the entries of each hosted
+device, which has its own feeds.
 
 A batch is published, and its requests complete, only after it is on disk. If the write
 fails, every queued request is rejected. The batch's IDs are then reused, which is safe
@@ -31,6 +32,7 @@ from gossipchat.chat.core.events import (
     WriteRequest,
     records_in,
 )
+from gossipchat.chat.core.local_devices import LocalDevice
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.delivery.drafts import (
     Drafter,
@@ -63,7 +65,7 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.memory import MIB
 from gossipchat.token_bucket import TokenBucket
-from gossipchat.types import BoundedDict, EntryId, Reference
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, Reference
 
 MAX_BATCH_BODY_BYTES = 160 * 1024
 """Maximum total size of a batch's bodies. With overhead, it stays below 256 KiB."""
@@ -100,6 +102,7 @@ UnlimitedRequest = LeaveRoomRequest | BroadcastRequest | RevokeRequest
 class _NextBatch(Struct):
     """The entries that have been taken from the queue for the next batch."""
 
+    device: LocalDevice
     entries: list[ReadyEntry] = field(default_factory=list)
     body_bytes: int = 0
     key_bytes: int = 0
@@ -114,9 +117,9 @@ class _NextBatch(Struct):
         elif entry.draft.kind is EntryKind.ROOM_CHANGE:
             self.has_room_change = True
 
-    def can_take(self, pending: Pending) -> bool:
+    def can_take(self, pending: Pending, device: LocalDevice | None) -> bool:
         """
-        Return whether a queued item can be added to the batch that is being built.
+        Return whether a device's queued item can join the batch that is being built.
 
         A change to a private room takes effect only once it is on disk. A message that
         may depend on such a change therefore waits for the next batch, and so does a
@@ -124,7 +127,7 @@ class _NextBatch(Struct):
         """
         if not self.entries:
             return True
-        if _must_last(pending) != self.is_permanent:
+        if device is not self.device or _must_last(pending) != self.is_permanent:
             return False
         if isinstance(pending, UnplannedChange):
             return False
@@ -144,10 +147,10 @@ class _NextBatch(Struct):
 
 class LocalFeed:
     """
-    The feed that this node writes, and the queue of entries waiting to enter it.
+    The feeds that this node writes, and the queue of entries waiting to enter them.
 
     Attributes:
-        signing_limiter: Limits how often a batch is signed.
+        signing_limiter: Limits how often the node's own device signs a batch.
     """
 
     def __init__(
@@ -156,10 +159,11 @@ class LocalFeed:
         self._state = state
         self._rooms = rooms
         self._author = state.author
+        self._devices = state.devices
         permanent_feed = state.author.permanent.feed
         state.author.resume_permanent_feed(state.log.feeds_of(permanent_feed))
         self._config = state.config
-        self._drafter = Drafter(state, rooms.cipher)
+        self._drafter = Drafter(state)
         self._deletion_headers = DeletionHeaders(
             secrets=secrets, log=state.log, random_bytes=rooms.cipher.random_bytes
         )
@@ -169,7 +173,8 @@ class LocalFeed:
         self._needs_introduction = not state.log.feeds_by(state.local_key)
         """Whether to write the feed's first entry, which announces this node's name,
         even if there is nothing else to send. A node's first start needs this. So does
-        a new permanent feed, which a restart continues only along with this feed."""
+        a new permanent or hosted feed, which a restart continues only along with this
+        one."""
         self._hold_until = -inf
         self._waiting: deque[Pending] = deque()
         self._waiting_bytes = 0
@@ -202,7 +207,8 @@ class LocalFeed:
         state = self._state
         if not self._waiting or state.now >= self._hold_until:
             return False
-        return not state.log.is_caught_up(self._author.feed, state.now)
+        device = self._device_of(self._waiting[0]) or self._devices.own
+        return not state.log.is_caught_up(device.author.feed, state.now)
 
     def enqueue(self, request: WriteRequest) -> None:
         """
@@ -231,16 +237,20 @@ class LocalFeed:
             )
             limiter.spend(self._state.now, max(1.0, size_cost))
 
-    def enqueue_entries(self, drafts: Iterable[EntryDraft]) -> None:
-        """Queue entries that the node generates itself, without a request."""
+    def enqueue_entries(self, drafts: Iterable[EntryDraft], device: AuthorKey) -> None:
+        """Queue entries that the node generates for a device, without a request."""
         for draft in drafts:
-            self._push(ready_entry(draft))
+            self._push(replace(ready_entry(draft), device=device))
 
     def signing_delay(self) -> float:
         """Return the seconds until a batch can be signed, or infinity if idle."""
         has_work = self._waiting or self._needs_introduction
         if self._writing or not has_work:
             return inf
+        # Sharing the node's rate would make one busy person delay all others. Each
+        # person's messages and handovers have rate limits of their own.
+        if self._waiting and self._device_of(self._waiting[0]) is not self._devices.own:
+            return 0.0
         return self.signing_limiter.time_until_token(self._state.now)
 
     def sign(self) -> tuple[StoredBatch | None, list[RequestRejected]]:
@@ -254,14 +264,17 @@ class LocalFeed:
         state = self._state
         taken, rejections = self._take_next_entries()
         ready = taken.entries
-        writer = self._author.permanent if taken.is_permanent else self._author
+        author = taken.device.author
+        writer = author.permanent if taken.is_permanent else author
         is_first_batch = writer.next_seq == 1
         must_introduce = self._needs_introduction and is_first_batch
-        self._needs_introduction = taken.is_permanent and self._author.next_seq == 1
+        is_other_feed = writer is not self._author
+        self._needs_introduction = is_other_feed and self._author.next_seq == 1
         if not ready and not must_introduce:
             return None, rejections
 
-        self.signing_limiter.spend(state.now, _signing_cost(ready))
+        if author is self._author:
+            self.signing_limiter.spend(state.now, _signing_cost(ready))
         if is_first_batch:
             introduction = msgpack.encode(state.introduction)
             draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
@@ -337,24 +350,48 @@ class LocalFeed:
 
     def _take_next_entries(self) -> tuple[_NextBatch, list[RequestRejected]]:
         """Dequeue the entries for the next batch, and reject any invalid requests."""
-        batch = _NextBatch()
+        batch = _NextBatch(device=self._devices.own)
         rejections = []
-        while self._waiting and batch.can_take(self._waiting[0]):
-            pending = self._waiting.popleft()
-            batch.is_permanent = _must_last(pending)
+        while self._waiting:
+            pending = self._waiting[0]
+            device = self._device_of(pending)
+            if not batch.can_take(pending, device):
+                break
+            self._waiting.popleft()
             self._waiting_bytes -= pending.size
             try:
-                for entry in self._finish(pending, position=len(batch.entries)):
-                    batch.add(entry)
-                if attachment := _attachment_in(pending):
-                    record = msgpack.encode(attachment.record())
-                    batch.add(ready_entry(EntryDraft(EntryKind.FILE, record)))
+                self._add(batch, pending, device)
             except UsageError as exc:
                 if pending.request_id is not None:
                     rejections.append(RequestRejected(pending.request_id, str(exc)))
+        if not batch.entries:
+            batch = _NextBatch(device=self._devices.own)
         return batch, rejections
 
-    def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
+    def _device_of(self, pending: Pending) -> LocalDevice | None:
+        """Return the device that signs an item, or None if it has left the roster."""
+        own = self._devices.own
+        device = own if pending.device is None else self._devices.get(pending.device)
+        if device is None or device is own:
+            return device
+        return device if self._state.people.hosted_device(device.person) else None
+
+    def _add(
+        self, batch: _NextBatch, pending: Pending, device: LocalDevice | None
+    ) -> None:
+        if device is None:
+            raise RefusedError("this hosted device has been removed from the team")
+        batch.device = device
+        batch.is_permanent = _must_last(pending)
+        for entry in self._finish(pending, device.author, len(batch.entries)):
+            batch.add(entry)
+        if attachment := _attachment_in(pending):
+            record = msgpack.encode(attachment.record())
+            batch.add(ready_entry(EntryDraft(EntryKind.FILE, record)))
+
+    def _finish(
+        self, pending: Pending, author: Author, position: int
+    ) -> list[ReadyEntry]:
         """Turn a queued item into entries, which start at ``position`` in the batch."""
         parent = _parent_of(pending)
         if parent is not None and parent.order_key is None:
@@ -368,7 +405,7 @@ class LocalFeed:
             self._expand(pending)
             return []
         # Entry 1 is always the introduction.
-        id = self._author.feed.entry(max(self._author.next_seq, 2) + position)
+        id = author.feed.entry(max(author.next_seq, 2) + position)
         if isinstance(pending, KeylessJoin):
             return [self._create_key(pending, id)]
         return self._encrypt(pending, id)
@@ -380,7 +417,10 @@ class LocalFeed:
         The entries are put at the front of the queue.
         """
         plan = self._rooms.plan(change.request)
-        steps = [self._drafter.prepare_step(step) for step in plan]
+        steps = [
+            replace(self._drafter.prepare_step(step), device=change.device)
+            for step in plan
+        ]
         # The request completes once its last step is on disk.
         steps[-1] = replace(steps[-1], request_id=change.request_id)
         self._waiting.extendleft(reversed(steps))
@@ -417,7 +457,8 @@ class LocalFeed:
         """
         Republish a room's expired membership changes, so others can verify a new key.
         """
-        self.enqueue_entries(self._rooms.changes_to_republish(room, sender))
+        changes = self._rooms.changes_to_republish(room, sender)
+        self.enqueue_entries(changes, self._devices.writer_for(sender).key)
 
     # --- Signing ----------------------------------------------------------------------
 

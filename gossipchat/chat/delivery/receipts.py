@@ -105,6 +105,7 @@ class Receipts:
     ) -> None:
         self._state = state
         self._local_key = state.local_key
+        self._node_of = state.people.node_of
         self._persisted_range = persisted_range
         self._room_nodes = room_nodes
         self._members = {state.local_key: _Member(name=state.name, is_reachable=True)}
@@ -185,7 +186,8 @@ class Receipts:
     def handle_persisted(self, feeds: Iterable[FeedId]) -> list[Effect]:
         """Schedule receipts for the remote feeds that have newly persisted entries."""
         for feed in feeds:
-            if feed.author in self._members and self._reports_to(feed.author):
+            node = self._node_of(feed.author)
+            if node in self._members and self._reports_to(node):
                 self._unreported[feed.author] = feed
         if self._reported.issuperset(self._unreported):
             # All of these authors have had a receipt in this interval, so they get the
@@ -204,7 +206,7 @@ class Receipts:
         effects = self._state.call_later(REPORT_INTERVAL, self._end_interval)
         for author in due:
             newest = self._unreported.pop(author).entry(MAX_SEQ)
-            effects.append(self._send_receipt(author, newest))
+            effects.append(self._send_receipt(self._node_of(author), newest))
         return effects
 
     def _end_interval(self) -> list[Effect]:
@@ -248,7 +250,7 @@ class Receipts:
         Clients apply the receipt for a local message to the earlier ones too. Entries
         that we can no longer send are exempt, because they may be gone for good.
         """
-        if id.author != self._local_key:
+        if self._node_of(id.author) != self._local_key:
             return id.seq
         log = self._state.log
         for feed in log.feeds_of(log.signed_feed(id.feed)):
@@ -300,15 +302,16 @@ class Receipts:
             elif now + TIMER_SLACK >= tally.since + FOLLOW_UP_INTERVAL:
                 overdue.append(tally)
 
-        # Receipts are cumulative, so only the newest tally of each room matters, and
-        # one query per member covers all rooms.
-        newest_by_room = {tally.room: tally for tally in overdue}
-        recipients = dict.fromkeys(
-            key
+        # Receipts are cumulative, so only a device's newest tally of each room matters,
+        # and one query per member covers all of its rooms.
+        newest = {tally.id.author: tally.id for tally in overdue}
+        newest_by_room = {(tally.id.author, tally.room): tally for tally in overdue}
+        queries = dict.fromkeys(
+            (key, newest[tally.id.author])
             for tally in newest_by_room.values()
             for key in self._unresponsive(tally)
         )
-        effects: list[Effect] = [self._query(key, overdue[-1].id) for key in recipients]
+        effects: list[Effect] = [self._query(key, id) for key, id in queries]
         if self.tallies:
             effects += self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
         return effects
@@ -431,7 +434,7 @@ class Receipts:
 
     def _counted_in(self, tally: Tally) -> list[AuthorKey]:
         if tally.room is None:
-            return self._counted(tally.id.author)
+            return self._counted(self._node_of(tally.id.author))
         return sorted(self._room_nodes(tally.room))
 
     def _unresponsive(self, tally: Tally) -> list[AuthorKey]:

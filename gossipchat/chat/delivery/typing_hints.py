@@ -1,7 +1,7 @@
 """
 Tell the other people in a conversation that someone is typing.
 
-A hint is a datagram that goes straight to the devices of the people who are online in
+A hint is a datagram that goes straight to the nodes of the people who are online in
 the conversation. It is never stored, retried or forwarded, and there is no message that
 ends it: a client shows the indicator for a few seconds after each hint.
 
@@ -95,7 +95,7 @@ class TypingHints:
         if not self._is_due(person) or not self._may_send(person, conversation):
             return []
         effects: list[Effect] = [Notify(PersonTyping(person, conversation))]
-        recipients = dict(self._readers_of(conversation))
+        recipients = self._nodes_of(self._readers_of(conversation))
         recipients.pop(self._state.local_key, None)
         if len(recipients) > MAX_RECIPIENTS:
             return effects
@@ -121,7 +121,8 @@ class TypingHints:
             return []
         self._last_hint_key.put(sender, hint.order_key)
         is_known = hint.person in self._people
-        if not is_known or sender not in self._people.devices_of(hint.person):
+        nodes = map(self._people.node_of, self._people.devices_of(hint.person))
+        if not is_known or sender not in nodes:
             return []
         if not self._is_due(hint.person):
             return []
@@ -166,6 +167,17 @@ class TypingHints:
         else:
             people = list(conversation.people)
         return self._people.encryption_keys_of(*people)
+
+    def _nodes_of(self, devices: Readers) -> dict[AuthorKey, bytes]:
+        """Replace each hosted device with its host."""
+        nodes = {}
+        for device, public_key in devices.items():
+            node = self._people.node_of(device)
+            if node == device:
+                nodes[node] = public_key
+            elif host_key := self._people.encryption_key_of(node, published=None):
+                nodes[node] = host_key
+        return nodes
 
     def _hint_for(self, person: PersonId, conversation: Conversation) -> _Hint:
         hint = _Hint(person=person, order_key=self._state.clock.tick())

@@ -1,8 +1,8 @@
 """
-Share keys and preferences among the devices of this node's owner.
+Share keys and preferences among the devices of one person.
 
 There is one rule. A device sends a key or preference (an *item*, see ``shared_items``)
-if one of the owner's other current devices is not known to have it.
+if one of the person's other current devices is not known to have it.
 The item travels in a log entry called a *handover*, which is encrypted for all of the
 owner's current devices. Every node stores and forwards that entry, so two devices need
 never be online together.
@@ -25,17 +25,15 @@ from functools import partial
 from itertools import chain, islice
 
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from gossipchat.chat.core import events
-from gossipchat.chat.core.decoding import Senders, build_direct_message
 from gossipchat.chat.core.encryption import (
     DIRECT_CONTEXT,
     Envelope,
     NodeCipher,
-    open_with_key,
 )
 from gossipchat.chat.core.events import Effect, StoredBatch
+from gossipchat.chat.core.local_devices import LocalDevice
 from gossipchat.chat.core.shared_items import (
     MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
@@ -49,12 +47,11 @@ from gossipchat.chat.core.shared_items import (
     write_handover,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.chat.model.entries import EntryDraft, EntryKind, try_decode
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.effects import Notify
-from gossipchat.identity.person import OWNER, PersonId
+from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
 from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import AuthorKey, EntryId
 
@@ -63,7 +60,7 @@ SEND_DELAY = 0.1
 owner's other devices."""
 
 SCAN_DELAY = 1.0
-"""Seconds between a direct message and the check that the owner's other devices can
+"""Seconds between a direct message and the check that the person's other devices can
 decrypt it."""
 
 RETRY_DELAY = 5.0
@@ -79,7 +76,7 @@ MAX_ITEM_BYTES_PER_ENTRY = 32 * 1024
 
 SPARE_GENERATIONS = 16
 """Number of deletion secrets beyond the current one to try when deleting a local
-message. A device moves on to its next secret whenever one of the owner's devices is
+message. A device moves on to its next secret whenever one of the person's devices is
 removed, and moves back if that removal is invalidated, so later secrets may have been
 used."""
 
@@ -88,35 +85,38 @@ _ItemId = tuple[ItemKind, bytes]
 
 class Handovers:
     """
-    Share keys and preferences with the other devices of this node's owner.
+    Share keys and preferences between a local device and its person's other devices.
 
-    This lets a newly linked device read the owner's earlier direct messages and private
-    rooms. It applies only in a team.
+    This lets a newly linked device read the person's earlier direct messages and
+    private rooms. It applies only in a team.
 
     Args:
         state: The shared chat state.
-        cipher: This node's cipher.
+        device: The node's own device, or one that it hosts.
         stored: The state that was loaded from disk.
-        append: Queues entries for signing.
+        append: Queues entries for signing by that device.
         has_sent_room_keys: Returns whether no keys of private rooms are left to send.
     """
 
     def __init__(
         self,
         state: ChatState,
-        cipher: NodeCipher,
+        device: LocalDevice,
         stored: events.StoredChat,
         append: Callable[[Iterable[EntryDraft]], list[Effect]],
         has_sent_room_keys: Callable[[], bool],
     ) -> None:
         self._state = state
         self._people = state.people
-        self._cipher = cipher
+        self.device = device
+        self.person = device.person
+        self._account = device.account
+        self._cipher = device.cipher
         self._append = append
         self._has_sent_room_keys = has_sent_room_keys
-        self.local_key = state.local_key
+        self.local_key = device.key
         self.other_devices = self._find_other_devices()
-        """The owner's other current devices. A removed device has none."""
+        """The person's other current devices. A removed device has none."""
         self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
             ItemKind.DELETION_SECRET: {},
             ItemKind.COMPLETION: {},
@@ -137,9 +137,7 @@ class Handovers:
         once the keys have been sent."""
         self._needs_scan = True
         self._is_scanning = False
-        self._needs_opening = self._people.roster is not None
-        self._is_opening = False
-        for held in stored.shared:
+        for held in stored.shared.get(device.account, ()):
             self._hold(held)
 
     # --- Reading ----------------------------------------------------------------------
@@ -149,9 +147,9 @@ class Handovers:
         """
         Whether this device has been sent all the keys from before it was linked.
 
-        This is always true of the owner's first device.
+        This is always true of the person's first device.
         """
-        is_first_device = self._people.linked_to is None
+        is_first_device = self.person == person_id(self.local_key, OWNER)
         return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
 
     @property
@@ -164,7 +162,9 @@ class Handovers:
         author = batch.feed.author
         for seq, entry in enumerate(batch.entries(), batch.first):
             if entry.kind == EntryKind.HANDOVER:
-                for item in read_preferences(self._people, self._cipher, author, entry):
+                for item in read_preferences(
+                    self._people, self.person, self._cipher, author, entry
+                ):
                     yield batch.feed.entry(seq), item
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
@@ -172,17 +172,17 @@ class Handovers:
         Yield the secrets that may be needed to erase messages sent from a device.
 
         The key that erases a message is derived from a secret of the device that sent
-        it. ``sender`` must be a local person. Another device's secrets are available
-        only for the owner, and only once that device has shared them.
+        it. ``sender`` must write through this device. Another device's secrets are
+        available only for the person who has both, once that device has shared them.
         """
         if device != self.local_key:
-            if sender == self._people.owner:
+            if sender == self.person:
                 for name, held in self._held[ItemKind.DELETION_SECRET].items():
                     if name.startswith(device):
                         yield held.item.value
             return
         yield self.current_deletion_secret(sender)
-        if sender == self._people.owner:
+        if sender == self.person:
             yield from self._own_secrets(self._generation() + SPARE_GENERATIONS)
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
@@ -193,12 +193,12 @@ class Handovers:
         """
         account = self._people.account_on(sender, self.local_key) or OWNER
         generation = self._generation() if account == OWNER else 0
-        return self._state.author.deletion_secret(account, generation)
+        return self.device.author.deletion_secret(account, generation)
 
     def _generation(self) -> int:
         # A removed device knows the earlier secrets, so each removal starts a new
         # secret.
-        former = self._people.former_devices_of(self._people.owner)
+        former = self._people.former_devices_of(self.person)
         generation = len(former)
         # If an earlier removal was invalidated, the count has decreased, and a removed
         # device may already know this generation's secret.
@@ -207,22 +207,22 @@ class Handovers:
         return generation
 
     def _holders_of_secret(self, generation: int) -> frozenset[AuthorKey]:
-        secret = self._state.author.deletion_secret(OWNER, generation)
+        secret = self.device.author.deletion_secret(OWNER, generation)
         name = deletion_secret_item(self.local_key, secret).name
         held = self._held[ItemKind.DELETION_SECRET].get(name)
         return frozenset() if held is None else held.holders - {self.local_key}
 
     def _own_secrets(self, last_generation: int) -> Iterator[bytes]:
         for generation in range(last_generation + 1):
-            yield self._state.author.deletion_secret(OWNER, generation)
+            yield self.device.author.deletion_secret(OWNER, generation)
 
     # --- Sharing ----------------------------------------------------------------------
 
     def start(self) -> list[Effect]:
         """
-        Queue every key and preference that another of the owner's devices lacks.
+        Queue every key and preference that another of the person's devices lacks.
 
-        Call this again whenever the owner's set of devices changes.
+        Call this again whenever the person's set of devices changes.
         """
         self._share_own_secrets()
         if self.other_devices:
@@ -240,7 +240,7 @@ class Handovers:
 
     def handle_roster_changed(self) -> list[Effect]:
         """
-        Restart the sharing of keys and preferences if the owner's devices changed.
+        Restart the sharing of keys and preferences if the person's devices changed.
         """
         other_devices = self._find_other_devices()
         if other_devices != self.other_devices:
@@ -249,10 +249,10 @@ class Handovers:
             self._needs_scan = True
         elif self._generation() == self._shared_generation:
             return []
-        return [Notify(events.PreferencesChanged()), *self.start()]
+        return [Notify(events.PreferencesChanged(self.person)), *self.start()]
 
     def announce_completion(self) -> list[Effect]:
-        """Tell the owner's other devices if they have been sent all earlier keys."""
+        """Tell the person's other devices if they have been sent all earlier keys."""
         is_scanned = not self._needs_scan and not self._is_scanning
         if not is_scanned or not self.is_complete:
             return self.advance()
@@ -265,7 +265,7 @@ class Handovers:
 
     def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
         """
-        Queue changed preferences to be sent to the owner's other devices.
+        Queue changed preferences to be sent to the person's other devices.
 
         A page gets the current order key as its version. A choice already has one.
         """
@@ -288,22 +288,20 @@ class Handovers:
 
     def advance(self) -> list[Effect]:
         """
-        Start any pending work to share keys among the owner's devices.
+        Start any pending work to share keys among the person's devices.
 
-        There are three tasks: decrypting direct messages with keys that other devices
-        sent, sending queued keys and preferences, and scanning direct messages for keys
-        that another device lacks. A task that is already running is not started again,
-        and a scan starts only when nothing is waiting to be sent.
+        There are two tasks: sending queued keys and preferences, and scanning direct
+        messages for keys that another device lacks. A task that is already running is
+        not started again, and a scan starts only when nothing is waiting to be sent.
         """
-        result = self._open_messages()
         if not self.other_devices or self._sending:
-            return result
+            return []
         if self._unsent:
-            return result + self._state.call_later(SEND_DELAY, self._send)
-        return result + self._scan()
+            return self._state.call_later(SEND_DELAY, self._send)
+        return self._scan()
 
     def _find_other_devices(self) -> frozenset[AuthorKey]:
-        devices = frozenset(self._people.devices_of(self._people.owner))
+        devices = frozenset(self._people.devices_of(self.person))
         local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
 
@@ -337,7 +335,7 @@ class Handovers:
         """
         Return whether a key or preference still has to be sent to another device.
 
-        The result is False if a newer value is on disk, or if all of the owner's
+        The result is False if a newer value is on disk, or if all of the person's
         devices already have this one.
         """
         held = self._held.get(item.kind, {}).get(item.name)
@@ -361,7 +359,8 @@ class Handovers:
         if not self._sending:
             return self.advance()
         self._sending_to = self.other_devices
-        return self._append([write_handover(self._people, self._cipher, self._sending)])
+        entry = write_handover(self._people, self.person, self._cipher, self._sending)
+        return self._append([entry])
 
     # --- Writes -----------------------------------------------------------------------
 
@@ -371,30 +370,33 @@ class Handovers:
         """
         if not self._sending:
             return ()
-        author = batch.feed.author
-        ceiling = self._state.clock.ceiling
         return tuple(
             chain.from_iterable(
-                read_handover(self._people, self._cipher, author, entry, ceiling)
+                self.read(batch.feed.author, entry)
                 for entry in batch.entries()
                 if entry.kind == EntryKind.HANDOVER
             )
         )
 
+    def read(self, author: AuthorKey, entry: Entry) -> list[HeldItem]:
+        """Return the items in a handover, or none if it is not for this device."""
+        ceiling = self._state.clock.ceiling
+        return read_handover(
+            self._people, self.person, self._cipher, author, entry, ceiling
+        )
+
     def handle_persisted(
-        self, write: events.Persist, done: events.Persisted
+        self, batches: Sequence[StoredBatch], *, is_local: bool
     ) -> list[Effect]:
-        """
-        Process the shared keys, preferences and direct messages in a completed write.
-        """
+        """Process the shared keys and preferences in batches that are now on disk."""
         result: list[Effect] = []
-        arrived = [held for stored in write.batches for held in stored.shared]
+        arrived = [held for stored in batches for held in stored.shared]
         pages = tuple(filter(None, (page_in(item) for item, _ in arrived)))
         new = [held.item for held in arrived if self._hold(held)]
-        if write.is_local and _has_handover(write.batches):
+        if is_local and _has_handover(batches):
             self._finish_sending()
-            result += report_choices(write.batches)
-        elif not write.is_local:
+            result += self.report_choices(batches)
+        elif not is_local:
             # The sender may not have known of our newest device.
             for item in new:
                 self._queue(item)
@@ -404,15 +406,18 @@ class Handovers:
 
         if pages:
             changed = events.PreferencesChanged(
-                pages, is_from_other_device=not write.is_local
+                self.person, pages, is_from_other_device=not is_local
             )
             result.append(Notify(changed))
         if any(item.kind is ItemKind.COMPLETION for item in new):
             self._needs_scan = True
-        self._needs_opening |= done.has_new_keys
-        for stored in write.batches:
-            result += self.handle_messages(stored.messages)
         return result + self.advance()
+
+    def report_choices(self, batches: Iterable[StoredBatch]) -> list[Effect]:
+        """Tell the node about the choices in some batches, if there are any."""
+        arrived = chain.from_iterable(stored.shared for stored in batches)
+        choices = tuple(held for held in arrived if held.item.kind is ItemKind.CHOICE)
+        return [Notify(events.ChoicesShared(self.person, choices))] if choices else []
 
     def handle_write_failed(self) -> list[Effect]:
         """
@@ -453,20 +458,15 @@ class Handovers:
 
     # --- The keys of direct messages --------------------------------------------------
 
-    def handle_messages(self, messages: Sequence[ChatMessage]) -> list[Effect]:
-        """
-        Schedule a check that the owner's other devices can decrypt new direct messages.
-
-        Nothing is scheduled if ``messages`` contains no direct message.
-        """
-        conversations = (message.conversation for message in messages)
-        if self.other_devices and DirectConversation in map(type, conversations):
-            return self._state.call_later(SCAN_DELAY, self._request_scan)
-        return []
+    def handle_direct_message(self) -> list[Effect]:
+        """Schedule a check that the other devices can decrypt a new direct message."""
+        if not self.other_devices:
+            return []
+        return self._state.call_later(SCAN_DELAY, self._request_scan)
 
     def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
         """
-        Queue direct message keys to be sent to the owner's devices that lack them.
+        Queue direct message keys to be sent to the person's devices that lack them.
 
         ``found`` is the result of one step of the store's search for those keys.
         """
@@ -482,19 +482,6 @@ class Handovers:
         self._needs_scan |= bool(found.items) or not found.is_finished
         return self.announce_completion()
 
-    def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
-        """
-        Handle the store's report that it decrypted direct messages with shared keys.
-
-        If more messages can be decrypted, or the attempt failed, the store is asked
-        again.
-        """
-        self._is_opening = False
-        self._needs_opening |= opened.has_more or opened.failed
-        if opened.failed:
-            return self._state.call_later(RETRY_DELAY, self.advance)
-        return self.handle_messages(opened.messages) + self.advance()
-
     def _request_scan(self) -> list[Effect]:
         self._needs_scan = True
         return self.advance()
@@ -505,28 +492,13 @@ class Handovers:
         self._is_scanning = True
         self._needs_scan = False
         request = events.FindUnsharedKeys(
-            person=self._people.owner,
+            person=self.person,
+            account=self._account,
             devices=self.other_devices,
             after=self._scan_position,
             key_of=partial(_key_of, self._cipher),
         )
         return [request]
-
-    def _open_messages(self) -> list[Effect]:
-        if self._is_opening or not self._needs_opening:
-            return []
-        self._is_opening = True
-        self._needs_opening = False
-        people = self._people
-        read = partial(_read_message, people.owner, people, self._state.wall_ms)
-        return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
-
-
-def report_choices(batches: Iterable[StoredBatch]) -> list[Effect]:
-    """Tell the node about the choices in some batches, if there are any."""
-    arrived = chain.from_iterable(stored.shared for stored in batches)
-    choices = tuple(held for held in arrived if held.item.kind is ItemKind.CHOICE)
-    return [Notify(events.ChoicesShared(choices))] if choices else []
 
 
 def _has_handover(batches: Iterable[StoredBatch]) -> bool:
@@ -534,36 +506,7 @@ def _has_handover(batches: Iterable[StoredBatch]) -> bool:
     return any(entry.kind == EntryKind.HANDOVER for entry in entries)
 
 
-# The store calls the following functions from its own thread.
-
-
 def _key_of(cipher: NodeCipher, author: AuthorKey, envelope: Envelope) -> bytes:
+    """Return a direct message's key. The store calls this from its own thread."""
     key, _ = cipher.open_envelope(DIRECT_CONTEXT, author, envelope)
     return key
-
-
-def _read_message(
-    owner: PersonId,
-    senders: Senders,
-    now_ms: int,
-    batch: Batch,
-    seq: int,
-    key: bytes,
-) -> ChatMessage | None:
-    """Decrypt a direct message with a key from another of the owner's devices."""
-    entry = batch.entries()[seq - batch.first]
-    envelope = try_decode(entry.body, Envelope)
-    if entry.kind != EntryKind.DIRECT_MESSAGE or envelope is None:
-        return None
-    plaintext = open_with_key(DIRECT_CONTEXT, batch.feed.author, envelope, key)
-    message = build_direct_message(batch.feed.entry(seq), entry, plaintext, senders)
-    if message is None:
-        return None
-    conversation = message.conversation
-    if (
-        isinstance(conversation, DirectConversation)
-        and owner not in conversation.people
-    ):
-        return None
-    message = replace(message, fork=batch.feed != batch.signed)
-    return message.with_displayed_time(now_ms)

@@ -162,6 +162,8 @@ class Judge:
         """Return whether the appointment that an action names authorizes it."""
         if appointment is None or appointment.person != action.sender:
             return ActionVerdict.VOID
+        if action.id.author in appointment.hosted:
+            return ActionVerdict.VOID
         if appointment.cutoffs is None:
             return ActionVerdict.COUNTS
         return self._check_cutoffs(action.id, appointment.cutoffs)

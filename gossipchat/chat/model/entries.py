@@ -80,7 +80,7 @@ class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
     account: CheckedAccountId = OWNER
     """The sender's account on the node that signed the entry."""
     person: CheckedPersonId | None = None
-    """The person who owns the sending node, if that node is a linked device."""
+    """The person whom the signing device belongs to, if it is linked or hosted."""
     body: SendableBody
     room: str = ""
     """The name of the room, if it is public."""

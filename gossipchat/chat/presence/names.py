@@ -17,6 +17,7 @@ from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.effects import Notify
 from gossipchat.identity.handles import suggest_handle
 from gossipchat.identity.person import (
+    OWNER,
     PersonChanged,
     PersonId,
     PersonKind,
@@ -24,7 +25,7 @@ from gossipchat.identity.person import (
 )
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
-from gossipchat.types import BoundedDict, EntryId
+from gossipchat.types import AuthorKey, BoundedDict, EntryId
 
 CHECK_INTERVAL = 60.0
 """Seconds between checks that the log still contains the local people's statements."""
@@ -45,11 +46,13 @@ class Names:
 
     Args:
         state: The shared state of chat.
-        publish: Queues entries for the local feed, and returns the effects of signing.
+        publish: Queues entries for a local device, and returns the effects of signing.
     """
 
     def __init__(
-        self, state: ChatState, publish: Callable[[Iterable[EntryDraft]], list[Effect]]
+        self,
+        state: ChatState,
+        publish: Callable[[Iterable[EntryDraft], AuthorKey], list[Effect]],
     ) -> None:
         self._state = state
         self._people = state.people
@@ -82,8 +85,12 @@ class Names:
                     effects.append(Notify(ServerChanged(person.id)))
                 else:
                     effects.append(Notify(PersonChanged(person)))
-            if changes.statements:
-                effects += self._publish(list(map(self._draft, changes.statements)))
+            drafts: dict[AuthorKey, list[EntryDraft]] = {}
+            for statement in changes.statements:
+                device = self._state.devices.writer_for(self._person_in(statement))
+                drafts.setdefault(device.key, []).append(self._draft(statement))
+            for key, own in drafts.items():
+                effects += self._publish(own, key)
         return effects
 
     def before_write(self, request: Persist) -> list[Effect]:
@@ -119,12 +126,12 @@ class Names:
         if published is not None:
             published_at, seq = published
             is_recent = self._state.now - published_at < REPEAT_AFTER_SECONDS
-            if is_recent and self._state.author.next_seq - seq < REPEAT_AFTER_ENTRIES:
+            if is_recent and self._next_seq(sender) - seq < REPEAT_AFTER_ENTRIES:
                 return []
         record = self._people.record(sender)
         # Repeating another device's statement would make it survive that device's
         # removal, even if a thief wrote it.
-        if record is None or record.device != self._state.local_key:
+        if record is None or not self._people.is_published_locally(record):
             return []
         return [self._draft(record.statement)]
 
@@ -133,7 +140,7 @@ class Names:
             if record.entry is None:
                 # A linked device need not publish a handle that it only read from the
                 # roster.
-                is_missing = record.device == self._state.local_key
+                is_missing = self._people.is_published_locally(record)
             else:
                 is_missing = not self._is_retained(record.entry)
             if is_missing:
@@ -145,10 +152,18 @@ class Names:
         return any(feed.holds(entry.seq) for feed in feeds)
 
     def _draft(self, statement: NameStatement) -> EntryDraft:
-        state = self._state
-        person = self._people.person_on(state.local_key, statement.account)
-        self._published.put(person, (state.now, state.author.next_seq))
+        person = self._person_in(statement)
+        self._published.put(person, (self._state.now, self._next_seq(person)))
         return EntryDraft(kind=EntryKind.PERSON, body=statement.encode())
+
+    def _person_in(self, statement: NameStatement) -> PersonId:
+        """Return the local person whom one of this node's statements names."""
+        if statement.account == OWNER and statement.person is not None:
+            return statement.person
+        return self._people.person_on(self._state.local_key, statement.account)
+
+    def _next_seq(self, person: PersonId) -> int:
+        return self._state.devices.writer_for(person).author.next_seq
 
 
 def _statements_in(batch: Batch) -> Iterator[tuple[EntryId, NameStatement]]:

@@ -117,7 +117,7 @@ class KnownRoom:
         self.is_reported = False
         """Whether the store has been told the standings of the loaded senders."""
         self.is_joined = False
-        """Whether the owner's devices have published a record in the room."""
+        """Whether a local person's devices have published a record in the room."""
 
         self.statements: dict[bytes, RoomStatement] = {}
         """The valid and the discarded membership statements, in order of arrival."""
@@ -179,10 +179,10 @@ class KnownRoom:
         return grant.grant.role is TeamRank.OWNER or grant.membership in self.accepted
 
     def note_publisher(self, record: RoomRecord) -> None:
-        """Mark the room as joined if one of the owner's devices published a record."""
+        """Mark the room as joined if a local person's device published a record."""
         people = self._people
         if not self.is_joined:
-            self.is_joined = people.person_on(record.id.author) == people.owner
+            self.is_joined = people.has_local_device(people.person_on(record.id.author))
 
     # --- Keys -------------------------------------------------------------------------
 
@@ -217,7 +217,7 @@ class KnownRoom:
             return  # A copy may be invented, so it says nothing about its creator.
         if sender.grant in self.statements:
             self.accepted.add(self.statements[sender.grant].membership)
-        if creator == self._local_key:
+        if self._people.node_of(creator) == self._local_key:
             self.own_keys[sender.grant] = (record.id, room_key)
 
     def standing_of(self, sender: RoomSender) -> Standing | None:

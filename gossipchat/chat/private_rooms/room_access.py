@@ -25,8 +25,8 @@ class RoomAccess:
     """
     A read-only view of private rooms: their members, rules and access rights.
 
-    Only ``known``, ``require_member`` and ``member_nodes`` load a room. The other
-    methods use its summary, which can lag behind the disk by a few reactor turns.
+    Only ``known``, ``require_member`` and the ``member_`` methods load a room. The
+    others use its summary, which can lag behind the disk by a few reactor turns.
     """
 
     def __init__(self, state: ChatState, rooms: PrivateRooms) -> None:
@@ -121,6 +121,10 @@ class RoomAccess:
 
     def member_nodes(self, room: PrivateRoom) -> frozenset[AuthorKey]:
         """Return the nodes of a room's members."""
+        return frozenset(map(self._state.people.node_of, self.member_devices(room)))
+
+    def member_devices(self, room: PrivateRoom) -> frozenset[AuthorKey]:
+        """Return the devices of a room's members, including the hosted ones."""
         return frozenset(self.known(room).roster.readers)
 
     def view(self, room: PrivateRoom, person: PersonId) -> PrivateRoomView | None:

@@ -71,7 +71,7 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.log.chains import CutoffTip, TipsByDevice, cutoff_tips
 from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.memory import KIB, Key, MemoryCap
-from gossipchat.types import EntryId, FeedId, batched, new_private_room_name
+from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
 
 REMOVAL_RESERVE_BYTES = MAX_STATEMENT_BYTES // 8
 """The part of a room's memory that an operator's additions must leave unused, so that
@@ -107,7 +107,7 @@ class RoomActions:
 
     Attributes:
         access: Answers who is in a room and who may read it.
-        cipher: This node's cipher.
+        cipher: The cipher of this node's own device.
     """
 
     def __init__(self, state: ChatState, rooms: PrivateRooms) -> None:
@@ -115,8 +115,8 @@ class RoomActions:
         self.cipher = rooms.cipher
         self._state = state
         self._rooms = rooms
-        self._author = state.author
-        self._local_key = state.local_key
+        self._devices = state.devices
+        self._device_of = state.devices.writer_for
         self._people = state.people
         self._keys: dict[tuple[bytes, PersonId], MessageCipher] = {}
         """The latest key of each local member, which may not be on disk yet."""
@@ -151,7 +151,8 @@ class RoomActions:
         if problem := self._encryption_problem(known):
             raise RefusedError(problem)
         readers = known.roster.encryption_keys()
-        secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
+        cipher = self._device_of(sender).cipher
+        secret, envelope = cipher.make_envelope(known.id, readers, b"")
         room_key = RoomKey(
             room=known.id,
             by=grant.id,
@@ -162,6 +163,10 @@ class RoomActions:
         )
         self._keys[known.id, sender] = MessageCipher(secret, id, room_key)
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
+
+    def forget_keys_of(self, person: PersonId) -> None:
+        """Discard a person's current room keys, because their device is gone."""
+        self._keys = {id: key for id, key in self._keys.items() if id[1] != person}
 
     def handle_write_failed(self) -> None:
         """
@@ -193,7 +198,8 @@ class RoomActions:
         if grant.id not in known.own_keys:
             return
         id, room_key = known.own_keys[grant.id]
-        secret = self.cipher.unwrap_room_key(self._local_key, room_key)
+        device = self._device_of(grant.person)
+        secret = device.cipher.unwrap_room_key(device.key, room_key)
         if secret:
             self._keys[known.id, grant.person] = MessageCipher(secret, id, room_key)
 
@@ -239,7 +245,8 @@ class RoomActions:
         """Return whether retention has deleted an entry from this node."""
         feeds = self._state.log.feeds_of(id.feed)
         # Replication may not know of our latest batch yet.
-        if id.feed == self._author.feed:
+        device = self._devices.get(id.author)
+        if device is not None and id.feed == device.author.feed:
             return any(id.seq <= feed.floor for feed in feeds)
         # Check ``holds`` too, because floors are lost when a database is replaced.
         return not any(id.seq > feed.floor and feed.holds(id.seq) for feed in feeds)
@@ -295,16 +302,17 @@ class RoomActions:
     def _create(self, request: CreateRoomRequest) -> list[Step]:
         creator = request.sender
         self.access.require_account(creator)
-        # An account could otherwise fill the node's memory with rooms.
+        device = self._device_of(creator)
+        # Anyone who signs in here could otherwise fill the node's memory with rooms.
         if creator != self._people.owner and not _has_space(
-            self._rooms.memory, self._local_key, ROOM_RESERVE_BYTES
+            self._rooms.memory, device.key, ROOM_RESERVE_BYTES
         ):
-            raise RefusedError("this node's accounts have created too many rooms")
+            raise RefusedError("the people on this node have created too many rooms")
         snapshot = RoomSnapshot(name=new_private_room_name(request.name))
         nonce = self.cipher.random_bytes(16)
         room = replace(
             new_room(self._people, creator, nonce),
-            root_keys=frozenset([self._local_key]),
+            root_keys=frozenset([device.key]),
         )
         terms = RoomTerms(
             order_key=self._state.clock.value,
@@ -314,14 +322,14 @@ class RoomActions:
         )
         grant = sign_grant(
             evaluate(room, ()),
-            self._author.signing_key,
+            device.author.signing_key,
             signer=None,
             person=creator,
             role=TeamRank.OWNER,
             keep=(),
             terms=msgpack.encode(terms),
         )
-        envelopes = self._encrypt_snapshots(room.id, creator, [snapshot])
+        envelopes = self._encrypt_snapshots(room.id, [snapshot], by=creator, to=creator)
         return [_change_entry(grant), *_snapshot_entries(room.id, grant.id, envelopes)]
 
     def _invite(self, message: SendRequest, invitation: Invitation) -> list[Step]:
@@ -342,7 +350,7 @@ class RoomActions:
 
         copied = self._trimmed_statements(known)
         snapshots = self._snapshots(room, message.room_topic, copied)
-        envelopes = self._encrypt_snapshots(known.id, invitee, snapshots)
+        envelopes = self._encrypt_snapshots(known.id, snapshots, by=inviter, to=invitee)
         terms = RoomTerms(
             host=self._host_of(invitee),
             history_start=start,
@@ -440,11 +448,17 @@ class RoomActions:
             yield RoomSnapshot(rules=changes)
 
     def _encrypt_snapshots(
-        self, room_id: bytes, person: PersonId, snapshots: Iterable[RoomSnapshot]
+        self,
+        room_id: bytes,
+        snapshots: Iterable[RoomSnapshot],
+        *,
+        by: PersonId,
+        to: PersonId,
     ) -> list[Envelope]:
-        readers = self._people.encryption_keys_of(person)
+        readers = self._people.encryption_keys_of(to)
+        cipher = self._device_of(by).cipher
         return [
-            self.cipher.make_envelope(room_id, readers, msgpack.encode(snapshot))[1]
+            cipher.make_envelope(room_id, readers, msgpack.encode(snapshot))[1]
             for snapshot in snapshots
         ]
 
@@ -472,15 +486,16 @@ class RoomActions:
 
     def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
-        Yield the accounts on a person's node that the same node invited to a room.
+        Yield the other people on a person's node that the same node invited to a room.
 
-        These accounts are removed along with the person, who could otherwise use them
-        to keep reading the room. Accounts on the local node are not included.
+        They are removed along with the person, who could otherwise use them to keep
+        reading the room. Those on the local node are not included.
         """
-        devices = set(self._people.devices_of(host)) - {self._local_key}
+        devices = set(self._people.devices_of(host)) - {self._devices.own.key}
         for person, grant in known.roster.members.items():
             signer = known.statements.get(grant.invitation, grant).signed.signer
-            is_hosted = signer in devices and signer in grant.devices(self._people)
+            nodes = map(self._people.node_of, grant.devices(self._people))
+            is_hosted = signer in devices and signer in nodes
             if is_hosted and person != host and self._people.person_on(signer) == host:
                 yield person
 
@@ -519,8 +534,14 @@ class RoomActions:
 
     # --- Automatic changes ------------------------------------------------------------
 
-    def automatic_changes(self, known: KnownRoom) -> Iterator[EntryDraft]:
-        """Yield the changes that this node makes by itself when a room has changed."""
+    def automatic_changes(
+        self, known: KnownRoom
+    ) -> Iterator[tuple[EntryDraft, AuthorKey]]:
+        """
+        Yield the changes that this node makes by itself when a room has changed.
+
+        Each comes with the local device that has to publish it.
+        """
         # A stranger must not be able to make us write entries by inviting us.
         if known.name is None or not known.is_joined or known.is_stale:
             return
@@ -531,15 +552,22 @@ class RoomActions:
                 continue
             # A change that exceeds a limit is left to the room's operators.
             with suppress(UsageError):
-                if self._people.local_account(person) is None:
-                    yield from self._leave_of_removed_account(known, grant)
-                    continue
-                if len(self._people.devices_of(person)) > 1:
-                    yield from self._snapshot_for_new_devices(room, grant)
-                if grant.grant.role is TeamRank.OWNER:
-                    yield from self._removals_of_departed_admins(known, person)
-                yield from self._attestations(known, known.roster.members[person])
-                yield from self._removals_that_lapsed(known, person)
+                for draft in self._changes_for_member(room, known, grant):
+                    yield draft, self._device_of(person).key
+
+    def _changes_for_member(
+        self, room: PrivateRoom, known: KnownRoom, grant: RoomStatement
+    ) -> Iterator[EntryDraft]:
+        person = grant.person
+        if self._people.local_account(person) is None:
+            yield from self._leave_of_removed_account(known, grant)
+            return
+        if len(self._people.devices_of(person)) > 1:
+            yield from self._snapshot_for_new_devices(room, grant)
+        if grant.grant.role is TeamRank.OWNER:
+            yield from self._removals_of_departed_admins(known, person)
+        yield from self._attestations(known, known.roster.members[person])
+        yield from self._removals_that_lapsed(known, person)
 
     def changes_to_republish(
         self, room: PrivateRoom, sender: PersonId
@@ -555,9 +583,11 @@ class RoomActions:
             return
         yield from self._copies(known, self._trimmed_statements(known))
 
-    def _permanent_copies(self, known: KnownRoom) -> Iterator[EntryDraft]:
+    def _permanent_copies(
+        self, known: KnownRoom
+    ) -> Iterator[tuple[EntryDraft, AuthorKey]]:
         """
-        Yield copies of this device's removals and demotions, for its permanent feed.
+        Yield copies of local removals and demotions, for the permanent feeds.
 
         If the device is restored from a backup after retention has deleted the
         original, it would otherwise encrypt for the person whom it had removed.
@@ -566,14 +596,15 @@ class RoomActions:
             is_revocation = (
                 decision.terms.invitation and decision.grant.role is not TeamRank.ADMIN
             )
-            if not is_revocation or decision.signed.signer != self._local_key:
+            signer = decision.signed.signer
+            if not is_revocation or not self._devices.get(signer):
                 continue
             for part in decision.with_continuations(known.statements):
                 latest = known.local_copies.get(part.id)
                 is_copied = latest is not None and latest.epoch in PERMANENT_EPOCHS
                 if not is_copied and self._queue_once(("permanent", part.id)):
                     copy = _change_entry(part.signed, is_copy=True)
-                    yield PermanentDraft(kind=copy.kind, body=copy.body)
+                    yield PermanentDraft(kind=copy.kind, body=copy.body), signer
 
     def _leave_of_removed_account(
         self, known: KnownRoom, grant: RoomStatement
@@ -621,11 +652,12 @@ class RoomActions:
     ) -> Iterator[EntryDraft]:
         """Yield attestations for the messages that depend on a discarded statement."""
         team = known.roster.roster.team
+        key = self._device_of(witness.person).author.signing_key
         for grant in known.unattested_grants():
             if self._queue_once(("attest", grant.id)):
                 held = self._cutoff_tips(known, grant)
                 for body in attestations_of(known.roster, grant, witness, held):
-                    signed = RosterStatement.sign(team, self._author.signing_key, body)
+                    signed = RosterStatement.sign(team, key, body)
                     yield _change_entry(signed)
 
     def _snapshot_for_new_devices(
@@ -646,7 +678,8 @@ class RoomActions:
             if known.statements[room_key.by].person == grant.person
         }
         informed = (envelope.readers_among(devices) for envelope in snapshots.values())
-        new = set(devices).difference([self._local_key], *informed)
+        local_key = self._device_of(grant.person).key
+        new = set(devices).difference([local_key], *informed)
         if not new:
             return
         copied = self._trimmed_statements(known)
@@ -654,7 +687,9 @@ class RoomActions:
         if is_incomplete and self._queue_once((known.id, frozenset(new))):
             _, topic = self.access.snapshot_topic(room)
             parts = self._snapshots(room, topic, copied)
-            envelopes = self._encrypt_snapshots(known.id, grant.person, parts)
+            envelopes = self._encrypt_snapshots(
+                known.id, parts, by=grant.person, to=grant.person
+            )
             yield from self._copies(known, copied)
             yield from _snapshot_entries(known.id, grant.id, envelopes)
 
@@ -688,9 +723,8 @@ class RoomActions:
             latest = known.local_copies.get(
                 statement.id, known.sources[statement.id].id
             )
-            is_available = latest.author == self._local_key and not self._is_trimmed(
-                latest
-            )
+            is_local = self._devices.get(latest.author) is not None
+            is_available = is_local and not self._is_trimmed(latest)
             if not is_available and self._queue_once((statement.id, latest)):
                 yield _change_entry(statement.signed, is_copy=True)
 
@@ -723,13 +757,15 @@ class RoomActions:
         rest = batched(ratified[RATIFIED_PER_STATEMENT:], RATIFIED_PER_STATEMENT)
         body = _removal_body(known, signer, person)
         continuations = [
-            self._sign_continuation(known, replace(body, ratified=part), RoomTerms())
+            self._sign_continuation(
+                known, signer, replace(body, ratified=part), RoomTerms()
+            )
             for part in rest
         ]
         ids = (*terms.continuations, *(each.id for each in continuations))
         statement = sign_grant(
             known.roster.roster,
-            self._author.signing_key,
+            self._device_of(signer).author.signing_key,
             signer=signer,
             person=person,
             role=role,
@@ -745,12 +781,12 @@ class RoomActions:
         return [statement, *continuations]
 
     def _sign_continuation(
-        self, known: KnownRoom, body: RosterGrant, terms: RoomTerms
+        self, known: KnownRoom, signer: PersonId, body: RosterGrant, terms: RoomTerms
     ) -> RosterStatement:
         encoded = msgpack.encode(replace(terms, is_continuation=True))
         return RosterStatement.sign(
             known.roster.roster.team,
-            self._author.signing_key,
+            self._device_of(signer).author.signing_key,
             replace(body, terms=encoded),
         )
 
@@ -786,6 +822,7 @@ class RoomActions:
         ratified_bytes = len(msgpack.encode(ratified[:RATIFIED_PER_STATEMENT]))
         terms, continuations = self._add_cutoffs(
             known,
+            remover,
             _removal_body(known, remover, person),
             self._continued_terms(known, grant),
             tips,
@@ -819,6 +856,7 @@ class RoomActions:
         )
         terms, continuations = self._add_cutoffs(
             known,
+            grant.person,
             body,
             terms,
             self._cutoff_tips(known, grant),
@@ -827,7 +865,8 @@ class RoomActions:
         )
         body = replace(body, terms=msgpack.encode(terms))
         roster = known.roster.roster
-        leave = RosterStatement.sign(roster.team, self._author.signing_key, body)
+        key = self._device_of(grant.person).author.signing_key
+        leave = RosterStatement.sign(roster.team, key, body)
         copies = [
             _change_entry(statement, is_copy=True)
             for statement in roster.counting.values()
@@ -851,6 +890,7 @@ class RoomActions:
     def _add_cutoffs(
         self,
         known: KnownRoom,
+        signer: PersonId,
         body: RosterGrant,
         terms: RoomTerms,
         tips: TipsByDevice,
@@ -863,6 +903,7 @@ class RoomActions:
 
         Args:
             known: The room.
+            signer: The local person who signs.
             body: The removal or leave, without its terms.
             terms: The terms, without cutoff tips.
             tips: The cutoff tips.
@@ -875,7 +916,9 @@ class RoomActions:
         """
         first, *rest = _split_tips(tips, free_bytes)
         continuations = [
-            self._sign_continuation(known, body, replace(terms, cutoffs=cutoffs))
+            self._sign_continuation(
+                known, signer, body, replace(terms, cutoffs=cutoffs)
+            )
             for cutoffs in rest[:MAX_TIP_CONTINUATIONS]
         ]
 
@@ -897,12 +940,13 @@ class RoomActions:
         """Return the cutoff tips that cover a member's messages."""
         leave = known.roster.leaves.get(grant.membership)
         of_leave = {} if leave is None else known.roster.tips_in(leave)
-        author = self._author
         tips = {}
         for device in grant.all_devices(self._people):
             found = cutoff_tips(self._state.log.feeds_by(device))
             # Replication may not know of our latest batch yet.
-            if device == self._local_key and author.next_seq > 1:
+            local = self._devices.get(device)
+            if local is not None and local.author.next_seq > 1:
+                author = local.author
                 last = author.next_seq - 1
                 found.insert(0, CutoffTip(author.feed.epoch, last, author.tip))
             tips[device] = list(dict.fromkeys([*found, *of_leave.get(device, ())]))

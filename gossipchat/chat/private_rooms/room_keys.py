@@ -12,7 +12,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from gossipchat.chat.core.decoding import key_id_of
-from gossipchat.chat.core.encryption import KeyId, MessageCipher, NodeCipher, RoomKey
+from gossipchat.chat.core.encryption import KeyId, MessageCipher, RoomKey
 from gossipchat.chat.core.events import KeyOwner, RoomSender
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.message import ChatMessage
@@ -39,18 +39,16 @@ class RoomKeys:
 
     Args:
         state: The shared chat state.
-        cipher: This node's cipher.
         owner_of: Returns whose keys a sender publishes, or None if that is unknown.
     """
 
     def __init__(
         self,
         state: ChatState,
-        cipher: NodeCipher,
         owner_of: Callable[[RoomSender], KeyOwner | None],
     ) -> None:
         self._state = state
-        self._cipher = cipher
+        self._devices = state.devices
         self._owner_of = owner_of
         self.cache = LruCache[KeyId, MessageCipher | RoomKey](
             "room_keys", MAX_CACHE_BYTES
@@ -61,7 +59,7 @@ class RoomKeys:
     def add(self, id: EntryId, room_key: RoomKey) -> None:
         """Cache a published key, if it is addressed to this node."""
         key_id = KeyId(entry=id, tag=room_key.tag)
-        if self._cipher.can_open(room_key.envelope) and key_id not in self.cache:
+        if self._devices.reader_of(room_key.envelope) and key_id not in self.cache:
             # Decryption does not need ``seen``, which would double the key's size.
             self.cache.put(key_id, replace(room_key, seen=b""), CACHED_KEY_BYTES)
 
@@ -86,7 +84,7 @@ class RoomKeys:
         cached = self.cache.get(key_id)
         if not isinstance(cached, RoomKey):
             return cached
-        secret = self._cipher.unwrap_room_key(key_id.entry.author, cached)
+        secret = self._devices.unwrap_room_key(key_id.entry.author, cached)
         if not secret:
             self.cache.pop(key_id)
             return None
@@ -97,6 +95,11 @@ class RoomKeys:
     def add_cipher(self, cipher: MessageCipher) -> None:
         """Cache a key that has been unwrapped."""
         self.cache.put(cipher.id, cipher, CACHED_KEY_BYTES)
+
+    def clear(self) -> None:
+        """Empty the cache."""
+        for key_id, _ in self.cache.items():
+            self.cache.pop(key_id)
 
     def request_missing(self, batch: Batch) -> list[BackfillRequest]:
         """

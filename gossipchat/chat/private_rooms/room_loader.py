@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from itertools import islice
 
-from gossipchat.chat.core.encryption import NodeCipher, RoomKey, open_with_key
+from gossipchat.chat.core.encryption import RoomKey, open_with_key
 from gossipchat.chat.core.events import (
     ATTESTED,
     NO_GRANT,
@@ -63,17 +63,14 @@ class RoomLoader:
         room: A room without any records.
         source: The stored records.
         state: The shared chat state.
-        cipher: This node's cipher.
     """
 
-    def __init__(
-        self, room: KnownRoom, source: RoomSource, state: ChatState, cipher: NodeCipher
-    ) -> None:
+    def __init__(self, room: KnownRoom, source: RoomSource, state: ChatState) -> None:
         self._room = room
         self._source = source
         self._people = state.people
         self._is_discarded = state.discarded.has_record
-        self._cipher = cipher
+        self._devices = state.devices
         self._unauthorized = MemoryCap[str]("room_snapshots", MAX_UNAUTHORIZED_BYTES)
         self._roots: list[StoredRecord] = []
         self._snapshots: dict[RoomRecord, tuple[RoomKey, RoomSnapshot]] = {}
@@ -132,7 +129,7 @@ class RoomLoader:
 
     def _decrypt(self, stored: StoredRecord, room_key: RoomKey) -> RoomSnapshot | None:
         author = stored.record.id.author
-        secret = stored.secret or self._cipher.unwrap_room_key(author, room_key)
+        secret = stored.secret or self._devices.unwrap_room_key(author, room_key)
         plaintext = open_with_key(room_key.room, author, room_key.envelope, secret)
         return try_decode(plaintext, RoomSnapshot)
 
@@ -143,7 +140,7 @@ class RoomLoader:
         if grant is None:
             return False
         devices = grant.all_devices(self._people)
-        if self._cipher.local_key not in devices:
+        if not any(map(self._devices.get, devices)):
             return False
         author = record.id.author
         if author in devices:
@@ -187,12 +184,23 @@ class RoomLoader:
         yield from self._read_statements()
 
         trusted += islice(filter(self._is_trusted_snapshot, candidates), 1)
+        # Anyone in the team can be hosted here, so a hosted person's devices are
+        # believed only once that person is known to have been invited.
+        trusted += filter(self._is_from_hosted_member, candidates)
         vouched = self._vouched_by(trusted)
         is_unchanged = vouched == self._vouched_for_founder == self._vouched_for_others
         if trusted and not is_unchanged:
             self._vouched_for_founder = vouched
             self._vouched_for_others = vouched
             yield from self._read_statements()
+
+    def _is_from_hosted_member(self, record: RoomRecord) -> bool:
+        person = self._people.person_on(record.id.author)
+        is_hosted = self._people.hosted_device(person) is not None
+        if not is_hosted or not self._is_trusted_snapshot(record):
+            return False
+        room_key, _ = self._snapshots[record]
+        return self._room.statements[room_key.by].person == person
 
     def _vouched_by(self, records: Iterable[RoomRecord]) -> set[bytes]:
         if self._people.roster is None:
@@ -326,7 +334,7 @@ class RoomLoader:
             room.sources[statement.id] = record
         if statement.grant.rank >= TeamRank.OWNER:
             self._ratified.update(dict.fromkeys(statement.grant.ratified))
-        if record.id.author == self._cipher.local_key:
+        if self._devices.get(record.id.author):
             room.local_copies[statement.id] = record.id
         room.note_publisher(record)
 
@@ -431,7 +439,7 @@ class RoomLoader:
                     roster,
                     statements,
                     self._people,
-                    self._cipher.local_key,
+                    self._devices.own.key,
                     with_lapsed,
                     with_discarded,
                 )

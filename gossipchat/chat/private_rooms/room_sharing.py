@@ -1,17 +1,17 @@
 """
 Send a private room's earlier keys to the devices that they were not encrypted for.
 
-There are two kinds of recipient: a person whom this device has invited with history,
-and the other devices of this node's owner. For each of them, the store goes through the
-room's keys in order of arrival (``FindRoomKeys``), and each portion is sent in one log
-entry. The store remembers how far it got, so a transfer of any length resumes after a
-restart, and keys that arrive late are sent too.
+There are two kinds of recipient: a person whom a local device has invited with history,
+and the other devices of that device's own person. For each of them, the store goes
+through the room's keys in order of arrival (``FindRoomKeys``), and each portion is sent
+in one log entry. The store remembers how far it got, so a transfer of any length
+resumes after a restart, and keys that arrive late are sent too.
 
 A key can outlive the entry that published it. If retention has deleted that entry but
 not all of the key's messages, a copy of the entry is published as well.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterator
 from hashlib import sha256
 
 from msgspec import msgpack
@@ -27,21 +27,24 @@ from gossipchat.chat.core.events import (
 from gossipchat.chat.core.shared_items import write_room_keys
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.devices.handovers import RETRY_DELAY, SEND_DELAY, Handovers
+from gossipchat.chat.devices.linked import Append, LinkedDevices
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.private_rooms.known_room import KnownRoom
 from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.errors import RefusedError
 from gossipchat.identity.encryption_keys import Readers
+from gossipchat.identity.person import PersonId
+from gossipchat.types import AuthorKey
 
 
 class RoomSharing:
     """
-    The transfers of room keys that this device is responsible for, one at a time.
+    The transfers of room keys that this node is responsible for, one at a time.
 
     Args:
         state: The shared chat state.
         rooms: The private rooms.
-        handovers: Knows the owner's other devices.
+        linked: Knows the other devices of local people.
         append: Queues entries for signing.
     """
 
@@ -49,12 +52,12 @@ class RoomSharing:
         self,
         state: ChatState,
         rooms: PrivateRooms,
-        handovers: Handovers,
-        append: Callable[[Iterable[EntryDraft]], list[Effect]],
+        linked: LinkedDevices,
+        append: Append,
     ) -> None:
         self._state = state
         self._rooms = rooms
-        self._handovers = handovers
+        self._linked = linked
         self._append = append
         self._unchecked: dict[bytes, None] = {}
         """The IDs of the rooms that may have keys to send."""
@@ -99,19 +102,20 @@ class RoomSharing:
         request = self._request
         if request is None or found.failed:
             return self._retry_later()
-        if found.is_finished or not self._is_still_wanted(request):
+        sender = self._state.devices.get(request.recipient.sender)
+        if found.is_finished or sender is None or not self._is_still_wanted(request):
             self._request = None
             return self._advance()
         if not found.keys:
             return self._continue(after=None)
         self._resume_after = found.resume_after
-        readers = self._encryption_keys(request)
-        entry = write_room_keys(self._rooms.cipher, request.room, found.keys, readers)
+        readers = self._encryption_keys(request, sender.person)
+        entry = write_room_keys(sender.cipher, request.room, found.keys, readers)
         copies = [
             EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(copy))
             for copy in found.copies
         ]
-        return self._append([*copies, entry])
+        return self._append([*copies, entry], sender.key)
 
     def _notice_key(self, room_id: bytes, room_key: RoomKey | None) -> None:
         """Serve again whoever needs a key. If it is None, any recipient may need it."""
@@ -143,7 +147,7 @@ class RoomSharing:
                 room.served.intersection_update(self._recipients(room))
                 room.served.add(recipient)
                 return self._find_keys(room_id, recipient, after=None)
-        return self._handovers.announce_completion()
+        return self._linked.announce_completion()
 
     def _continue(self, after: int | None) -> list[Effect]:
         self._resume_after = 0
@@ -154,13 +158,30 @@ class RoomSharing:
     def _find_keys(
         self, room_id: bytes, recipient: KeyRecipient, after: int | None
     ) -> list[Effect]:
+        sender = self._state.devices.get(recipient.sender)
+        if sender is None:
+            self._request = None
+            return self._advance()
         self._request = FindRoomKeys(
             room=room_id,
             recipient=recipient,
             after=after,
-            unwrap=self._rooms.cipher.unwrap_room_key,
+            unwrap=sender.cipher.unwrap_room_key,
         )
         return [self._request]
+
+    def handle_roster_changed(self) -> list[Effect]:
+        """
+        Give up a step whose entry will not be signed, because its sender has left.
+        """
+        request = self._request
+        if request is None or not self._resume_after:
+            return []
+        if self._sends_for_local_person(request.recipient.sender):
+            return []
+        self._resume_after = 0
+        self._request = None
+        return self._advance()
 
     def _retry_later(self) -> list[Effect]:
         self._resume_after = 0
@@ -178,11 +199,11 @@ class RoomSharing:
         room.served.discard(request.recipient)
         return False
 
-    def _encryption_keys(self, request: FindRoomKeys) -> Readers:
+    def _encryption_keys(self, request: FindRoomKeys, person: PersonId) -> Readers:
         people = self._state.people
         room = self._rooms.get(request.room)
-        # The owner may still read a room after leaving it.
-        known = people.encryption_keys_of(people.owner)
+        # A person may still read a room after leaving it.
+        known = people.encryption_keys_of(person)
         if room is not None:
             known.update(room.roster.encryption_keys())
         return {
@@ -195,43 +216,56 @@ class RoomSharing:
     def _recipients(self, room: KnownRoom) -> Iterator[KeyRecipient]:
         if room.overflowing_operators:
             return  # A removal may be among the statements that were not loaded.
-        yield from self._own_devices(room)
+        for person in room.roster.local_grants:
+            if self._state.people.has_local_device(person):
+                yield from self._own_devices(room, self._linked.of(person))
         yield from self._invitees(room)
 
-    def _own_devices(self, room: KnownRoom) -> Iterator[KeyRecipient]:
-        owner = self._state.people.owner
-        devices = self._handovers.other_devices
-        if not devices or not room.roster.may_read(owner):
+    def _sends_for_local_person(self, key: AuthorKey) -> bool:
+        device = self._state.devices.get(key)
+        return device is not None and self._state.people.has_local_device(device.person)
+
+    def _own_devices(
+        self, room: KnownRoom, handovers: Handovers
+    ) -> Iterator[KeyRecipient]:
+        person = handovers.device.person
+        sender = handovers.device.key
+        devices = handovers.other_devices
+        if not devices or not room.roster.may_read(person):
             return
-        # Do not share keys from before the owner's membership, or snapshots for other
-        # people. This node has those only for its other accounts.
-        since = room.roster.history_start(owner)
+        # Do not share keys from before the person's membership, or snapshots for other
+        # people. The node's own device has those for its bots and guests.
+        since = room.roster.history_start(person)
         snapshots = frozenset(
             snapshot.envelope.sum
             for snapshot in room.snapshots.values()
-            if room.statements[snapshot.by].person == owner
+            if room.statements[snapshot.by].person == person
         )
         # If any of these changes, the search starts over. It repeats no key, because
-        # the store knows which of the owner's devices have been sent each one.
-        description = msgpack.encode([sorted(devices), since, sorted(snapshots)])
+        # the store knows which of the person's devices have been sent each one.
+        description = msgpack.encode(
+            [sender, sorted(devices), since, sorted(snapshots)]
+        )
         yield KeyRecipient(
             id=sha256(description).digest(),
+            sender=sender,
             devices=devices,
-            readers=devices | {self._state.local_key},
+            readers=devices | {sender},
             since=since,
             snapshots=snapshots,
         )
 
     def _invitees(self, room: KnownRoom) -> Iterator[KeyRecipient]:
         roster = room.roster
-        local_key = self._state.local_key
         for invitation in roster.local_invitations_with_history:
             # Otherwise, the node's keys include some that the inviter may not read.
             may_share = not roster.history_start(roster.inviter_of(invitation))
-            devices = frozenset(invitation.devices(self._state.people)) - {local_key}
-            if may_share and devices:
+            sender = invitation.signed.signer
+            devices = frozenset(invitation.devices(self._state.people)) - {sender}
+            if may_share and devices and self._sends_for_local_person(sender):
                 yield KeyRecipient(
                     id=invitation.id,
+                    sender=sender,
                     devices=devices,
                     readers=devices,
                     invitation=invitation.invitation_tags,

@@ -30,7 +30,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.core import events
-from gossipchat.chat.core.encryption import NodeCipher, RoomKey
+from gossipchat.chat.core.encryption import RoomKey
 from gossipchat.chat.core.events import (
     MAX_ROOM_NAMES,
     CheckedRoom,
@@ -61,6 +61,9 @@ MAX_SUMMARY_BYTES = 16 * MIB
 """Memory limit for the summaries, which is enough for about 3,000 rooms. Anyone can
 send an invitation, so a room that does not fit is ignored unless it has been joined."""
 
+HOSTED_SUMMARY_BYTES = MIB
+"""The amount by which each hosted device raises that limit."""
+
 SUMMARY_OVERHEAD_BYTES = 3000
 SUMMARY_EXPANSION = 4
 """A summary takes up to this overhead, plus this multiple of its encoded size."""
@@ -84,7 +87,6 @@ class PrivateRooms:
 
     Args:
         state: The shared chat state.
-        cipher: This node's cipher.
         stored: The state that was loaded from disk.
         on_checked: Called with each readable room that has been checked, and returns
             the resulting effects.
@@ -93,16 +95,15 @@ class PrivateRooms:
     def __init__(
         self,
         state: ChatState,
-        cipher: NodeCipher,
         stored: events.StoredChat,
         on_checked: Callable[[KnownRoom], list[Effect]],
     ) -> None:
-        self.cipher = cipher
+        self.cipher = state.devices.own.cipher
         self._state = state
         self._people = state.people
         self._source = stored.room_source
         self._on_checked = on_checked
-        self.keys = RoomKeys(state, cipher, self._owner_of)
+        self.keys = RoomKeys(state, self._owner_of)
         self.cache = LruCache[bytes, KnownRoom]("room_cache", MAX_CACHE_BYTES)
         self.by_name: dict[RoomName, PrivateRoomSummary] = {}
         """The rooms that a local person may read."""
@@ -180,9 +181,9 @@ class PrivateRooms:
             return room
         if self._loading is not None and self._loading.id == id:
             self._loading = None
-        room = KnownRoom(id, self._people, self.cipher.local_key)
+        room = KnownRoom(id, self._people, self._state.local_key)
         try:
-            for _ in RoomLoader(room, self._source, self._state, self.cipher).run():
+            for _ in RoomLoader(room, self._source, self._state).run():
                 pass
         except StoreError as exc:
             raise RefusedError(str(exc)) from exc
@@ -200,8 +201,8 @@ class PrivateRooms:
         cached = self.cache.get(id)
         if cached is not None and not cached.is_stale:
             return
-        room = self._loading = KnownRoom(id, self._people, self.cipher.local_key)
-        yield from RoomLoader(room, self._source, self._state, self.cipher).run()
+        room = self._loading = KnownRoom(id, self._people, self._state.local_key)
+        yield from RoomLoader(room, self._source, self._state).run()
         # Otherwise, ``get`` has loaded a newer version in the meantime.
         if self._loading is room:
             self._loading = None
@@ -308,20 +309,22 @@ class PrivateRooms:
             return None
         envelope = room_key.envelope
         people = self._people
-        local_key = self.cipher.local_key
+        devices = self._state.devices
+        local_keys = [device.key for device in devices]
         if room_key.copy_of is not None:
             copy = msgpack.encode(room_key.as_copy(record.id.author))
             return record._replace(kind=EntryKind.ROOM_KEY, body=copy)
         if record.kind == EntryKind.ROOM_KEY:
             if len(envelope.box) > MAX_KEY_BOX_BYTES:
                 return None
-            # The list shows which of the owner's devices have to be sent the key.
-            envelope = envelope.for_reader(local_key, people.devices_of(people.owner))
+            # The list shows which devices of local people have to be sent the key.
+            linked = (key for each in devices for key in people.devices_of(each.person))
+            envelope = envelope.for_readers(local_keys, listed=linked)
         elif people.roster is not None:
-            # Another of the owner's devices may send us the key of any snapshot.
-            envelope = envelope.for_reader(local_key, listed=envelope.sealed)
-        elif self.cipher.can_open(envelope):
-            envelope = envelope.for_reader(local_key, listed=())
+            # A local person's other device may send us the key of any snapshot.
+            envelope = envelope.for_readers(local_keys, listed=envelope.sealed)
+        elif devices.reader_of(envelope):
+            envelope = envelope.for_readers(local_keys, listed=())
         else:
             return None
         body = msgpack.encode(replace(room_key, envelope=envelope))
@@ -354,6 +357,8 @@ class PrivateRooms:
 
     def handle_roster_changed(self) -> None:
         """Check all rooms again, unless they were checked with the current roster."""
+        hosted_count = sum(1 for _ in self._state.devices) - 1
+        self.memory.limit = MAX_SUMMARY_BYTES + HOSTED_SUMMARY_BYTES * hosted_count
         roster = self._people.roster
         statement_ids = [] if roster is None else sorted(roster.retained)
         team = sha256(b"".join(statement_ids)).digest()
@@ -384,6 +389,11 @@ class PrivateRooms:
             for person, reader in summary.readers.items()
         ):
             self._check_all()
+
+    def handle_hosted_devices_removed(self) -> None:
+        """Forget all cached keys, and find out which rooms are still readable."""
+        self.keys.clear()
+        self._check_all()
 
     def _check_all(self) -> None:
         for room in self._rooms_in_memory():
@@ -494,7 +504,7 @@ class PrivateRooms:
             checked_rooms=tuple(self._unsaved),
             checked=self._checked,
             owners={id: room.owner_of for id, room in self.cache.items()},
-            unwrap=self.cipher.unwrap_room_key,
+            unwrap=state.devices.unwrap_room_key,
             read=partial(decrypt_stored, state.people, state.wall_ms),
             wall_ms=state.wall_ms,
         )

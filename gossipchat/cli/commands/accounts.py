@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import shlex
 import sys
+from collections.abc import Callable
 from functools import partial
+from typing import Any, TypeVar
 
 import click
 
@@ -14,29 +16,88 @@ from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, sessions_table
+from gossipchat.errors import ConfirmationNeededError, RefusedError
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def server_option(help: str) -> Callable[[F], F]:
+    """Return the option that names a host."""
+    return click.option(
+        "--on", "server", metavar="SERVER", callback=clean_text, help=help
+    )
+
+
+@command(Section.PEOPLE, example="gossipchat phone")
+@server_option("Use this server. The default is your host, or the only online server.")
+@click.option("--yes", is_flag=True, help="Agree to be hosted without being asked.")
+@click.option(
+    "--sign-out", is_flag=True, help="Sign out all of your phones, as after losing one."
+)
+@click.option(
+    "--end", is_flag=True, help="Stop being hosted. The host erases your keys."
+)
+@pass_session
+def phone(
+    session: NodeSession, server: str | None, yes: bool, sign_out: bool, end: bool
+) -> None:
+    """
+    Sign in on a phone that works while this computer is off.
+
+    One of the team's servers hosts a device for you, with your name, direct messages,
+    private rooms and read markers. Whoever runs the server can read, write and delete
+    as you, so the first time you are asked to agree.
+
+    The command prints a link that signs in one browser, as the last line of standard
+    output. A terminal shows a QR code too. Run it again for each phone.
+    """
+    client = session.client
+    if end:
+        ended = client.request(schema.EndHostingRequest(server=server))
+        session.print_result(ended, escape_controls(_describe_ending(ended)))
+    elif sign_out:
+        done = client.request(schema.SignOutHostedRequest())
+        session.print_result(
+            done, "Signed out. To sign in again, run: gossipchat phone"
+        )
+    else:
+        _print_phone_link(session, _request_phone_link(session, server, yes))
 
 
 @command(Section.PEOPLE, example="gossipchat account add cara --name 'Cara Jones'")
-@click.argument("operation", type=click.Choice(["add", "password", "remove", "list"]))
+@click.argument(
+    "operation",
+    type=click.Choice(["add", "password", "sign-out", "approve", "remove", "list"]),
+    metavar="OPERATION",
+)
 @click.argument("nick", required=False, callback=clean_text)
 @click.option(
     "--name", default="", callback=clean_text, help="The display name of a new account."
 )
-@click.option("--yes", is_flag=True, help="Do not ask before removing an account.")
+@server_option("In a team, have this server host a new person, instead of this node.")
+@click.option("--yes", is_flag=True, help="Do not ask before `approve` or `remove`.")
 # Setup scripts add accounts right after starting the node in the background.
 @partial(pass_session, is_node_expected=True)
 def account(
-    session: NodeSession, operation: str, nick: str | None, name: str, yes: bool
+    session: NodeSession,
+    operation: str,
+    nick: str | None,
+    name: str,
+    server: str | None,
+    yes: bool,
 ) -> None:
     """
-    Manage the accounts of other people on this node.
+    Manage people who have no computer of their own.
 
-    An account lets someone use this node from a browser or an IRC client. Whoever runs
-    the node can read the account's messages.
+    OPERATION is add, password, sign-out, approve, remove or list. Such a person uses
+    someone else's node from a browser or an IRC client, and whoever runs that node can
+    read, write and delete as them. In a team, they are a member with a hosted device,
+    and only admins can add them. Elsewhere, they have an account on this node.
 
-    `add` and `password` read a password from standard input. With `add` it can be
-    empty, because a browser signs in with a link: see `gossipchat web --account`.
-    `remove` also signs the account out everywhere.
+    `add` and `password` read a password from standard input, except with --on. With
+    `add` it can be empty, because a browser signs in with a link: see `gossipchat web
+    --account`. In a team, `sign-out` ends all of a hosted person's sessions, and
+    `approve` links the computer that they have got since.
 
     `remove` also removes a bot that --nick has created. The command waits up to five
     seconds for a node to appear, so a script can run it right after starting one. With
@@ -46,10 +107,11 @@ def account(
     if operation != "list":
         if not nick:
             raise click.UsageError(f"`account {operation}` requires a NICK")
-        is_interactive = sys.stdin.isatty() and not session.as_json
-        if operation == "remove" and is_interactive and not yes:
-            click.confirm(f"Remove {nick}?", abort=True, err=True)
-        lines.append(_change_account(session, operation, nick, name))
+        if operation == "add":
+            lines.append(_add_account(session, nick, name, server))
+        else:
+            asks = _is_interactive(session) and not yes
+            lines.append(_change_account(session, operation, nick, asks=asks))
     nicks = [each.nick for each in session.client.stream(schema.AccountsRequest())]
     lines.append(f"Accounts: {', '.join(nicks) or 'none'}")
     session.print_result({"accounts": nicks}, "\n".join(map(escape_controls, lines)))
@@ -102,22 +164,89 @@ def irc(session: NodeSession, new_password: bool, label: str) -> None:
     session.print_result(settings, "\n".join(lines))
 
 
-def _change_account(session: NodeSession, operation: str, nick: str, name: str) -> str:
-    """Carry out an operation, and return a sentence that describes the result."""
+def _is_interactive(session: NodeSession) -> bool:
+    return sys.stdin.isatty() and not session.as_json
+
+
+def _request_phone_link(
+    session: NodeSession, server: str | None, has_agreed: bool
+) -> schema.PhoneLink:
     client = session.client
-    if operation == "remove":
-        client.request(schema.RemoveAccountRequest(account=nick))
-        return f"Removed {nick}."
-    if operation == "password":
-        password = _read_password("Password")
-        client.request(schema.SetPasswordRequest(account=nick, password=password))
-        return f"Changed the password of {nick}."
-    password = _read_password("Password for IRC (or Enter for none)")
-    client.request(
-        schema.AddAccountRequest(account=nick, password=password or None, name=name)
+    try:
+        return client.request(schema.PhoneRequest(server=server))
+    except ConfirmationNeededError as exc:
+        if not has_agreed and not _is_interactive(session):
+            raise RefusedError(f"{exc} To agree, add --yes.") from None
+        click.echo(escape_controls(str(exc)), err=True)
+    if not has_agreed:
+        click.confirm("Do you agree?", abort=True, err=True)
+    return client.request(schema.PhoneRequest(server=server, agree=True))
+
+
+def _print_phone_link(session: NodeSession, result: schema.PhoneLink) -> None:
+    from gossipchat.cli.web import print_link
+
+    if not result.has_history:
+        note = (
+            f"{result.host} is still receiving the keys of your earlier messages, so"
+            " leave this computer online for a few minutes."
+        )
+        click.echo(escape_controls(note), err=True)
+    if session.as_json:
+        session.print_result(result, "")
+    else:
+        print_link(result.link)
+
+
+def _describe_ending(ended: schema.HostingEnded) -> str:
+    sentences = (
+        f"{host} will erase your keys as soon as it learns of this."
+        if host in ended.unconfirmed
+        else f"{host} has erased your keys."
+        for host in ended.hosts
+    )
+    return " ".join(["Your hosted device has been removed.", *sentences])
+
+
+def _add_account(session: NodeSession, nick: str, name: str, server: str | None) -> str:
+    password = "" if server else _read_password("Password for IRC (or Enter for none)")
+    session.client.request(
+        schema.AddAccountRequest(
+            account=nick, password=password or None, name=name, server=server
+        )
     )
     command = f"gossipchat web --account {shlex.quote(nick)}"
     return f"Added {nick}. For a sign-in link, run: {command}"
+
+
+def _change_account(
+    session: NodeSession, operation: str, nick: str, *, asks: bool
+) -> str:
+    """Carry out an operation, and return a sentence that describes the result."""
+    client = session.client
+    if operation == "remove":
+        if asks:
+            click.confirm(f"Remove {nick}?", abort=True, err=True)
+        client.request(schema.RemoveAccountRequest(account=nick))
+        return f"Removed {nick}."
+    if operation == "sign-out":
+        client.request(schema.SignOutHostedRequest(account=nick))
+        return f"Signed {nick} out."
+    if operation == "approve":
+        computer = client.request(schema.ApproveComputerRequest(account=nick))
+        if asks:
+            question = (
+                f"The computer will get all of {nick}'s conversations. Has {nick} told"
+                f" you, in person or on a call, that its ID is {computer.check}?"
+            )
+            click.confirm(question, abort=True, err=True)
+        client.request(
+            schema.ApproveComputerRequest(account=nick, device=computer.device)
+        )
+        return f"The computer {computer.check} is now the primary device of {nick}."
+    password = _read_password("Password")
+    client.request(schema.SetPasswordRequest(account=nick, password=password))
+    return f"Changed the password of {nick}."
 
 
 def _read_password(prompt: str) -> str:

@@ -80,7 +80,7 @@ def verify(session: NodeSession, nick: str, accept: bool) -> None:
     """
     result = session.client.request(schema.VerifyRequest(user=nick, accept=accept))
     person = result.person
-    devices = ", ".join(device.name or device.id[:8] for device in person.devices)
+    devices = ", ".join(device.describe() for device in person.devices)
     lines = [
         f"Safety number of {person.nick}:",
         f"  {result.safety_number}",
@@ -92,8 +92,9 @@ def verify(session: NodeSession, nick: str, accept: bool) -> None:
         lines.append(f"You have accepted this key for {person.nick}.")
     elif person.has_changed_key:
         lines.append(
-            f"{person.handle} has a new key: their node was reinstalled, or someone"
-            " else has taken the name. If they see the same numbers, run"
+            f"{person.handle} has a new key: their node was reinstalled, someone"
+            " else has taken the name, or an admin has issued a sign-in link for them."
+            " If they see the same numbers, run"
             f" `gossipchat verify {shlex.quote(person.nick)} --accept`."
         )
     else:

@@ -144,12 +144,12 @@ class EventPump:
 
     def _is_local(self, id: PersonId) -> bool:
         """
-        Return whether this node is one of the person's devices.
+        Return whether this node is or hosts one of the person's devices.
 
         Updates about such a person are never queued, because NICK and JOIN rely on
         their immediate effect.
         """
-        return self._node.member.key in self._node.people.devices_of(id)
+        return self._node.people.uses_this_node(id)
 
     def _deliver_user(self, id: PersonId, presence: Presence | None) -> None:
         presence = presence or self._node.people.presence(id)

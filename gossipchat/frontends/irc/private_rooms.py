@@ -211,14 +211,11 @@ class PrivateRoomRelay:
         """
         Warn a user that whoever runs a new member's node can also read the room.
 
-        Nothing is sent if the new member runs their own node.
+        Nothing is sent if the new member is not hosted.
         """
         host = self._directory.node.people.host_nick(added.person)
         if host is not None:
-            text = (
-                f"{added.nick} can now read this channel. So can {host}, who runs the"
-                f" node that {added.nick} uses."
-            )
+            text = f"{added.nick} can now read this channel. So can their host, {host}."
             self._send_notice(user, room, text)
 
     def _report_void_changes(

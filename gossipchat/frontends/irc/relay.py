@@ -180,7 +180,8 @@ class MessageRelay:
         if isinstance(room, PrivateRoom):
             self._private_rooms.rejoin_sender(message, users)
         elif (
-            message.id.author != self._node.member.key and message.kind in WRITTEN_KINDS
+            self._node.people.node_of(message.id.author) != self._node.member.key
+            and message.kind in WRITTEN_KINDS
         ):
             self._presence.send_provisional_join(message, room)
         clients = [client for user in users for client in user.clients]

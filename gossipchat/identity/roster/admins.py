@@ -7,6 +7,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import RosterGrant, StatementId, TeamRank
 from gossipchat.log.chains import TipsByDevice
+from gossipchat.types import AuthorKey
 
 
 class Appointment(NamedTuple):
@@ -15,6 +16,8 @@ class Appointment(NamedTuple):
     person: PersonId
     cutoffs: TipsByDevice | None = None
     """If the appointment has ended, the last entries that it still authorizes."""
+    hosted: tuple[AuthorKey, ...] = ()
+    """An admin's hosted devices, which cannot use the appointment."""
 
 
 Admins = Mapping[bytes | None, Appointment]
@@ -31,6 +34,11 @@ def admins_of(roster: TeamRoster) -> Admins:
     continues it, and a removal has cutoffs of its own, which apply to every entry.
     """
     admins: dict[bytes | None, Appointment] = {}
+    hosted: dict[PersonId, list[AuthorKey]] = {}
+    current = ((person, device) for device, person in roster.devices.items())
+    for person, device in sorted([*current, *roster.former_devices]):
+        if device in roster.hosts:
+            hosted.setdefault(person, []).append(device)
     for person in sorted(roster.in_force):
         cutoffs = None
         for id, grant in _history_of(person, roster):
@@ -40,7 +48,9 @@ def admins_of(roster: TeamRoster) -> Admins:
                 # In a private room, the person may have been invited back since.
                 cutoffs = None
             else:
-                admins[id] = Appointment(person=person, cutoffs=cutoffs)
+                admins[id] = Appointment(
+                    person=person, cutoffs=cutoffs, hosted=tuple(hosted.get(person, ()))
+                )
                 if grant.rank is TeamRank.ROOT and grant.number == 0:
                     admins[None] = admins[id]
     return admins

@@ -163,8 +163,8 @@ def sign_grant(
         cutoffs=_demotion_cutoffs(roster, person, role, tips or {}),
     )
 
-    # Evaluating a draft finds the indirect losses too, such as the devices of people
-    # whose invitations are discarded.
+    # Evaluating a draft finds the indirect losses too, such as the devices that lose
+    # their host, and those of people whose invitations are discarded.
     draft = RosterStatement.sign(roster.team, key, body)
     outcome = evaluate(roster.team, [*roster.retained.values(), draft])
     if draft.id not in outcome.counting:
@@ -228,6 +228,13 @@ def sign_device_list(
         _record_of(proof, tips or {}, is_removed=True)
         for proof in roster.people[person].devices
         if proof.device not in remaining
+    ]
+    unlinked = {record.proof.device for record in former}
+    former += [
+        _record_of(proof, tips or {}, is_removed=False)
+        for listed in roster.people.values()
+        for proof in listed.devices
+        if proof.host in unlinked
     ]
     former = _revise(former, roster, roster, revise, tips or {}, rank=None)
     body = DeviceList(

@@ -155,7 +155,11 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         devices.update(
             (proof.device, edit.person) for proof in _devices_after(edit, roster)
         )
-        return devices
+        return {
+            device: person
+            for device, person in devices.items()
+            if roster.hosts.get(device, device) in devices
+        }
 
     def deposed_owner(self, edit: RosterEdit) -> PersonId | None:
         """
@@ -259,7 +263,13 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         basis = approved if edit.person in approved.people else self.roster
         devices = _devices_after(edit, basis)
         role = edit.role or self._role_of(edit.person) or TeamRank.MEMBER
-        if not devices and role is TeamRank.OWNER:
+        has_node = any(proof.host is None for proof in devices)
+        if edit.role not in (None, TeamRank.MEMBER) and devices and not has_node:
+            raise RefusedError(
+                "a hosted device cannot use a role, so this person has to link a"
+                " computer first"
+            )
+        if not has_node and role is TeamRank.OWNER:
             raise RefusedError(
                 "cannot remove the owner's last device; hand over the ownership instead"
             )
@@ -426,7 +436,8 @@ def _unmet_changes(
         proof
         for proof in body.devices
         if proof.device not in roster.devices
-        and not _was_removed(roster, body.person, proof.device)
+        and not roster.is_barred(body.person, proof.device)
+        and (proof.host is None or proof.host in roster.devices)
     )
     role = body.role if isinstance(body, RosterGrant) and body.replaces else None
     edit = RosterEdit(
@@ -468,11 +479,6 @@ def _rank_of_removal(roster: TeamRoster, edit: RosterEdit) -> TeamRank:
     return removal.rank if isinstance(removal, RosterGrant) else TeamRank.MEMBER
 
 
-def _was_removed(roster: TeamRoster, person: PersonId, device: AuthorKey) -> bool:
-    former = roster.former_devices.get((person, device))
-    return former is not None and former.is_removed
-
-
 def _devices_after(edit: RosterEdit, roster: TeamRoster) -> list[DeviceProof]:
     """Return a person's devices after an edit, starting with the primary device."""
     if edit.is_removal:
@@ -487,4 +493,9 @@ def _devices_after(edit: RosterEdit, roster: TeamRoster) -> list[DeviceProof]:
             "the new primary device is not linked to this person; if a thief removed"
             " it, discard that change during the review"
         )
-    return sorted(devices.values(), key=lambda proof: proof.device != edit.primary)
+    if edit.primary is not None and devices[edit.primary].host is not None:
+        raise RefusedError("a hosted device cannot be a primary device")
+    return sorted(
+        devices.values(),
+        key=lambda proof: (proof.device != edit.primary, proof.host is not None),
+    )

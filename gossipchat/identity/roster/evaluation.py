@@ -19,6 +19,7 @@ from gossipchat.identity.roster.statements import (
     DeviceList,
     DeviceProof,
     FormerDevice,
+    PersonDevice,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -59,8 +60,8 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
     handle: str
     """The handle with which the person joined the team. It has not been validated."""
     primary: AuthorKey | None
-    """The device that signs for the person. It is None in a room, and if the device
-    was removed by a concurrent change."""
+    """The device that signs for the person. It is None in a room, if the device was
+    removed by a concurrent change, and if the person has only hosted devices."""
     devices: tuple[DeviceProof, ...]
     """The person's devices, in the order in which they were listed."""
     is_server: bool = False
@@ -101,6 +102,8 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     devices: Mapping[AuthorKey, PersonId]
     servers: Mapping[AuthorKey, PersonId]
     """The part of ``devices`` that are servers."""
+    hosts: Mapping[AuthorKey, AuthorKey]
+    """The host of each current or former hosted device."""
     former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
     """For each person and former device, the last log entries that stay valid. A stolen
     key can be linked to a second person. An entry is therefore valid only for the
@@ -123,6 +126,16 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     retained: Mapping[StatementId, RosterStatement]
     """The statements to store and to offer to peers. Evaluating only these statements
     gives the same roster."""
+
+    @property
+    def nodes(self) -> list[AuthorKey]:
+        """The devices that run a node, which are all but the hosted ones."""
+        return [device for device in self.devices if device not in self.hosts]
+
+    def is_barred(self, person: PersonId, device: AuthorKey) -> bool:
+        """Return whether a person's device has been removed, and cannot come back."""
+        former = self.former_devices.get((person, device))
+        return former is not None and former.is_removed
 
     def limits_for(self, local_key: AuthorKey) -> DeviceLimits:
         """Return where removals cut off the logs, for the node with the given key."""
@@ -223,6 +236,10 @@ class _Evaluation:
             devices.update((proof.device, person) for proof in people[person].devices)
 
         yield None
+        former_devices = self._former_devices(devices)
+        if _drop_devices_without_host(people, devices, former_devices):
+            former_devices = self._former_devices(devices)
+        yield None
         retained = self._retained()
         yield None
         yield TeamRoster(
@@ -231,7 +248,8 @@ class _Evaluation:
             people=people,
             devices=devices,
             servers={key: id for key, id in devices.items() if people[id].is_server},
-            former_devices=self._former_devices(devices),
+            hosts=_hosts_of(people, former_devices),
+            former_devices=former_devices,
             label=self._label(),
             counting=self.counting,
             in_force={key: tuple(winners) for key, winners in self.in_force.items()},
@@ -380,7 +398,9 @@ class _Evaluation:
     def _can_sign(self, grant: _Grant) -> bool:
         if self.team.signers is not None:
             return True
-        return not self._is_removed(grant.body.devices[0].device, grant.body.person)
+        first = grant.body.devices[0]
+        is_removed = self._is_removed(first.device, grant.body.person)
+        return first.host is None and not is_removed
 
     def _signed_under(self, grant: _Grant) -> list[RosterStatement]:
         """Return the roster statements signed under the role that ``grant`` assigns."""
@@ -405,7 +425,9 @@ class _Evaluation:
             return False
         if self.team.signers is not None:
             return statement.signer in self.team.signers.get(grant.person, ())
-        return statement.signer == grant.devices[0].device
+        # Whoever runs a host has the keys of its devices, and must not gain their rank.
+        first = grant.devices[0]
+        return first.host is None and statement.signer == first.device
 
     def _former_devices(
         self, current: Mapping[AuthorKey, PersonId]
@@ -414,6 +436,7 @@ class _Evaluation:
         records = defaultdict(dict)
         revised: dict[tuple[PersonId, AuthorKey], list[FormerDevice]]
         revised = defaultdict(list)
+        owners = self._owners_of_former_devices()
         for statement in self.counting.values():
             body = statement.body
             rank = body.rank if isinstance(body, RosterGrant) else _DEVICE_LIST_RANK
@@ -422,11 +445,8 @@ class _Evaluation:
                 device = former.proof.device
                 if rank == TeamRank.ADMIN and former.is_removed and former.revision:
                     revised[person, device].append(former)
-                if isinstance(body, RosterGrant) and not self._outranks(
-                    body.rank, person
-                ):
-                    continue
-                if current.get(device) != person:
+                is_current = current.get(device) == person
+                if not is_current and self._may_record(body, former, owners):
                     level = rank if former.is_removed else _VOIDED_RANK
                     records[person, device].setdefault(level, []).append(former)
         # Use only the records from the highest rank, so that a lower rank cannot make
@@ -442,6 +462,32 @@ class _Evaluation:
             if not any(record.revision for record in ranks[TeamRank.OWNER]):
                 merged[key] = _narrow(merged[key], _merge(revised[key]))
         return merged
+
+    def _owners_of_former_devices(self) -> dict[AuthorKey, list[PersonId]]:
+        owners = defaultdict(list)
+        for statement in self.counting.values():
+            for former in statement.body.former:
+                owners[former.proof.device].append(former.proof.person)
+        return owners
+
+    def _may_record(
+        self,
+        body: RosterGrant | DeviceList,
+        former: FormerDevice,
+        owners: Mapping[AuthorKey, Sequence[PersonId]],
+    ) -> bool:
+        """
+        Return whether a statement's signer may say where a former device's log ends.
+
+        Whoever may remove a host may also do this for the devices that leave with it,
+        even if they belong to someone of higher rank.
+        """
+        subjects = [former.proof.person]
+        if former.proof.host is not None and former.has_lost_host:
+            subjects += owners.get(former.proof.host, ())
+        if isinstance(body, DeviceList):
+            return body.person in subjects
+        return any(self._outranks(body.rank, person) for person in subjects)
 
     def _was_member(self, person: PersonId) -> bool:
         """Return whether a person is an ordinary member, or was one until removed."""
@@ -509,6 +555,43 @@ class _Evaluation:
             reason = VoidReason.OVERRULED if counts else VoidReason.NO_AUTHORITY
             void.append(VoidStatement(statement=retained[key], reason=reason))
         return tuple(void)
+
+
+def _drop_devices_without_host(
+    people: dict[PersonId, RosterPerson],
+    devices: dict[AuthorKey, PersonId],
+    former_devices: Iterable[PersonDevice],
+) -> bool:
+    """
+    Take the hosted devices whose host has left off a roster, and return if any were.
+
+    A person who has no other device leaves with them, which frees their handle.
+    """
+    proofs = [proof for person in people.values() for proof in person.devices]
+    nodes = {proof.device for proof in proofs if proof.host is None}
+    # A thief could otherwise bring the devices back by linking a stolen host again.
+    nodes.difference_update(device for _, device in former_devices)
+    dropped = [each for each in proofs if each.host and each.host not in nodes]
+    for proof in dropped:
+        del devices[proof.device]
+        person = people[proof.person]
+        remaining = tuple(each for each in person.devices if each is not proof)
+        if remaining or person.role is TeamRank.OWNER:
+            people[proof.person] = replace(person, devices=remaining)
+        else:
+            del people[proof.person]
+    return bool(dropped)
+
+
+def _hosts_of(
+    people: Mapping[PersonId, RosterPerson],
+    former_devices: Mapping[PersonDevice, FormerDevice],
+) -> dict[AuthorKey, AuthorKey]:
+    # Only a stolen key has several proofs. Its current one comes last, and applies.
+    proofs = [former.proof for _, former in sorted(former_devices.items())]
+    proofs += [proof for person in people.values() for proof in person.devices]
+    hosts = {proof.device: proof.host for proof in proofs}
+    return {device: host for device, host in hosts.items() if host is not None}
 
 
 def _grants_among(statements: Iterable[RosterStatement]) -> list[_Grant]:

@@ -141,6 +141,9 @@ class DeviceProof(Struct, frozen=True, array_like=True):
     is_server: bool = False
     """Whether the device is a server, whose ID stands for no person. The consent covers
     this, so an admin cannot turn a person into a server or a server into a person."""
+    host: _Key | None = None
+    """For a hosted device, the node that holds its keys and acts for it. The consent
+    covers this too."""
 
     @property
     def person(self) -> PersonId:
@@ -159,11 +162,17 @@ class FormerDevice(Struct, frozen=True, array_like=True, kw_only=True):
     proof: DeviceProof
     is_removed: bool
     """Whether the device is barred from returning. It is False if the device left the
-    roster only because the statement that admitted it was invalidated."""
+    roster only because the statement that admitted it was invalidated, or because its
+    host left."""
     tips: tuple[CutoffTip, ...] = ()
     revision: _Number = 0
     """Among the records that one rank has signed for the device, only those with the
     highest revision apply. A later removal can therefore keep fewer entries."""
+
+    @property
+    def has_lost_host(self) -> bool:
+        """Whether this can be the record of a device that left along with its host."""
+        return self.proof.host is not None and not self.is_removed
 
 
 PersonDevice = tuple[PersonId, AuthorKey]
@@ -336,10 +345,11 @@ def sign_consent(
     person: PersonId,
     *,
     is_server: bool = False,
+    host: AuthorKey | None = None,
 ) -> SignedEncryptionKey:
     """Agree, as a device, to belong to a person in a team, or to be its server."""
     domain = _SERVER_CONSENT_DOMAIN if is_server else _CONSENT_DOMAIN
-    claim = _claim(domain, team.id, person, public_key_of(key))
+    claim = _claim(domain, team.id, person, public_key_of(key)) + (host or b"")
     return SignedEncryptionKey.sign(key, encryption_key, context=claim)
 
 
@@ -365,11 +375,14 @@ def endorse_device(
     own_proof: DeviceProof,
     device: AuthorKey,
     consent: SignedEncryptionKey,
+    *,
+    host: AuthorKey | None = None,
 ) -> DeviceProof:
     """
     Return a proof that a new device belongs to the same person as the signing device.
 
-    The proof extends ``own_proof``, and includes the new device's ``consent``.
+    The proof extends ``own_proof``, and includes the new device's ``consent``. If the
+    new device is hosted, ``host`` must be the node that its consent names.
     """
     signature = key.sign(_claim(_ENDORSEMENT_DOMAIN, team.id, own_proof.person, device))
     endorsement = DeviceEndorsement(device=device, signature=signature)
@@ -377,6 +390,7 @@ def endorse_device(
         first=own_proof.first,
         endorsements=(*own_proof.endorsements, endorsement),
         consent=consent,
+        host=host,
     )
 
 
@@ -440,7 +454,8 @@ def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:
 def _check_server(body: RosterGrant | DeviceList) -> None:
     if not any(proof.is_server for proof in body.devices):
         return
-    if len(body.devices) > 1 or body.devices[0].endorsements:
+    server, *others = body.devices
+    if others or server.endorsements or server.host is not None:
         raise DecodeError("statement.devices", body.person, "a server's one device")
     if isinstance(body, RosterGrant) and body.role is not TeamRank.MEMBER:
         raise DecodeError("grant.role", body.role, "the lowest role for a server")
@@ -448,18 +463,22 @@ def _check_server(body: RosterGrant | DeviceList) -> None:
 
 def _check_proofs(team: Team, body: RosterGrant | DeviceList) -> None:
     proofs = [*body.devices, *(former.proof for former in body.former)]
-    # Only a grant can list other people's devices, and only as former devices.
-    own_proofs = proofs if isinstance(body, DeviceList) else body.devices
+    # Other people's devices can be listed only as former devices. A device list can
+    # name only those that lose their host.
+    own_proofs = list(body.devices)
+    if isinstance(body, DeviceList):
+        own_proofs += [each.proof for each in body.former if not each.has_lost_host]
     if any(proof.person != body.person for proof in own_proofs):
         raise DecodeError("statement.devices", body.person, "the person's own devices")
     for proof in proofs:
-        if not _is_valid_proof(team.id, proof):
+        if not is_valid_proof(team.id, proof):
             raise DecodeError("statement.devices", proof.device, "a valid device proof")
 
 
 # Cached because every statement about a person repeats the proofs of their devices.
 @lru_cache(maxsize=256)
-def _is_valid_proof(team_id: bytes, proof: DeviceProof) -> bool:
+def is_valid_proof(team_id: bytes, proof: DeviceProof) -> bool:
+    """Return whether a device's endorsements and its consent are genuine."""
     endorser = proof.first
     for endorsement in proof.endorsements:
         claim = _claim(_ENDORSEMENT_DOMAIN, team_id, proof.person, endorsement.device)
@@ -467,5 +486,5 @@ def _is_valid_proof(team_id: bytes, proof: DeviceProof) -> bool:
             return False
         endorser = endorsement.device
     domain = _SERVER_CONSENT_DOMAIN if proof.is_server else _CONSENT_DOMAIN
-    claim = _claim(domain, team_id, proof.person, proof.device)
+    claim = _claim(domain, team_id, proof.person, proof.device) + (proof.host or b"")
     return proof.consent.is_signed_by(proof.device, context=claim)

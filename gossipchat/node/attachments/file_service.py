@@ -144,6 +144,7 @@ class FileService:
         self.changes: Watchers[tuple[ChatMessage, FileStatusInfo]] = Watchers()
         self.decoders = DeferredSemaphore(1)
         self._member = member
+        self._people = member.peer.chat.people
         self._driver = member.driver
         self._read = storage.read
         self._store = storage.store
@@ -154,6 +155,7 @@ class FileService:
             self._config,
             member.key,
             on_evicted=partial(reactor.callFromThread, self._handle_eviction),
+            node_of=self._people.node_of,
         )
         self._new_worker = new_worker
         self._worker: Executor | None = None
@@ -255,6 +257,7 @@ class FileService:
         upload = Upload(
             self,
             person=person,
+            device=self._people.hosted_device(person),
             conversation=conversation,
             name=name,
             size=size,
@@ -319,7 +322,7 @@ class FileService:
             is_replicated=file.size <= MAX_REPLICATED_BYTES,
         )
         if file in self._stored:
-            is_own = file.uploader == self._member.key
+            is_own = self._is_own(file)
             copies = len(self._stored[file])
             return replace(
                 remote,
@@ -455,11 +458,14 @@ class FileService:
         if file not in self._stored:
             return
         self._stalled.discard(file)
-        if change.is_stalled and file.uploader == self._member.key:
+        if change.is_stalled and self._is_own(file):
             self._stalled.add(file)
         if change.replicas != self._stored[file]:
             self._store_replicas(file, change.replicas)
         self._report(file)
+
+    def _is_own(self, file: FileRef) -> bool:
+        return self._people.node_of(file.uploader) == self._member.key
 
     def _store_replicas(self, file: FileRef, replicas: tuple[AuthorKey, ...]) -> None:
         self._stored[file] = replicas

@@ -25,7 +25,7 @@ from gossipchat.files.reference import FileRef
 from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.store.file_store import FileDraft, FileStore
-from gossipchat.types import EntryId
+from gossipchat.types import AuthorKey, EntryId
 
 if TYPE_CHECKING:
     from gossipchat.node.attachments.images import ImageProcess
@@ -89,6 +89,7 @@ class Upload:
         service: UploadHost,
         *,
         person: PersonId,
+        device: AuthorKey | None,
         conversation: Conversation,
         name: str,
         size: int,
@@ -100,6 +101,8 @@ class Upload:
         self.size = size
         self.warning = ""
         self._service = service
+        self._device = device
+        """The hosted device that sends the file, if any."""
         self._is_original = is_original
         self._received_bytes = 0
         self._start = b""
@@ -277,7 +280,9 @@ class Upload:
         return draft, await self._service.in_thread(draft.finish)
 
     async def _new_draft(self, size: int) -> FileDraft:
-        draft = await self._service.on_disk(lambda disk: disk.new_draft(size))
+        draft = await self._service.on_disk(
+            lambda disk: disk.new_draft(size, self._device)
+        )
         self._drafts.append(draft)
         return draft
 

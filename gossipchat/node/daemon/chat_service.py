@@ -34,6 +34,7 @@ class ChatService(MemberService):
             revocations=node.revocations,
             team_admin=node.team_admin,
             host_requests=node.host_requests,
+            host=node.host,
             prepare_newcomer=node.prepare_newcomer,
         )
         team = TeamServices(self.member, owner, self._configured, self._restart)

@@ -27,6 +27,7 @@ FORMER_DIRECTORY = "former"
 IDENTITY_FILES = (
     "identity.json",
     "owner.json",
+    "hosted.json",
     "team",
     "recovery-key.txt",
     "gossipchat.db*",

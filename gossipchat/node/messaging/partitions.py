@@ -108,6 +108,7 @@ class PartitionLog:
         *,
         wall_ms: Callable[[], int],
         local_key: AuthorKey,
+        node_of: Callable[[AuthorKey], AuthorKey],
         last_n: int,
     ) -> None:
         saved: list[Partition] = read_json(path, list[Partition]) or []
@@ -115,6 +116,7 @@ class PartitionLog:
         self.watchers: Watchers[None] = Watchers()
         self.wall_ms = wall_ms
         self._local_key = local_key
+        self._node_of = node_of
         self._file = DelayedFile(reactor, path, lambda: self.recent)
         self._heartbeat = CoalescedCall(reactor, self.start)
         self._heartbeat_ms: int | None = None
@@ -151,21 +153,24 @@ class PartitionLog:
     def handle_message(self, message: ChatMessage) -> None:
         """Record or extend a partition, if a new message is from its other side."""
         device = message.id.author
-        if device == self._local_key or message.kind not in WRITTEN_KINDS:
+        node = self._node_of(device)
+        if node == self._local_key or message.kind not in WRITTEN_KINDS:
             return
-        absence = self._absence_of(device)
+        absence = self._absence_of(node)
         if absence.back_ms is not None and message.wall_ms > absence.back_ms:
             return
         now_ms = self._now()
         absence.first_n = absence.first_n or message.n
         partition = self._healing(absence, now_ms)
-        if partition is None or device.hex() not in partition.other_side.devices:
+        if partition is None or node.hex() not in partition.other_side.devices:
             if not self._shows_partition(message, absence, now_ms):
                 return
             partition = self._add_devices(partition, absence, message.n, now_ms)
         side = partition.other_side
         until_ms = max(side.until_ms, absence.back_ms or now_ms)
-        side = replace(side, last_n=message.n, until_ms=until_ms)
+        # A hosted device is not a member, so only its messages show that it was absent.
+        devices = tuple(sorted({*side.devices, device.hex()}))
+        side = replace(side, devices=devices, last_n=message.n, until_ms=until_ms)
         self._grown_ms = now_ms
         self._put(replace(partition, other_side=side))
 

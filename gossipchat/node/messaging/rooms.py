@@ -483,8 +483,8 @@ class RoomService:
         member's entries remain valid. Entries that had not arrived yet would be left
         out, and so become invalid.
         """
-        authors = self._access.member_nodes(room)
-        if authors - {self._member.key}:
+        authors = self._access.member_devices(room)
+        if self._access.member_nodes(room) - {self._member.key}:
             await self._wait_for_inventories()
         await self._wait_for_entries(authors)
 

@@ -262,10 +262,7 @@ class Accounts:
             # An earlier attempt may have removed the account without saving that.
             await self._revocations.flush()
             raise RefusedError(f"{described.nick} has no account on this node")
-        ids = [key for key, link in self._links.items() if link.person == person]
-        ids += [session.id for session in self.sessions(person)]
-        if person in self._passwords:
-            ids.append(self._passwords[person].id)
+        ids = self._credentials_of(person)
         # The clients are disconnected first, while the person still exists.
         self.discard(set(ids))
         self._people.remove(person)
@@ -474,6 +471,12 @@ class Accounts:
             )
         await self._revocations.revoke([session.id])
 
+    @deferred
+    async def sign_out(self, person: PersonId) -> None:
+        """Revoke all of a person's sessions and sign-in links, and their password."""
+        ids = self._credentials_of(person)
+        await (self._revocations.revoke(ids) if ids else self._revocations.flush())
+
     def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
         """
         Copy a person's password and sessions to another data directory.
@@ -540,6 +543,13 @@ class Accounts:
 
     # --- Helpers ----------------------------------------------------------------------
 
+    def _credentials_of(self, person: PersonId) -> list[str]:
+        ids = [key for key, link in self._links.items() if link.person == person]
+        ids += [session.id for session in self.sessions(person)]
+        if person in self._passwords:
+            ids.append(self._passwords[person].id)
+        return ids
+
     def _can_sign_in(self, person: PersonId) -> bool:
         if person == self._people.owner:
             # A removed owner still has to sign in to see the removal and to leave.
@@ -601,8 +611,7 @@ class Accounts:
         return former_holder
 
     async def _hash(self, handle: str, password: str, creator: str | None) -> _Password:
-        if not 1 <= len(_encode(password)) <= MAX_PASSWORD_BYTES:
-            raise UsageError(f"the password must be 1 to {MAX_PASSWORD_BYTES} bytes")
+        validate_password(password)
         salt = secrets.token_bytes(16)
         password_hash = await self._in_thread(_hash_password, password, salt)
         self._revocations.require_creator(creator)
@@ -676,6 +685,12 @@ class Accounts:
         # A full disk must not lock people out of the UI that reports it.
         with suppress(StoreError):
             await self._revocations.save(self, revoking=revoking)
+
+
+def validate_password(password: str) -> None:
+    """Raise ``UsageError`` if a chosen password is empty or too long."""
+    if not 1 <= len(_encode(password)) <= MAX_PASSWORD_BYTES:
+        raise UsageError(f"the password must be 1 to {MAX_PASSWORD_BYTES} bytes")
 
 
 def _read_credentials(path: Path) -> _Credentials:

@@ -125,13 +125,36 @@ class PeopleService:
 
     def host_nick(self, person: Person) -> str | None:
         """
-        Return the nick of the owner of the node that hosts a person.
+        Name whoever else can read a person's conversations because they host them.
 
-        The result is None if the person runs their own node or has no device.
+        That is the nick of a computer's owner, or "the server NAME". The result
+        is None if the person uses only their own computers.
         """
-        if person.kind is PersonKind.OWNER or not person.devices:
-            return None
-        return self.get(self.person_on(person.devices[0], OWNER)).nick
+        if person.kind is PersonKind.OWNER:
+            nodes = [self.node_of(device) for device in person.devices]
+            hosts = [node for node in nodes if node not in person.devices]
+        else:
+            hosts = list(person.devices[:1])
+        owners = (self.get(self.person_on(host, OWNER)) for host in hosts)
+        names = (
+            f"the server {owner.nick}"
+            if owner.kind is PersonKind.SERVER
+            else owner.nick
+            for owner in owners
+        )
+        return " and ".join(dict.fromkeys(names)) or None
+
+    def node_of(self, device: AuthorKey) -> AuthorKey:
+        """Return the node that runs or ran a device: its host, or the device itself."""
+        return self._people.node_of(device)
+
+    def uses_this_node(self, id: PersonId) -> bool:
+        """Return whether this node is or hosts one of a person's devices."""
+        return self._chat.handovers.local_key in map(self.node_of, self.devices_of(id))
+
+    def hosted_device(self, id: PersonId) -> AuthorKey | None:
+        """Return the current device that this node hosts for a person, if any."""
+        return self._people.hosted_device(id)
 
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's devices. An unknown person has none."""
@@ -161,7 +184,12 @@ class PeopleService:
         return self._people.safety_number(id)
 
     def node_name(self, device: AuthorKey) -> NodeName:
-        """Return a device's last known member name, or else the start of its key."""
+        """
+        Return a device's last known member name, or else the start of its key.
+
+        A hosted device has the name of its host.
+        """
+        device = self.node_of(device)
         name = self._member_name(device) or self._people.device_name(device)
         if name is not None:
             return NodeName(name)
@@ -264,9 +292,18 @@ class PeopleService:
     def remove(self, id: PersonId) -> None:
         """Remove an account, bot or guest, end its sessions, and release its handle."""
         self._people.remove(id)
+        self.take_offline(id)
+
+    def take_offline(self, id: PersonId) -> None:
+        """End the sessions of someone who no longer uses this node."""
         self._rename_limiters.pop(id, None)
         self._sessions.pop(id, None)
         self._publish(id)
+
+    def count_admin_sign_in(self, id: PersonId) -> None:
+        """Announce that an admin has been given a way to sign in as a hosted person."""
+        self._people.count_admin_sign_in(id)
+        self._feed(PeopleEdited())
 
     def accept_key(self, id: PersonId, by: PersonId) -> Person:
         """

@@ -23,6 +23,7 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredLock
 from gossipchat.chat.core.events import EntriesDiscarded, SharePreferences
 from gossipchat.chat.core.shared_items import ItemKind, ReadPage, SharedItem, page_in
 from gossipchat.errors import GossipChatError
+from gossipchat.identity.person import PersonId
 from gossipchat.log.chains import is_still_valid
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
@@ -78,11 +79,12 @@ class _Damage:
 
 class PreferenceUndo:
     """
-    Undo what the owner's removed devices did to the owner's preferences.
+    Undo what a local person's removed devices did to their preferences.
 
     Args:
         chat: The chat state machine.
-        choices: The owner's choices.
+        person: The node's owner, or someone for whom it hosts a device.
+        choices: Their choices.
         feed: Passes an event to the chat state machine.
         read: Runs a query on the store's reader thread.
         write: Runs a change on the store's writer thread.
@@ -92,6 +94,7 @@ class PreferenceUndo:
     def __init__(
         self,
         chat: Chat,
+        person: PersonId,
         choices: Choices,
         feed: Callable[[SharePreferences], None],
         read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
@@ -99,8 +102,8 @@ class PreferenceUndo:
         on_undone: Callable[[], None],
     ) -> None:
         self._chat = chat
-        self._handovers = chat.handovers
-        self._person = chat.people.owner
+        self._handovers = chat.linked.of(person)
+        self._person = person
         self._choices = choices
         self._feed = feed
         self._read = read
@@ -137,7 +140,7 @@ class PreferenceUndo:
         damage = await self._find_damage(event, first)
         if damage.first_page:
             # The pages that wait to be sent may include the thief's ranges.
-            self._feed(SharePreferences(drops_queued_pages=True))
+            self._feed(SharePreferences(self._person, drops_queued_pages=True))
             await self._write(
                 partial(forget_reading, person=self._person, subjects=damage.subjects)
             )

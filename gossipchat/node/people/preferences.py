@@ -145,8 +145,12 @@ class PreferenceFiles:
         files = PreferenceFiles(
             self._reactor, data_dir, rooms=self._rooms, order_key=self._order_key
         )
+        files.start_newcomer(person, joined_ms)
+
+    def start_newcomer(self, person: PersonId, joined_ms: int) -> None:
+        """Record that the history from before a person joined is not unread."""
         order_key = clamp_to_plausible(joined_ms - NEWCOMER_BACKLOG_MS) << COUNTER_BITS
-        choices = files.of(person, is_guest=False).choices
+        choices = self.of(person, is_guest=False).choices
         choices.set(UNREAD_FROM, person, order_key, must_save=True)
 
     def handle_rooms_changed(self) -> None:
@@ -163,7 +167,7 @@ class PreferenceFiles:
         elif path.name not in self._saved:
             return False
         self._saved.discard(path.name)
-        # IDs are never reused, so a file that stays behind is never read by anyone.
+        # A file that stays behind can be read only by the same person.
         with suppress(OSError):
             path.unlink()
         return True

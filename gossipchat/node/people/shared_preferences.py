@@ -1,8 +1,8 @@
 """
-Keep the owner's ``Preferences`` the same on all of the owner's devices.
+Keep a person's ``Preferences`` the same on all of their devices.
 
 ``chat.devices.handovers`` carries encrypted name-value pairs between the devices. This
-module hands it the owner's ``Choices`` and the unshared part of their read sets. Both
+module hands it the person's ``Choices`` and the unshared part of their read sets. Both
 are sent until every device is known to have them, so what a crash interrupted is sent
 at the next start.
 """
@@ -33,6 +33,7 @@ from gossipchat.chat.model.conversation import (
     Conversation,
 )
 from gossipchat.errors import GossipChatError
+from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.people.preferences import Preferences
 from gossipchat.store.read_sets import set_devices, unshared_pages
@@ -57,11 +58,12 @@ _INCOMPLETE_WARNING = (
 
 class SharedPreferences:
     """
-    Exchange the owner's preferences with the owner's other devices.
+    Exchange a local person's preferences with their other devices.
 
     Args:
         chat: The chat state machine.
-        preferences: The owner's preferences.
+        person: The node's owner, or someone for whom it hosts a device.
+        preferences: Their preferences.
         reactor: The reactor that times the exchange.
         feed: Passes an event to the chat state machine.
         read: Runs a query on the store's reader thread.
@@ -73,6 +75,7 @@ class SharedPreferences:
     def __init__(
         self,
         chat: Chat,
+        person: PersonId,
         preferences: Preferences,
         reactor: IReactorTime,
         feed: Callable[[SharePreferences], None],
@@ -80,8 +83,8 @@ class SharedPreferences:
         write: Callable[[Callable[[sqlite3.Connection], Any]], Deferred[Any]],
         on_applied: Callable[[Conversation | None], None],
     ) -> None:
-        self._person = chat.people.owner
-        self._handovers = chat.handovers
+        self._person = person
+        self._handovers = chat.linked.of(person)
         self._preferences = preferences
         self._subjects = preferences.choices.subjects
         self._feed = feed
@@ -101,14 +104,14 @@ class SharedPreferences:
         """
         Return a warning if this device is still waiting for message keys.
 
-        The keys come from the owner's other devices, so removing those devices now
+        The keys come from the person's other devices, so removing those devices now
         would lose messages.
         """
         is_waiting = self._handovers.other_devices and not self._handovers.is_complete
         return [_INCOMPLETE_WARNING] if is_waiting else []
 
     def handle_event(self, event: PreferencesChanged | ChoicesShared) -> None:
-        """Apply what the owner's devices have sent each other."""
+        """Apply what the person's devices have sent each other."""
         if isinstance(event, ChoicesShared):
             self._preferences.choices.merge(event.items)
         elif event.pages is None:
@@ -130,7 +133,7 @@ class SharedPreferences:
         self._timer.cancel()
 
     def _follow_devices(self) -> None:
-        """Use the owner's current devices, and send them what they lack."""
+        """Use the person's current devices, and send them what they lack."""
         self._record_devices()
         for held in self._preferences.choices.items():
             self._share_choice(held)
@@ -172,6 +175,7 @@ class SharedPreferences:
             return
         records = sum(len(page.ranges) + len(page.follows) for page in pages)
         changes = SharePreferences(
+            person=self._person,
             pages=pages,
             choices=tuple(self._outgoing_choices.values()),
             is_backlog=records >= RECORDS_PER_STEP,

@@ -280,5 +280,5 @@ def _team_status(team: TeamMachine) -> TeamStatus:
         removed=team.is_removed,
         key=team.key_fingerprint,
         roster=team.digest.hex()[:16],
-        devices=len(team.roster.devices),
+        devices=len(team.roster.nodes),
     )

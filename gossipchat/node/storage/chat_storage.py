@@ -34,6 +34,7 @@ from gossipchat.node.async_utils import call_in_worker, deferred
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.data_dir import read_encryption_key
 from gossipchat.node.datadir.default_handle import default_handle, personal_login
+from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.monitoring.status import (
     file_warnings,
     limit_warnings,
@@ -145,6 +146,7 @@ class ChatStorage:
             encryption_key=read_encryption_key(settings.data_dir),
             roster=roster,
             person=team.person if team else None,
+            hosted=read_hosted_keys(settings.data, roster),
         )
         _name_owner(chat.people, settings, name, transport.key)
         files = FileTransfers(TransferRoutes(routing.state), secrets.token_bytes(32))

@@ -41,7 +41,7 @@ class StoredRevocationFeed(RevocationFeed):
         """Return whether another node is known that may have this device's feeds."""
         member = self._member
         if member.peer.team is not None:
-            return len(member.team.roster.devices) > 1
+            return len(member.team.roster.nodes) > 1
         return len(member.names()) > 1 or bool(member.settings.seeds)
 
     def is_caught_up(self) -> bool:

@@ -65,6 +65,7 @@ from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.team.admission import admission_mode_of, refuse_on_new_server
 from gossipchat.node.team.join_client import JoinClient
 from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.inviter import describe_computer
 from gossipchat.team.join_code import JoinCode, fingerprint_of
 from gossipchat.team.join_messages import (
     JoinApproval,
@@ -73,12 +74,19 @@ from gossipchat.team.join_messages import (
     derive_encryption_key,
 )
 from gossipchat.team.joiner import apply_to_join, found_team, inquire, verify_approval
-from gossipchat.types import DEFAULT_PORT, Address, escape_invisible, split_host_port
+from gossipchat.types import (
+    DEFAULT_PORT,
+    Address,
+    AuthorKey,
+    escape_invisible,
+    split_host_port,
+)
 
 if TYPE_CHECKING:
     # A node without chat can join a team too, and does not load these.
     from gossipchat.node.people.accounts import Accounts
     from gossipchat.node.people.directory import PeopleService
+    from gossipchat.node.team.host import Host
     from gossipchat.node.team.host_requests import HostRequests
     from gossipchat.node.team.team_admin import TeamAdmin
 
@@ -105,6 +113,7 @@ class OwnerServices(NamedTuple):
     revocations: Revocations
     team_admin: TeamAdmin | None
     host_requests: HostRequests
+    host: Host | None
     prepare_newcomer: Callable[[Path, PersonId, int], None]
 
 
@@ -181,6 +190,13 @@ class Enrollment:
             raise RefusedError(SHARED_KEY_CLUSTER)
         if admission_mode_of(node) is AdmissionMode.TEAM:
             raise RefusedError(f"this node is already in the team {self._team_name}")
+        if self._chat is not None and (accounts := self._chat.accounts.all()):
+            nick = accounts[0].nick
+            raise RefusedError(
+                "a team has no accounts, so remove this node's first, as in `gossipchat"
+                f" account remove {nick}`; once the team exists, `gossipchat account"
+                f" add {nick}` adds that person to it"
+            )
         handle = self._owner_name().handle
         name = validate_display_name(name) or f"{handle}'s team"
         if len(name) > MAX_NAME_CHARACTERS:
@@ -272,6 +288,7 @@ class Enrollment:
                 )
             # Someone may have joined this node's own team during the wait.
             self._require_free_to_join(code, may_leave=may_leave)
+            client.awaiting_approval = _explain_approval(offer, public_key_of(key))
             application = partial(apply_to_join, offer, key, encryption_key, handle)
             approval = await client.request(application, JoinApproval)
             try:
@@ -443,6 +460,14 @@ class Enrollment:
             write_listen_address(
                 staging, Address(wildcard, port or DEFAULT_PORT), sync=True
             )
+
+
+def _explain_approval(offer: JoinOffer, device: AuthorKey) -> str:
+    nick = escape_invisible(offer.inviter_handle)
+    return (
+        f"An admin has to approve this computer. Ask one to run `gossipchat account"
+        f" approve {nick}`, and tell them its ID, {describe_computer(device)}."
+    )
 
 
 def _describe(offer: JoinOffer) -> str:

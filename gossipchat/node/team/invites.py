@@ -24,8 +24,9 @@ from gossipchat.errors import (
     RefusedError,
     StoreError,
 )
+from gossipchat.identity.hosted import HostedKeys
 from gossipchat.identity.person import Person, PersonId
-from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.identity.roster.statements import DeviceProof, RosterStatement
 from gossipchat.membership.events import Status
 from gossipchat.net.addresses import external_addresses
 from gossipchat.net.connections import wall_ms
@@ -104,6 +105,7 @@ class InviteManager:
         member: The running member, which need not be in a team.
         revocations: The node's revocations, which this object registers with.
         known_people: Returns the people whose handles a newcomer cannot have.
+        hosted_keys: Returns the keys of a person who is hosted on this node.
 
     Raises:
         StoreError: The file of invites exists, but cannot be read.
@@ -114,7 +116,9 @@ class InviteManager:
         member: RunningMember,
         revocations: Revocations,
         known_people: Callable[[], list[Person]],
+        hosted_keys: Callable[[PersonId], HostedKeys | None] | None = None,
     ) -> None:
+        self._hosted_keys = hosted_keys
         self._member = member
         self._revocations = revocations
         self._known_people = known_people
@@ -132,12 +136,18 @@ class InviteManager:
 
     @deferred
     async def create(
-        self, *, seconds: int, is_for_device: bool, creator: str | None = None
+        self,
+        *,
+        seconds: int,
+        is_for_device: bool,
+        creator: str | None = None,
+        person: PersonId | None = None,
     ) -> tuple[IssuedInvite, JoinCode]:
         """
         Create an invite that is valid for the given time.
 
-        ``creator`` is the ID of the session that asks for it, if any.
+        ``creator`` is the ID of the session that asks for it, if any. ``person`` is a
+        hosted person who wants to link a computer. That replaces their earlier invite.
 
         Raises:
             NoTeamError: The node is not in a team or a shared-key cluster.
@@ -152,13 +162,15 @@ class InviteManager:
             raise NoTeamError("this node is not in a team yet; create one first")
         if mode is AdmissionMode.SHARED_KEY:
             raise RefusedError(SHARED_KEY_CLUSTER.format(address=self._member.address))
-        self._inviter().require_authority(is_for_device=is_for_device)
+        self._inviter(person).require_authority(is_for_device=is_for_device)
         addresses = self._addresses()
         if not addresses:
             raise NoReachableMemberError(NO_ADDRESS)
 
         async with self._lock:
             self._revocations.require_creator(creator)
+            if earlier := self._open_invite_of(person):
+                await self._revocations.revoke([earlier.id.hex()])
             if len(self.open_invites()) >= MAX_OPEN_INVITES:
                 raise RefusedError(
                     f"there are already {MAX_OPEN_INVITES} open invites; revoke some"
@@ -171,6 +183,7 @@ class InviteManager:
                 created_ms=now_ms,
                 expires_ms=now_ms + seconds * 1000,
                 creator=creator,
+                person=person,
             )
             self._add(invite)
             try:
@@ -190,6 +203,11 @@ class InviteManager:
         """Return the invites that can still be used, oldest first."""
         now_ms = wall_ms()
         return [invite for invite in self._invites.values() if invite.is_open(now_ms)]
+
+    def waiting_computer(self, person: PersonId) -> DeviceProof | None:
+        """Return the computer of a hosted person that waits for an admin's approval."""
+        invite = self._open_invite_of(person)
+        return None if invite is None else invite.applicant
 
     @deferred
     async def revoke(self, invite_id: str) -> None:
@@ -267,7 +285,7 @@ class InviteManager:
         except DecodeError:
             return JoinDenial(reason=DenialReason.UNKNOWN)
 
-        inviter = self._inviter()
+        inviter = self._inviter(invite.person)
         reason = inviter.check(invite, message.device, wall_ms())
         if reason is not None:
             return JoinDenial(reason=reason)
@@ -301,11 +319,14 @@ class InviteManager:
     async def _admit(
         self, invite: IssuedInvite, application: JoinApplication
     ) -> InviterMessage:
-        inviter = self._inviter()
+        inviter = self._inviter(invite.person)
         device = application.device
         reason = inviter.check(invite, device, wall_ms())
         if reason is not None:
             return JoinDenial(reason=reason)
+
+        if invite.person is not None:
+            return await self._admit_computer(inviter, invite, application)
 
         in_thread = self._member.transport.in_thread
         if invite.used_by is None:
@@ -332,6 +353,24 @@ class InviteManager:
             )
         return self._approve(device)
 
+    async def _admit_computer(
+        self, inviter: Inviter, invite: IssuedInvite, application: JoinApplication
+    ) -> InviterMessage:
+        """Keep a hosted person's computer waiting until an admin has linked it."""
+        device = application.device
+        if invite.applicant is None:
+            proof = inviter.propose(application)
+            if isinstance(proof, DenialReason):
+                return JoinDenial(reason=proof)
+            self._add(replace(invite, applicant=proof))
+            await self._revocations.save(self)
+        if device not in inviter.roster.devices:
+            return JoinDenial(reason=DenialReason.AWAITING_APPROVAL)
+        if invite.used_by is None:
+            self._add(replace(invite, used_by=device))
+            await self._revocations.save(self)
+        return self._approve(device)
+
     def _approve(self, device: AuthorKey) -> InviterMessage:
         team = self._member.team
         person = team.roster.devices.get(device)
@@ -352,10 +391,16 @@ class InviteManager:
         listed = self._member.team.roster.people.get(person)
         return handles.get(person, listed.handle if listed else "")
 
-    def _inviter(self) -> Inviter:
+    def _inviter(self, hosted: PersonId | None) -> Inviter:
         team = self._member.team
-        key = self._member.transport.identity
-        return Inviter(roster=team.roster, key=key, person=team.person)
+        keys = self._hosted_keys(hosted) if self._hosted_keys and hosted else None
+        # Without the keys, the inviter is no device of that person, and so refuses.
+        key = self._member.transport.identity if keys is None else keys.signing_key
+        return Inviter(roster=team.roster, key=key, person=hosted or team.person)
+
+    def _open_invite_of(self, hosted: PersonId | None) -> IssuedInvite | None:
+        invites = self.open_invites() if hosted else ()
+        return next((invite for invite in invites if invite.person == hosted), None)
 
     def _addresses(self) -> tuple[Address, ...]:
         """Return the addresses to put in an invite code, most useful first."""

@@ -36,6 +36,9 @@ inviter, so that the member can report that the inviter is offline."""
 
 MIN_RETRY_DELAY = 0.5
 MAX_RETRY_DELAY = 4.0
+APPROVAL_POLL_INTERVAL = 2.0
+
+_AWAITING_APPROVAL = JoinDenial(reason=DenialReason.AWAITING_APPROVAL)
 
 DENIALS = {
     DenialReason.UNKNOWN: (
@@ -123,6 +126,8 @@ class JoinClient(Struct):
     """Called with an explanation after each round in which the inviter was silent."""
     may_search_lan: bool = False
     """Whether to look for the inviter with beacons, in case its address has changed."""
+    awaiting_approval: str = "Waiting for an admin to approve this computer."
+    """The explanation while that is necessary."""
     working_address: Address | None = None
     """The member through which the inviter last responded."""
     _found: list[Address] = field(default_factory=list)
@@ -143,6 +148,16 @@ class JoinClient(Struct):
         Raises:
             RefusedError: The inviter has turned the request down.
         """
+        while (response := await self._ask(build)) == _AWAITING_APPROVAL:
+            self.on_waiting(self.awaiting_approval)
+            await deferLater(self.net.reactor, APPROVAL_POLL_INTERVAL)
+        if isinstance(response, JoinDenial):
+            raise RefusedError(DENIALS[response.reason])
+        if not isinstance(response, expected):
+            raise RefusedError("the inviter's node sent an unexpected response")
+        return response
+
+    async def _ask(self, build: Callable[[bytes], JoinerMessage]) -> InviterMessage:
         exchange = JoinExchange(self.code, os.urandom)
         payload = exchange.encrypt(build(exchange.header))
         query = InviteQuery(inviter=self.code.inviter, payload=payload)
@@ -154,11 +169,6 @@ class JoinClient(Struct):
                 # There is no problem to report while a new address has yet to be tried.
                 if self._errors.keys() >= set(self._found):
                     self.on_waiting(self._explain())
-
-        if isinstance(response, JoinDenial):
-            raise RefusedError(DENIALS[response.reason])
-        if not isinstance(response, expected):
-            raise RefusedError("the inviter's node sent an unexpected response")
         return response
 
     @contextmanager

@@ -1,7 +1,7 @@
 """Describe what a removal discards and whom it affects, before the user confirms it."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from typing import NamedTuple
 
 from gossipchat.chat.core.decoding import decode_payload
@@ -154,7 +154,11 @@ def describe_consequences(
         noun = "device" if len(own) == 1 else "devices"
         yield f"{nick} is removed from the team, along with their {noun} {_join(own)}."
 
-    uninvited = _join(sorted(map(text.nick, before - after - {subject})))
+    unhosted = {
+        roster.devices[key] for key in departing if roster.hosts.get(key) in departing
+    } - {subject}
+    yield from _describe_unhosted(unhosted, after, text)
+    uninvited = _join(sorted(map(text.nick, before - after - unhosted - {subject})))
     if uninvited:
         yield f"Also removed, because their invitation is discarded: {uninvited}."
     returning = _join(sorted(map(text.nick, after - before)))
@@ -186,6 +190,18 @@ def describe_stranded(
         f"{text}. Nobody can appoint operators in a room without its founder, until a"
         " member continues it in a new room."
     )
+
+
+def _describe_unhosted(
+    unhosted: Set[PersonId], remaining: Set[PersonId], text: RosterText
+) -> Iterator[str]:
+    if staying := _join(sorted(map(text.nick, unhosted & remaining))):
+        yield f"Also signed out on their phones, for lack of a host: {staying}."
+    if leaving := _join(sorted(map(text.nick, unhosted - remaining))):
+        yield (
+            f"Also removed, because they have no other device: {leaving}. They can"
+            " return only as new people, without their private conversations."
+        )
 
 
 def _describe_hosted(

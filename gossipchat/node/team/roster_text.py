@@ -155,7 +155,8 @@ class RosterText:
         """Return a device's name in quotes."""
         # Devices choose their own names. The quotes keep a name from posing as part of
         # the sentence.
-        return short_repr(self._people.node_name(device), MAX_DEVICE_NAME_CHARACTERS)
+        name = short_repr(self._people.node_name(device), MAX_DEVICE_NAME_CHARACTERS)
+        return f"{name} (hosted)" if device in self._roster.hosts else name
 
     def _signer(self, statement: RosterStatement) -> str:
         if statement.body.authority is None:

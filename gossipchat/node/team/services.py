@@ -42,7 +42,12 @@ class TeamServices:
             member.resources.add_job(revocations.run)
             member.resources.on_close(revocations.close)
         else:
-            self.invites = InviteManager(member, chat.revocations, chat.people.all)
+            self.invites = InviteManager(
+                member,
+                chat.revocations,
+                chat.people.all,
+                chat.host.keys_of if chat.host else None,
+            )
         self.enrollment = Enrollment(member, chat, configured, restart)
         if member.team_device is not None:
             self._relay = JoinRelay(member, self._respond)

@@ -6,7 +6,6 @@ from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Archive
 from gossipchat.chat.model.conversation import group_room_name
 from gossipchat.client.connection import JsonObject
-from gossipchat.identity.person import PersonKind
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 
@@ -150,10 +149,9 @@ def test_moved_nick_needs_confirming_even_if_its_new_holder_started_the_group(
     team: InlineTeam,
 ) -> None:
     anna = team["anna"]
-    anna.people.remove(anna.people.create(PersonKind.ACCOUNT, "finn").id)
-    impostor = anna.people.create(PersonKind.ACCOUNT, "finn")
-    team.run()
-    anna.view(impostor.id).start_conversation("@anna,@bert")
+    team.host("finn", on="anna")
+    team.remove("finn")
+    team.host("finn", on="anna").start_conversation("@anna,@bert")
     team.run()
     assert list(groups(anna)) == ["@bert,@finn"]
 

@@ -128,11 +128,11 @@ def test_hidden_message_names_its_moderator_until_it_is_unhidden(
     assert "not hidden" in anna.error("unhide", target=target)
 
 
-def test_private_room_member_list_shows_who_hosts_an_account(
+def test_private_room_member_list_shows_who_hosts_a_person(
     team: InlineTeam,
 ) -> None:
     team.connect("anna", "bert")
-    team["anna"].api.call("add_account", account="wren")
+    team.host("wren", on="anna")
     team.run()
     bert = team["bert"].api
     bert.call("create_room", room="hiring", private=True)
@@ -144,5 +144,5 @@ def test_private_room_member_list_shows_who_hosts_an_account(
     commands = {"invite": "/invite", "kick": "/kick", "continue": "/continue"}
     assert format_private_room(room, commands)[1:] == [
         "  bert, founder",
-        "  wren, invited, on anna's node",
+        "  wren, invited, hosted by anna",
     ]

@@ -31,6 +31,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author, Feed, Segment
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
+from tests.ciphers import cipher_of
 
 LOBBY = RoomName("#lobby")
 GARDEN = RoomName("#garden")
@@ -96,6 +97,7 @@ class Node:
             ChatConfig(),
             StoredChat(),
             self.log,
+            cipher=cipher_of(signing_key(name)),
         )
         self.state.wall_ms = START_MS
         self.key = self.state.local_key

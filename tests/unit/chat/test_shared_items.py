@@ -19,6 +19,7 @@ from gossipchat.chat.core.shared_items import (
     write_handover,
 )
 from gossipchat.identity.people import People
+from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import Entry
 from gossipchat.types import AuthorKey, EntryId
 from testbed.team_builder import TeamBuilder
@@ -42,9 +43,9 @@ def team() -> TeamBuilder:
     return builder
 
 
-def device(team: TeamBuilder, name: str) -> tuple[People, NodeCipher]:
+def device(team: TeamBuilder, name: str) -> tuple[People, PersonId, NodeCipher]:
     people = People(team.device(name), roster=team.roster, person=team.person(name))
-    return people, cipher_of(team.identities[name])
+    return people, people.owner, cipher_of(team.identities[name])
 
 
 def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[SharedItem]:
@@ -56,10 +57,10 @@ def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[Share
 def test_only_a_persons_own_devices_can_read_or_write_their_shared_keys(
     team: TeamBuilder,
 ) -> None:
-    anna, annas_cipher = device(team, "anna")
-    _, berts_cipher = device(team, "bert")
-    genuine = write_handover(anna, annas_cipher, [MUTE, *KEYS]).body
-    forged = write_handover(anna, berts_cipher, [MUTE, *KEYS]).body
+    people, anna, annas_cipher = device(team, "anna")
+    *_, berts_cipher = device(team, "bert")
+    genuine = write_handover(people, anna, annas_cipher, [MUTE, *KEYS]).body
+    forged = write_handover(people, anna, berts_cipher, [MUTE, *KEYS]).body
 
     assert read(team, "phone", "anna", genuine) == [MUTE, *KEYS]
     assert read(team, "bert", "anna", genuine) == []

@@ -295,10 +295,12 @@ def test_bot_is_removed_with_its_device_and_restored_if_the_removal_is_undone(
     assert anna.people.get(bot.id) == bot
 
 
-@pytest.mark.parametrize("kind", [PersonKind.ACCOUNT, PersonKind.GUEST])
-def test_only_admins_can_create_accounts_and_guests(
-    team: TeamBuilder, kind: PersonKind
+def test_team_has_no_accounts_and_only_admins_can_allow_guests(
+    team: TeamBuilder,
 ) -> None:
+    kind = PersonKind.GUEST
+    with pytest.raises(RefusedError, match="a team has no accounts"):
+        Device(team, "carl").people.create(ACCOUNT_ID, PersonKind.ACCOUNT, "dora")
     bert = Device(team, "bert").people
     bert.create(AccountId("b0"), PersonKind.BOT, "cron")
 

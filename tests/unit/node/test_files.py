@@ -130,7 +130,7 @@ def test_other_people_on_the_node_cannot_reach_a_file_that_they_may_not_read(
     devices: Devices,
 ) -> None:
     node = devices.laptop
-    cara = node.view(node.people.create(PersonKind.ACCOUNT, "cara").id)
+    cara = node.view(node.people.create(PersonKind.BOT, "cara").id)
     room = result_of(cara.create_private_room("plans"))
     seen: list[object] = []
     own_updates: list[object] = []

@@ -116,7 +116,7 @@ def test_reaction_beyond_the_limit_on_different_emoji_is_refused() -> None:
 def test_message_with_more_mentions_than_can_be_notified_is_refused() -> None:
     team = Team()
     numbers = range(1, MAX_MENTIONS + 2)
-    team.receive(*(name(number, PersonKind.ACCOUNT) for number in numbers))
+    team.receive(*(name(number, PersonKind.BOT) for number in numbers))
     mentions = [f"@p{number}" for number in numbers]
 
     team.wait(team.alice.send(LOBBY, Say(text=" ".join(mentions[1:]))))

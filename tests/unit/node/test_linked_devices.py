@@ -225,15 +225,15 @@ def test_second_linked_device_passes_message_keys_on_to_a_third(team: Devices) -
 
 
 @pytest.mark.promise("theft")
-def test_keys_of_a_hosted_account_are_not_shared_with_a_linked_device(
+def test_keys_of_a_bot_are_not_shared_with_a_linked_device(
     team: Devices,
 ) -> None:
     """
-    Cara has an account on Anna's laptop. Anna's new phone must not receive the keys to
+    Cara is a bot on Anna's laptop. Anna's new phone must not receive the keys to
     read or delete Cara's messages.
     """
     laptop = team.laptop
-    cara = laptop.view(laptop.people.create(PersonKind.ACCOUNT, "cara").id)
+    cara = laptop.view(laptop.people.create(PersonKind.BOT, "cara").id)
     private = cara.direct(team.bert.people.owner)
     result_of(cara.send(private, Say(text="not for anna")))
     public = result_of(cara.send(LOBBY, Say(text="cara's")))
@@ -700,7 +700,7 @@ def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
     )
     page = ReadPage(person=stolen.owner.id, subject=LOBBY.id, ranges=(everything,))
     stolen.pull(team.bert)
-    stolen.driver.feed(SharePreferences([page]))
+    stolen.driver.feed(SharePreferences(page.person, [page]))
     laptop.pull(team.bert, stolen)
     assert laptop.state(LOBBY).unread == 0
 

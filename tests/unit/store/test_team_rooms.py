@@ -13,6 +13,7 @@ from gossipchat.chat.model.room_view import RoomState
 from gossipchat.chat.private_rooms.attestations import attestations_of
 from gossipchat.chat.private_rooms.known_room import VOUCHED_BYTES, RoomSnapshot
 from gossipchat.errors import RefusedError
+from gossipchat.identity.person import PersonKind
 from gossipchat.identity.roster.statements import RosterStatement, StatementId, TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import TipsByDevice
@@ -144,14 +145,14 @@ def test_new_device_gets_a_missing_room_key_from_a_device_of_the_same_person() -
     assert phone.texts() == ["from behind a partition"]
 
 
-def test_linked_device_gets_nothing_that_only_a_hosted_account_may_read() -> None:
+def test_linked_device_gets_nothing_that_only_a_bot_may_read() -> None:
     """
-    Carl has an account on Cat's node. Cat leaves the room and is invited back without
+    Carl is a bot on Cat's node. Cat leaves the room and is invited back without
     history, while Carl stays. Her new phone must not be able to read the message that
     was sent in her absence, although her first device can decrypt it for Carl.
     """
     office = Office()
-    office["cat"].add_account("carl")
+    office["cat"].add_account("carl", PersonKind.BOT)
     office.play("sync; ann invite carl; sync; cat leave; sync; ann say for carl")
     office.play("ann invite cat; ann say for both; sync")
 
@@ -194,12 +195,12 @@ def test_private_room_keys_change_when_a_device_is_removed_from_the_team() -> No
     assert phone.texts() == ["one"]
 
 
-def test_removal_from_the_team_removes_a_person_and_their_accounts_from_rooms() -> None:
+def test_removal_from_the_team_removes_a_person_and_their_bots_from_rooms() -> None:
     office = Office()
     office.team.set_role("bob", TeamRank.ADMIN)
     for node in office.nodes.values():
         node.follow(office.team)
-    office["bob"].add_account("granny")
+    office["bob"].add_account("granny", PersonKind.BOT)
     office.play("sync; ann invite granny; ann say one; sync")
 
     bob = office.remove("bob")
@@ -507,12 +508,10 @@ def test_kicked_operator_cannot_undo_earlier_changes_by_unlinking_a_device() -> 
         office["ann"].start()
 
 
-def test_account_on_a_removed_device_stays_out_of_rooms_if_the_device_is_relinked() -> (
-    None
-):
+def test_bot_on_a_removed_device_stays_out_of_rooms_if_the_device_is_relinked() -> None:
     office = Office()
     phone = office.link("phone", to="cat")
-    phone.add_account("granny")
+    phone.add_account("granny", PersonKind.BOT)
     office.play("sync; sync; ann invite granny; sync")
     office.remove("phone", by_primary="cat")
 

@@ -323,7 +323,6 @@ def test_inviting_an_account_warns_that_the_owner_of_its_node_can_also_read_the_
     chat.refresh()
     chat.type("/private club")
 
-    assert (
-        "-- wren can now read &club. So can bob, who runs the node that wren uses."
-        in chat.type("/invite wren")
+    assert "-- wren can now read &club. So can their host, bob." in chat.type(
+        "/invite wren"
     )

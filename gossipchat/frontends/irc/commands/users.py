@@ -109,7 +109,7 @@ def _whox_values(
         "s": call.network.server_name,
         "n": user.nick,
         "f": _who_flags(call, user, room),
-        "d": "0" if call.node.member.key in user.person.devices else "1",
+        "d": "0" if call.node.people.uses_this_node(user.person.id) else "1",
         "l": str(_idle_seconds(call, user)),
         "a": user.account or "0",
         "o": "n/a",
