@@ -102,18 +102,21 @@ async def generated_password(_: object, node: ChatNode) -> Grant:
 
 
 async def chosen_password(_: object, node: ChatNode) -> Grant:
-    dora = await node.accounts.add("dora", "old")
+    assert node.hosting is not None
+    dora = await node.hosting.add_person("dora", "", None)
+    await node.accounts.set_password(dora.id, "old")
     return Grant(
         partial(accepts_password, "dora", "old"),
         lambda node: node.accounts.set_password(dora.id, "new"),
     )
 
 
-async def account(_: object, node: ChatNode) -> Grant:
-    erik = await node.accounts.add("erik")
+async def hosted_sessions(_: object, node: ChatNode) -> Grant:
+    assert node.hosting is not None
+    erik = await node.hosting.add_person("erik", "", None)
     token = await node.accounts.create_browser_token(erik.id, "")
     return Grant(
-        partial(accepts_token, token), lambda node: node.accounts.remove(erik.id)
+        partial(accepts_token, token), lambda node: node.accounts.sign_out(erik.id)
     )
 
 
@@ -250,7 +253,7 @@ KINDS = {
     "session": Kind(session, {DATABASE, CREDENTIALS}),
     "generated password": Kind(generated_password, {DATABASE, CREDENTIALS}),
     "chosen password": Kind(chosen_password, {DATABASE, CREDENTIALS}),
-    "account": Kind(account, {DATABASE, CREDENTIALS}),
+    "hosted sessions": Kind(hosted_sessions, {DATABASE, CREDENTIALS}),
     "revoked invite": Kind(revoked_invite, {DATABASE, INVITES}),
     "used invite": Kind(used_invite, {DATABASE, INVITES}),
     "session of a session": Kind(session_of_a_session, {DATABASE, CREDENTIALS}),

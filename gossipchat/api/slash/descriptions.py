@@ -121,6 +121,8 @@ def describe_person(person: schema.PersonInfo) -> list[str]:
     if person.role is not None:
         lines.append(f"  Role: {person.role}")
         lines.append(f"  Devices: {person.describe_devices() or 'none'}")
+    if person.host is not None:
+        lines.append(f"  Their host, {person.host}, can read what you write to them.")
     if person.away is not None:
         lines.append(f"  Away: {person.away}")
     if person.rooms:

@@ -20,9 +20,11 @@ def announce_if_moved(
     """
     if not person.has_changed_key:
         return
+    is_phone_only = person.role is not None and person.primary_device is None
+    reason = ", or an admin has issued a sign-in link for it" if is_phone_only else ""
     text = (
-        f"The nick {person.nick} used to be someone else's. Before you write to them in"
-        f" private, confirm with /msg *status verify {person.nick} accept"
+        f"The nick {person.nick} used to be someone else's{reason}. Before you write to"
+        f" them in private, confirm with /msg *status verify {person.nick} accept"
     )
     key = (person.id, person.nick, room)
     # Sending a line can disconnect a client, which changes the collection.

@@ -76,6 +76,9 @@ WEB_LIMITS = SlotLimits(anonymous=128, authenticated=64, deadline=30.0)
 """The limits on connections. Each signed-in tab has one authenticated connection, which
 is its WebSocket. A connection that only fetches a file remains anonymous."""
 
+SERVER_WEB_LIMITS = SlotLimits(anonymous=128, authenticated=512, deadline=30.0)
+"""The limits on a team's server, which may host everyone's phone."""
+
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""
 
@@ -118,9 +121,8 @@ class WebFrontend(Service):
         self._default_url = ""
         self._is_certified = False
         self.is_fixed = False
-        self.factory = BrowserFactory(
-            self._load_site, ConnectionSlots(WEB_LIMITS, reactor)
-        )
+        limits = SERVER_WEB_LIMITS if node.member.settings.server else WEB_LIMITS
+        self.factory = BrowserFactory(self._load_site, ConnectionSlots(limits, reactor))
 
     def startService(self) -> None:
         """

@@ -48,7 +48,7 @@ buffers a message of any size."""
 MAX_TABS_PER_ACCOUNT = 12
 MAX_TABS_OF_ALL_ACCOUNTS = 48
 """Maximum number of tabs of everyone but the owner. It is below the port's limit, so
-that accounts cannot lock the owner out."""
+that accounts cannot lock the owner out. A server has no owner to protect."""
 
 
 class SignIn(Struct, frozen=True, forbid_unknown_fields=True):
@@ -97,9 +97,10 @@ class WebSocketContext:
     def has_room_for(self, person: PersonId) -> bool:
         """Return whether a person may open another tab."""
         owner = self.node.people.owner
+        is_full = self.tabs.total() - self.tabs[owner] >= MAX_TABS_OF_ALL_ACCOUNTS
         return person == owner or (
             self.tabs[person] < MAX_TABS_PER_ACCOUNT
-            and self.tabs.total() - self.tabs[owner] < MAX_TABS_OF_ALL_ACCOUNTS
+            and (self.node.member.settings.server or not is_full)
         )
 
 

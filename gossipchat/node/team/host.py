@@ -189,10 +189,11 @@ class Host:
     # --- Requests ---------------------------------------------------------------------
 
     async def _offer(self, asker: Asker, request: OfferDevice) -> DeviceOffer:
-        self._require_web_url()
         person = None if request.is_for_newcomer else asker.person
         if person is None:
             asker.require_admin("add people")
+        else:
+            self._require_web_url()
         async with self._lock:
             keys = None if person is None else self.keys_of(person)
             if keys is None:
@@ -268,7 +269,7 @@ class Host:
 
     def _require_web_url(self) -> str:
         if self._node.web_url is None:
-            raise RefusedError(WEB_UI_DISABLED)
+            raise RefusedError(f"on the host, {WEB_UI_DISABLED}")
         return self._node.web_url
 
     def _require_may_host(self, asker: Asker, person: PersonId | None) -> None:

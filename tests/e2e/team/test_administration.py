@@ -131,7 +131,7 @@ def test_removing_an_account_interactively_requires_confirmation(lab: Lab) -> No
     assert remove_pia("y") == []
 
 
-def test_remove_accepts_a_unique_device_prefix_and_explains_how_to_remove_accounts(
+def test_remove_accepts_a_unique_device_prefix_and_explains_how_to_remove_bots(
     lab: Lab,
 ) -> None:
     team = TeamBuilder.of("anna", "bert")
@@ -149,9 +149,9 @@ def test_remove_accepts_a_unique_device_prefix_and_explains_how_to_remove_accoun
     # The prefix must not select the remaining laptop now.
     assert "is ambiguous" in refusal(anna, *remove_device, "laptop")
 
-    anna.request("add_account", account="wren")
+    anna.request("say", room="#lobby", text="hi", nick="wren")
     advice = refusal(anna, "remove", "wren", "--yes")
-    assert "has only an account on anna" in advice
+    assert "is a bot or guest of anna" in advice
     assert "run `gossipchat account remove wren`" in advice
 
 
@@ -172,7 +172,7 @@ def test_remove_since_undoes_what_a_former_admin_did_after_that_time(lab: Lab) -
     bert.say("pay the ransom")
     lab.wait_for_texts([anna], "good morning", "pay the ransom")
     lab.wait_for(lambda: "cara" not in roster_on(anna))
-    assert "wren signs in through 'bert'" in succeed(anna, "remove", "evil")
+    assert "they have no other device: wren" in succeed(anna, "remove", "evil")
     assert anna.stop() == 0
     anna.restart()
 

@@ -32,7 +32,7 @@ DIALOGS = {
     "Sign in on a phone": ["Profile menu", "Sign in on a phone"],
     "Sessions": ["Profile menu", "Sessions"],
     "IRC settings": ["Profile menu", "IRC settings"],
-    "Accounts on this computer": ["Lab", "Accounts on this computer"],
+    "People without a computer": ["Lab", "People without a computer"],
     "Add a server": ["Lab", "Add a server"],
     "Put your recovery key away": ["Lab", "Recovery key"],
     "Leave Lab?": ["Lab", "Leave team"],

@@ -214,7 +214,7 @@ def test_web_ui_reports_overruled_removals_and_people_who_ask_to_leave(
     assert set(roster_of(anna)) == {"anna", dismissed, "finn"}
 
 
-def test_account_holder_is_told_who_hosts_the_account_and_cannot_manage_the_team(
+def test_hosted_person_is_told_who_hosts_them_and_cannot_manage_the_team(
     lab: Lab, ui: Browser
 ) -> None:
     options = (*WEB_UI_OPTIONS, "--irc", "tcp:0")
@@ -230,7 +230,8 @@ def test_account_holder_is_told_who_hosts_the_account_and_cannot_manage_the_team
     ui.assert_accessible_in_all_layouts()
 
     ui.sign_in(anna, account="Wren")
-    ui.wait_for_text("anna runs the computer that you’re connected to, and can read")
+    ui.wait_for_text("Your host, anna, can read, write and delete as you")
+    ui.wait_for_text("Admins can issue sign-in links for you")
     click(ui, "Got it")
     ui.driver.refresh()
     ui.wait_for_text("Wren", ".sidebar")
@@ -250,14 +251,16 @@ def test_account_holder_is_told_who_hosts_the_account_and_cannot_manage_the_team
     close_dialogs(ui)
 
     click(ui, "People")
-    wait_for_row(ui, "林 Wren", "Account via anna")
+    wait_for_row(ui, "林 Wren", "Member hosted on anna")
     ui.wait_for_text("Only admins can invite people.")
     assert not has_control(ui, "Link another device")
     click(ui, "Options for bert")
     assert not has_control(ui, "Remove from team")
 
     ui.sign_in(anna)
-    click(ui, "People", "Options for 小林", "Remove account", "Remove account")
+    click(ui, "Lab", "People without a computer", "Remove", "Remove from team")
+    close_dialogs(ui)
+    click(ui, "People")
     ui.wait_for(lambda: not row_of(ui, "林 Wren"), "the account is gone")
     assert not anna.stream("accounts")
 
@@ -280,7 +283,7 @@ def test_members_and_settings_of_private_and_public_rooms_can_be_managed(
     activate(ui, "Let them read earlier messages", "Invite bert")
     ui.wait_for_text("Invited", ".room-member-list")
     anna.request("add_account", account="wren")
-    ui.wait_for_text("Uses anna’s computer", ".add-people")
+    ui.wait_for_text("Hosted by anna", ".add-people")
     anna.request("remove_account", account="wren")
     fill(ui, "Topic", "採用")
     ui.press(Keys.ENTER)

@@ -192,6 +192,8 @@ def _send_whois_replies(call: Call, user: User) -> None:
     if user.person.is_unconfirmed_by(call.user.id):
         text = f"has a new key; check it with /msg *status verify {nick}"
         call.reply("320", nick, text)  # RPL_WHOISSPECIAL
+    if user.person.role and (host := call.node.people.host_nick(user.person)):
+        call.reply("320", nick, f"has a host that can read their messages: {host}")
     if user.is_bot:
         call.reply("335", nick, "is a bot")
     if user.is_online:

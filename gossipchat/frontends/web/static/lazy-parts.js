@@ -14,6 +14,7 @@ export {
   RecoveryKeyDialog,
   SessionsDialog,
 } from "./team/account.js";
+export { LinkComputerDialog } from "./team/hosting.js";
 export { LinkDeviceDialog } from "./team/invites.js";
 export { JoinDialog } from "./team/join.js";
 export { leaveTeam } from "./team/leave.js";

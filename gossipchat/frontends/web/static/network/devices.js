@@ -42,7 +42,8 @@ export function listDevices({ members, people, servers = [], localId, isTeam }) 
   for (const person of people) {
     // Accounts, bots and guests list the device of the person who hosts them.
     if (person.kind !== "owner" || person.is_removed) continue;
-    for (const { id, name } of person.devices) {
+    for (const { id, name, host } of person.devices) {
+      if (host) continue;
       roster.set(id, {
         key: id,
         name: name ?? id.slice(0, 8),

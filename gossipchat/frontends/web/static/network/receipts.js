@@ -49,7 +49,7 @@ export function recipientsOf(message) {
   const room = privateRooms.get(message.conversation);
   if (!room) return devices.value;
   const readers = room.members.flatMap(({ id }) => people.get(id)?.devices ?? []);
-  const ids = new Set(readers.map(({ id }) => id));
+  const ids = new Set(readers.map(({ id, host }) => host ?? id));
   return devices.value.filter(({ key, isLocal }) => isLocal || ids.has(key));
 }
 

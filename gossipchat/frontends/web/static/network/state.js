@@ -50,16 +50,17 @@ export const partition = computed(() => {
 export function presenceOf(person) {
   if (person.online && person.reachable) return person.away ? "away" : "online";
   if (!partition.value) return "offline";
-  const states = person.devices.map(({ id }) => devicesById.value.get(id)?.state);
+  const states = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id)?.state);
   return states.includes("unreachable") && !states.includes("online") ? "unreachable" : "offline";
 }
 
 /**
- * Return the nick of the person who runs the node that an account, a bot or a guest uses.
+ * Name the person or the server that hosts someone.
  *
  * @param {PersonInfo} person
  */
 export function hostName(person) {
+  if (person.host) return safeName(person.host);
   const host = devicesById.value.get(person.devices[0]?.id)?.person;
   return host ? safeName(host.nick) : "Someone else";
 }

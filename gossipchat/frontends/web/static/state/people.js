@@ -46,3 +46,12 @@ onConnect(() => {
 export function isNewHolder(person) {
   return Boolean(person.has_changed_key) && !person.is_removed && person.nick === person.handle;
 }
+
+/**
+ * Return whether someone in a team has no computer, but only hosted devices.
+ *
+ * @param {PersonInfo} person
+ */
+export function isPhoneOnly({ role, devices }) {
+  return Boolean(role) && devices.every(({ host }) => host);
+}

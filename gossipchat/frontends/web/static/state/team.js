@@ -17,7 +17,7 @@ export const isTeam = computed(() => team.value?.mode === "team");
 
 export const teamName = computed(() => safeName(team.value?.name || "gossipchat"));
 
-/** Whether the user runs this node, as opposed to having an account on it. */
+/** Whether the user runs this node, as opposed to being hosted on it. */
 export const runsNode = computed(() => greeting.value?.is_owner ?? false);
 
 export const isAdmin = computed(() => team.value?.role === "owner" || team.value?.role === "admin");
@@ -27,7 +27,7 @@ export const canSign = computed(() => runsNode.value && (team.value?.is_primary_
 
 export const canInvite = computed(() => canSign.value && isAdmin.value);
 
-export const canAddAccounts = computed(() => runsNode.value && (!isTeam.value || isAdmin.value));
+export const canAddAccounts = computed(() => (isTeam.value ? canInvite.value : runsNode.value));
 
 /**
  * Return whether the user can remove a person, and change their role and devices.

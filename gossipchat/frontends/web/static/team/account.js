@@ -2,7 +2,7 @@
 
 import { list, request } from "../api/client.js";
 import { self } from "../state/people.js";
-import { canAddAccounts, refreshTeam, runsNode, team } from "../state/team.js";
+import { canAddAccounts, isTeam, refreshTeam, runsNode, team } from "../state/team.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
@@ -12,8 +12,9 @@ import { TextField } from "../ui/text-field.js";
 import { showError } from "../ui/toast.js";
 import { html, useState } from "../vendor/preact.js";
 import { CopyButton, ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
+import { OwnHosting } from "./hosting.js";
 import { suggestNick } from "./names.js";
-import { PhoneDialog } from "./phone.js";
+import { openLinkFor, PhoneDialog } from "./phone.js";
 
 /** @import { AccountInfo, IrcSettingsInfo, SessionInfo } from "../api/schema.js" */
 
@@ -82,7 +83,7 @@ export function SessionsDialog({ onClose }) {
       </p>
       <ul class="item-list sessions">${sessions.value?.map(row)}</ul>
       <${ErrorMessage} text=${error ?? sessions.error} />
-      ${runsNode.value && html`<${PhoneAccess} />`}
+      ${runsNode.value && html`<${PhoneAccess} /><${OwnHosting} />`}
     </div>
   <//>`;
 }
@@ -132,10 +133,13 @@ export function RecoveryKeyDialog({ onClose }) {
 export function AccountsDialog({ onClose }) {
   const accounts = useLoaded(() => list("accounts"));
   const [name, setName] = useState("");
+  const servers = team.value?.servers ?? [];
+  const [server, setServer] = useState(servers.find(({ online }) => online)?.id ?? null);
   const { onSubmit, error } = useAction();
 
   async function add() {
-    const account = await request("add_account", { account: suggestNick(name), name: name.trim() });
+    const fields = { account: suggestNick(name), name: name.trim(), server };
+    const account = await request("add_account", fields);
     setName("");
     await accounts.reload();
     openDialog(PhoneDialog, { account });
@@ -143,22 +147,31 @@ export function AccountsDialog({ onClose }) {
 
   const row = (/** @type {AccountInfo} */ account) => html`<li key=${account.id}>
     <${Avatar} person=${account} size=${30} />
-    <span class="grow"><${PersonName} person=${account} /></span>
-    <${Button} onClick=${() => openDialog(PhoneDialog, { account })}>Sign-in link<//>
+    <span class="grow"><${PersonName} person=${account} />${account.server && html`<small>On <bdi>${safeName(account.server)}</bdi></small>`}</span>
+    <${Button} onClick=${() => openLinkFor(account)}>Sign-in link<//>
     <${Button} onClick=${() => removeAccount(account).then(accounts.reload)}>Remove<//>
   </li>`;
   const form = html`<form class="inline-form" onSubmit=${onSubmit(add)}>
     <${TextField} class="grow" label="Colleague’s name" required autofocus value=${name} onValue=${setName} />
-    <${Button} type="submit" variant="primary">Add account<//>
+    <${Button} type="submit" variant="primary">Add colleague<//>
   </form>`;
-  return html`<${Dialog} title="Accounts on this computer" onClose=${onClose}>
+  /** @type {(id: string | null, label: string) => unknown} */
+  const place = (id, label) => html`<label class="check" key=${id}>
+    <input type="radio" name="place" checked=${server === id} onChange=${() => setServer(id)} />${label}
+  </label>`;
+  const places = html`<div class="stack" role="radiogroup" aria-label="Host">
+    ${servers.map(({ id, name }) => place(id, `On the server ${safeName(name)}`))}
+    ${place(null, "On this computer")}
+  </div>`;
+  return html`<${Dialog} title="People without a computer" onClose=${onClose}>
     <div class="dialog-body stack">
-      <p>A colleague who has only a phone can chat through this computer while it is on.</p>
+      <p>A colleague who has only a phone can chat through ${server ? "a server" : "this computer while it is on"}.</p>
       <${Note} icon="warning" isWarning>
-        Their messages are stored here, so you can read them, including direct messages and private
-        rooms. gossipchat tells them so.
+        Their messages are stored ${server ? "there, so whoever runs the server" : "here, so you"} can
+        read them, including direct messages and private rooms. gossipchat tells them so.
       <//>
-      ${canAddAccounts.value ? form : html`<p class="dim">Only admins can add accounts.</p>`}
+      ${canAddAccounts.value && servers.length > 0 && places}
+      ${canAddAccounts.value ? form : html`<p class="dim">Only admins can add people, on their primary device.</p>`}
       <${ErrorMessage} text=${error ?? accounts.error} />
       <ul class="item-list accounts">${accounts.value?.map(row)}</ul>
     </div>
@@ -170,7 +183,7 @@ export async function removeAccount({ id, nick }) {
   const isConfirmed = await confirmAction({
     title: html`Remove <bdi>${safeName(nick)}</bdi>?`,
     body: "They will be signed out everywhere. This can’t be undone.",
-    action: "Remove account",
+    action: isTeam.value ? "Remove from team" : "Remove account",
   });
   if (isConfirmed) await request("remove_account", { account: id }).catch(showError);
 }
@@ -215,8 +228,8 @@ function IrcSettings({ settings, onGenerate }) {
 async function listSessions() {
   const sessions = await list("sessions");
   const accounts = runsNode.value ? await list("accounts") : [];
-  for (const { id } of accounts) {
-    if (id !== self.value?.id) sessions.push(...(await list("sessions", { account: id })));
+  for (const { id, server } of accounts) {
+    if (!server) sessions.push(...(await list("sessions", { account: id })));
   }
   return sessions;
 }

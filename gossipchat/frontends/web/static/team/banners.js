@@ -13,7 +13,7 @@ import { PartitionBanner } from "../network/indicators.js";
 import { devices, hasMembers, hostName, nodeStatus } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone, openConversation } from "../state/navigation.js";
-import { isNewHolder, people, self } from "../state/people.js";
+import { isNewHolder, isPhoneOnly, people, self } from "../state/people.js";
 import { load, store } from "../state/storage.js";
 import { canInvite, canManage, canSign, runsNode, team } from "../state/team.js";
 import { Button, IconButton } from "../ui/button.js";
@@ -76,8 +76,9 @@ function ChangedKeyBanner({ person }) {
   const confirm = () => request("verify", { user: person.id, accept: true }).catch(showError);
   const actions = html`${action("Verify", () => openVerification(person))}
     ${action("Confirm", confirm)}`;
+  const reason = isPhoneOnly(person) && ", or an admin has issued a sign-in link for it";
   return html`<${Banner} icon="warning" class="moved-nick" actions=${actions}>
-    <b>The nick <bdi>${safeName(person.handle)}</bdi> used to be someone else’s.</b> Confirm
+    <b>The nick <bdi>${safeName(person.handle)}</bdi> used to be someone else’s${reason}.</b> Confirm
     that you know who has it now before you write to them in private.
   <//>`;
 }
@@ -144,7 +145,7 @@ function AccountBanners() {
 }
 
 /**
- * Tell an account holder who can read their messages, until they dismiss the banner in this browser.
+ * Tell a hosted person who can read their messages, until they dismiss the banner in this browser.
  *
  * @param {{person: PersonInfo}} props
  */
@@ -156,8 +157,9 @@ function HostBanner({ person }) {
     setDismissed(true);
   };
   return html`<${Banner} icon="info" isInfo class="host-banner" actions=${action("Got it", dismiss)}>
-    <bdi>${hostName(person)}</bdi> runs the computer that you’re connected to, and can read your
-    messages, including direct messages and private rooms.
+    Your host, <bdi>${hostName(person)}</bdi>, can read, write and delete as you, including direct
+    messages and private rooms.
+    ${isPhoneOnly(person) && " Admins can issue sign-in links for you, and the team is told when they do."}
   <//>`;
 }
 
@@ -195,9 +197,9 @@ function DirectBanner({ person }) {
     return html`<${Banner} icon="info" isInfo>${nick} is no longer here.<//>`;
   }
   if (person.has_changed_key) return html`<${ChangedKeyBanner} person=${person} />`;
-  if (person.kind === "owner") return null;
+  if (person.kind === "owner" && !person.host) return null;
   return html`<${Banner} icon="info" isInfo>
-    <bdi>${hostName(person)}</bdi> runs the computer that ${nick} uses, and can read this conversation.
+    ${nick}’s host, <bdi>${hostName(person)}</bdi>, can read this conversation.
   <//>`;
 }
 

@@ -2,6 +2,7 @@
 
 import { inviteSomeone, leaveTeam, openLazyDialog, openPeople } from "../lazy.js";
 import { devices } from "../network/state.js";
+import { isPhoneOnly, self } from "../state/people.js";
 import { canInvite, canSign, isTeam, runsNode, team, teamName } from "../state/team.js";
 import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
@@ -22,7 +23,7 @@ export function TeamMenu() {
       html`<${MenuItem} icon="plus" onSelect=${showWelcome}>Create or join a team<//>`
     }
     <${MenuItem} icon="people" onSelect=${openPeople}>People<//>
-    ${runsNode.value && dialogItem("phone", "Accounts on this computer", "AccountsDialog")}
+    ${runsNode.value && dialogItem("phone", "People without a computer", "AccountsDialog")}
     ${canInvite.value && dialogItem("plus", "Add a server", "AddServerDialog")}
     ${Boolean(team.value?.servers.length) && dialogItem("server", "Servers", "ServersDialog")}
     ${team.value?.recovery_key_path && dialogItem("key", "Recovery key", "RecoveryKeyDialog")}
@@ -35,6 +36,7 @@ export function ProfileMenuItems() {
   return html`
     ${dialogItem("edit", "Edit profile", "ProfileDialog")}
     ${canSign.value && dialogItem("laptop", "Link another device", "LinkDeviceDialog")}
+    ${self.value && isPhoneOnly(self.value) && dialogItem("laptop", "Link a computer", "LinkComputerDialog")}
     ${dialogItem("phone", "Sign in on a phone", "PhoneDialog")}
     ${dialogItem("shield", "Sessions", "SessionsDialog")}
     ${dialogItem("hash", "IRC settings", "IrcDialog")}

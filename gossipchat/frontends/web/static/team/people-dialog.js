@@ -16,7 +16,7 @@ import {
 import { Avatar, displayName, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
-import { formatCount } from "../ui/format.js";
+import { formatCount, safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
@@ -74,7 +74,7 @@ function PeopleDialog({ createsInvite, onClose }) {
         <ul class="plain-list">${matches.slice(0, MAX_ROWS).map(row)}</ul>
         ${matches.length === 0 && html`<p class="dim">No one matches your search.</p>`}
         ${matches.length > MAX_ROWS && html`<p class="dim">Search to find the other ${matches.length - MAX_ROWS}.</p>`}
-        <${Note}>Phones connect through one of the team’s computers.<//>
+        <${Note}>Phones connect through a server or someone’s computer.<//>
       </div>
       <div class="people-actions">
         <h3>Invite someone</h3>
@@ -120,12 +120,12 @@ function DeviceChips({ person }) {
 
 /** @param {DeviceInfo} info */
 function deviceChip(info) {
-  const device = devicesById.value.get(info.id);
+  const device = devicesById.value.get(info.host ?? info.id);
   const isOn = device !== undefined && isConnected(device);
-  const name = deviceName(info);
-  const route = device && routeLabel(device);
+  const name = info.host ? `hosted on ${safeName(info.name ?? "")}` : deviceName(info);
+  const route = device && !info.host && routeLabel(device);
   return html`<span class="chip ${isOn ? "" : "off"}" title=${name}>
-    <${Icon} name="laptop" /><bdi class="truncate">${name}</bdi>${route && `· ${route}`}
+    <${Icon} name=${info.host ? "phone" : "laptop"} /><bdi class="truncate">${name}</bdi>${route && `· ${route}`}
     ${!isOn && html`<span class="visually-hidden">offline</span>`}
   </span>`;
 }

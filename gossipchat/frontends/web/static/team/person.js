@@ -4,7 +4,7 @@ import { greeting, request } from "../api/client.js";
 import { DEVICE_STATE_LABELS } from "../network/devices.js";
 import { deviceName, devicesById, hostName, presenceOf } from "../network/state.js";
 import { openConversation } from "../state/navigation.js";
-import { people } from "../state/people.js";
+import { isPhoneOnly, people } from "../state/people.js";
 import { canManage, canSign, isAdmin, ROLE_LABELS, runsNode, team } from "../state/team.js";
 import { Avatar, PersonName, PRESENCE_LABELS } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
@@ -16,7 +16,8 @@ import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
 import { ProfileDialog, removeAccount } from "./account.js";
 import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
-import { PhoneDialog } from "./phone.js";
+import { approveComputer, signOutHosted } from "./hosting.js";
+import { openLinkFor } from "./phone.js";
 import * as changes from "./roster-changes.js";
 
 /** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
@@ -48,7 +49,7 @@ export function describePresence(person) {
   const label = PRESENCE_LABELS[presence];
   if (presence === "away") return `${label} · ${safeName(person.away ?? "")}`;
   if (presence === "online" || person.kind !== "owner") return label;
-  const devices = person.devices.map(({ id }) => devicesById.value.get(id));
+  const devices = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id));
   if (devices.some((device) => device?.state === "online")) return label;
   const times = devices.flatMap((device) => device?.member?.since ?? []).sort();
   const lastSeen = times.at(-1);
@@ -66,15 +67,18 @@ export function PersonMenu({ person }) {
     }
     <${MenuItem} icon="laptop" onSelect=${() => openPerson(person)}>Profile and devices<//>
     <${RoleItems} person=${person} />
+    <${HostedItems} person=${person} />
     <${RemovalItems} person=${person} />
   <//>`;
 }
 
 /** @param {{person: PersonInfo}} props */
 function RoleItems({ person }) {
+  if (isPhoneOnly(person) && person.role !== "admin") return null;
   const ownsTeam = runsNode.value && team.value?.role === "owner";
   // Whoever has the recovery key can take over, for example after the owner lost their laptop.
-  const canBecomeOwner = person.role && person.role !== "owner" && (ownsTeam || person.is_self);
+  const canBecomeOwner =
+    person.role && person.role !== "owner" && (ownsTeam || (person.is_self && runsNode.value));
   const newRole = person.role === "admin" ? "member" : "admin";
   return html`
     ${
@@ -94,10 +98,22 @@ function RoleItems({ person }) {
 }
 
 /** @param {{person: PersonInfo}} props */
+function HostedItems({ person }) {
+  if (!person.role || !person.host || person.is_self || !runsNode.value || !isAdmin.value)
+    return null;
+  const forPhoneOnly = html`
+    <${MenuItem} icon="phone" onSelect=${() => openLinkFor(person)}>Create a sign-in link<//>
+    ${canManage(person) && html`<${MenuItem} icon="laptop" onSelect=${() => approveComputer(person)}>Approve their computer<//>`}
+  `;
+  return html`${isPhoneOnly(person) && forPhoneOnly}
+    <${MenuItem} icon="leave" onSelect=${() => signOutHosted(person)}>Sign out their phones<//>`;
+}
+
+/** @param {{person: PersonInfo}} props */
 function RemovalItems({ person }) {
   const isHostedHere = person.devices[0]?.id === greeting.value?.id;
   if (person.kind === "account" && isHostedHere && runsNode.value) {
-    return html`<${MenuItem} icon="phone" onSelect=${() => openDialog(PhoneDialog, { account: person })}>
+    return html`<${MenuItem} icon="phone" onSelect=${() => openLinkFor(person)}>
         Create a sign-in link
       <//>
       <hr />
@@ -123,7 +139,7 @@ function PersonDialog({ id, onClose }) {
       ${person.devices.map((device) => html`<${DeviceItem} key=${device.id} person=${person} device=${device} />`)}
     </ul>`;
   const hostNote = html`<${Note} icon="phone">
-    Connects through <bdi>${hostName(person)}</bdi>’s computer, whose owner can read their messages.
+    Their host, <bdi>${hostName(person)}</bdi>, can read, write and delete as them.
   <//>`;
   const actions = html`<div class="dialog-actions">
     <${Button} icon="lock" onClick=${() => openVerification(person)}>Verify safety number<//>
@@ -143,7 +159,8 @@ function PersonDialog({ id, onClose }) {
         </div>
         ${role && html`<span class="tag">${role}</span>`}
       </div>
-      ${!person.is_removed && (person.kind === "owner" ? deviceList : hostNote)}
+      ${!person.is_removed && person.kind === "owner" && deviceList}
+      ${!person.is_removed && (person.host || person.kind !== "owner") && hostNote}
       ${!person.is_self && !person.is_removed && actions}
       ${canDiscard && discard}
     </div>
@@ -152,13 +169,14 @@ function PersonDialog({ id, onClose }) {
 
 /** @param {{person: PersonInfo, device: DeviceInfo}} props */
 function DeviceItem({ person, device }) {
-  const { state = "offline", isLocal } = devicesById.value.get(device.id) ?? {};
+  const state = devicesById.value.get(device.host ?? device.id)?.state ?? "offline";
+  const isLocal = devicesById.value.get(device.id)?.isLocal;
   const name = deviceName(device);
   // Replacing the owner's primary device takes the recovery key, and works on any of their devices.
   const canReplacePrimary = canManage(person) || (person.is_self && person.role === "owner");
   const canUnlink = canManage(person) || (person.is_self && canSign.value);
   const canRemove = !isLocal && (device.is_primary ? canReplacePrimary : canUnlink);
-  const canPromote = !device.is_primary && canReplacePrimary;
+  const canPromote = !device.is_primary && !device.host && canReplacePrimary;
   const menu = html`<${Menu} label="Options for ${name}">
     ${
       canPromote &&
@@ -172,11 +190,12 @@ function DeviceItem({ person, device }) {
     }
   <//>`;
   return html`<li>
-    <span class="tile"><${Icon} name="laptop" /></span>
+    <span class="tile"><${Icon} name=${device.host ? "phone" : "laptop"} /></span>
     <span class="grow">
       <bdi>${name}</bdi><small>${isLocal ? "This device" : DEVICE_STATE_LABELS[state]}</small>
     </span>
     ${device.is_primary && html`<span class="tag">Primary</span>`}
+    ${device.host && html`<span class="tag">Hosted</span>`}
     ${person.devices.length > 1 && (canPromote || canRemove) && menu}
   </li>`;
 }
@@ -194,8 +213,8 @@ function VerificationDialog({ id, onClose }) {
       onClose();
     });
   const changedKey = html`<${Note} icon="warning" isWarning>
-      This nick used to belong to a different key. They may have reinstalled gossipchat, or someone
-      may be posing as them.
+      This nick used to belong to a different key. They may have reinstalled gossipchat or been given a
+      new sign-in link by an admin, or someone may be posing as them.
     <//>
     <div class="dialog-actions">
       <${Button} variant="primary" onClick=${accept}>The numbers match<//>

@@ -1,12 +1,14 @@
-/** Sign in a phone with a one-time link, for the user or for an account on their node. */
+/** Sign in a phone with a one-time link, for the user or for someone who has no computer. */
 
-import { list, request } from "../api/client.js";
-import { runsNode } from "../state/team.js";
+import { greeting, list, request } from "../api/client.js";
+import { RequestError } from "../api/connection.js";
+import { people, self } from "../state/people.js";
+import { isTeam, runsNode, team } from "../state/team.js";
 import { Button } from "../ui/button.js";
-import { Dialog } from "../ui/dialog.js";
+import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
-import { html, useRef } from "../vendor/preact.js";
+import { html, useRef, useState } from "../vendor/preact.js";
 import {
   CopyButton,
   ErrorMessage,
@@ -24,11 +26,83 @@ const POLL_INTERVAL_MS = 1500;
 
 /** @param {{account?: {id: string, nick: string}, onClose: () => void}} props */
 export function PhoneDialog({ account, onClose }) {
+  const hasHost = Boolean(self.value?.host || team.value?.servers.length);
+  const [usesHost, setUsesHost] = useState(!account && runsNode.value && hasHost);
+  const title = account
+    ? html`Sign-in link for <bdi>${safeName(account.nick)}</bdi>`
+    : "Sign in on a phone";
+  const throughHost = html`<${HostedLink} onClose=${onClose} />
+    <button type="button" class="link small" onClick=${() => setUsesHost(false)}>
+      Connect to this computer instead
+    </button>`;
+  return html`<${Dialog} title=${title} class="phone-sign-in" onClose=${onClose}>
+    <div class="dialog-body stack">
+      ${usesHost ? throughHost : html`<${DirectLink} account=${account} onClose=${onClose} />`}
+    </div>
+  <//>`;
+}
+
+/**
+ * Show a sign-in link for someone else. In a team, that is announced, so ask first.
+ *
+ * @param {{id: string, nick: string}} account
+ */
+export async function openLinkFor(account) {
+  const question = {
+    title: html`Create a link for <bdi>${safeName(account.nick)}</bdi>?`,
+    body: "Whoever opens it can read their messages. Unless it is their first link, everyone is told, and has to confirm it before writing to them in private.",
+    action: "Create link",
+  };
+  if (!isTeam.value || (await confirmAction(question))) openDialog(PhoneDialog, { account });
+}
+
+/**
+ * Sign in at a server that hosts a device for the user, once they have agreed to that.
+ *
+ * @param {{onClose: () => void}} props
+ */
+function HostedLink({ onClose }) {
+  const online = team.value?.servers.filter((server) => server.online) ?? [];
+  const server = self.value?.host || online.length < 2 ? null : online[0].id;
+  const { run, error, isBusy } = useAction();
+
+  /** @param {boolean} agree */
+  async function load(agree) {
+    try {
+      return { result: await request("phone", { server, agree }), terms: "" };
+    } catch (failure) {
+      if (!(failure instanceof RequestError) || failure.kind !== "confirmation_needed")
+        throw failure;
+      return { result: null, terms: failure.message };
+    }
+  }
+
+  const state = useLoaded(() => load(false));
+  const { result, terms } = state.value ?? {};
+  const agree = () => run(async () => state.setValue(await load(true)));
+  const consent = html`<${Note} icon="warning" isWarning>${safeName(terms ?? "")}<//>
+    <div class="dialog-actions">
+      <${Button} onClick=${onClose}>Cancel<//>
+      <${Button} variant="primary" onClick=${agree}>Agree and continue<//>
+    </div>`;
+  const outcome = result?.has_history
+    ? "The phone works while this computer is off."
+    : "Leave this computer on for a few minutes, until your earlier messages are there.";
+  return html`${terms && consent}
+    ${(isBusy || !(state.value || state.error)) && html`<p class="dim" role="status">Contacting the server…</p>`}
+    ${result && html`<${LinkTicket} link=${result.link} /><${Note}>${outcome}<//>`}
+    <${ErrorMessage} text=${error ?? state.error} />`;
+}
+
+/** @param {{account?: {id: string, server?: string | null}, onClose: () => void}} props */
+function DirectLink({ account, onClose }) {
   const { run, error } = useAction();
+  const host = account && people.get(account.id)?.devices[0]?.host;
+  const isElsewhere = Boolean(account?.server || (host && host !== greeting.value?.id));
 
   /** @param {boolean} mayOpen Whether to open the port if it is closed. */
   async function createLink(mayOpen) {
-    if (runsNode.value) {
+    if (runsNode.value && !isElsewhere) {
       if (!mayOpen && !(await request("web_access")).is_open) return { link: null };
       // This also updates the address, in case the computer has moved to another network.
       await request("web_access", { open: true });
@@ -39,16 +113,12 @@ export function PhoneDialog({ account, onClose }) {
   const state = useLoaded(() => createLink(false));
   const allow = () => run(async () => state.setValue(await createLink(true)));
   const link = state.value?.link;
-  const title = account
-    ? html`Sign-in link for <bdi>${safeName(account.nick)}</bdi>`
-    : "Sign in on a phone";
-  return html`<${Dialog} title=${title} class="phone-sign-in" onClose=${onClose}>
-    <div class="dialog-body stack">
-      ${link && html`<${LinkOrOutcome} link=${link} accountId=${account?.id} onClose=${onClose} />`}
-      ${link === null && html`<${Consent} onAllow=${allow} onCancel=${onClose} />`}
-      <${ErrorMessage} text=${error ?? state.error} />
-    </div>
-  <//>`;
+  const ticket = isElsewhere
+    ? html`<${LinkTicket} link=${link} />`
+    : html`<${LinkOrOutcome} link=${link} accountId=${account?.id} onClose=${onClose} />`;
+  return html`${link && ticket}
+    ${link === null && html`<${Consent} onAllow=${allow} onCancel=${onClose} />`}
+    <${ErrorMessage} text=${error ?? state.error} />`;
 }
 
 /** @param {{onAllow: () => void, onCancel: () => void}} props */
@@ -91,7 +161,7 @@ function LinkOrOutcome({ link, accountId, onClose }) {
 function SignedIn({ label, onClose }) {
   return html`<div ref=${useInitialFocus()} class="ticket empty">
     <span class="tile"><${Icon} name="check" /></span>
-    <p role="status"><b>${safeName(label)}</b> is signed in. It works while this computer is on.</p>
+    <p role="status"><b>${safeName(label)}</b> is signed in.${runsNode.value && " It works while this computer is on."}</p>
     <${Button} variant="primary" onClick=${onClose}>Done<//>
   </div>`;
 }
@@ -100,7 +170,7 @@ function SignedIn({ label, onClose }) {
 function LinkTicket({ link }) {
   const ref = useInitialFocus();
   const certificate = html`<${Note} icon="shield">
-    The phone will warn that the connection isn’t private, because this computer signs its own
+    The phone will warn that the connection isn’t private, because the host signs its own
     certificate. Check that the SHA-256 fingerprint is as below, and continue.
     <span class="secret fingerprint">${link.fingerprint}</span>
   <//>`;

@@ -201,7 +201,7 @@ function AddPeople({ room, change, members }) {
     <${Avatar} person=${person} presence=${presenceOf(person)} size=${28} />
     <span class="grow">
       <${PersonName} person=${person} />
-      ${person.kind !== "owner" && hostNote(hostName(person))}
+      ${(person.host || person.kind !== "owner") && hostNote(hostName(person))}
     </span>
     <${Button} aria-label="Invite ${safeName(person.nick)}" onClick=${() => invite(person.id)}>Invite<//>
   </li>`;
@@ -261,9 +261,9 @@ function PublicMembers({ room, change, modes, isOperator }) {
   `;
 }
 
-/** @param {string} host The nick of the person who runs the node that an account uses. */
+/** @param {string} host The person or the server that hosts a member. */
 function hostNote(host) {
-  return html`<small>Uses <bdi>${host}</bdi>’s computer</small>`;
+  return html`<small>Hosted by <bdi>${host}</bdi></small>`;
 }
 
 /** @param {{person: PersonInfo | RoomMemberInfo, note?: unknown, tags: unknown[], actions: unknown}} props */
