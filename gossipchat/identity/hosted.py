@@ -42,7 +42,7 @@ class HostedKeys(Struct, frozen=True, kw_only=True):
         return f"HostedKeys({self.person})"
 
     @classmethod
-    def generate(
+    def create(
         cls, person: PersonId | None, random_bytes: Callable[[int], bytes]
     ) -> HostedKeys:
         """Create the keys for a person's device, or for a new person's first one."""

@@ -151,9 +151,7 @@ class RosterBuilder:
         whom the owner admits. The device gets new keys unless ``keys`` is given.
         """
         person = None if to is None else self.person(to)
-        keys = self.hosted[name] = keys or HostedKeys.generate(
-            person, self.rng.randbytes
-        )
+        keys = self.hosted[name] = keys or HostedKeys.create(person, self.rng.randbytes)
         host = self.device(on)
         consent = keys.consent(self.team, host)
         if to is None:

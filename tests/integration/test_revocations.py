@@ -102,8 +102,10 @@ async def generated_password(_: object, node: ChatNode) -> Grant:
 
 
 async def chosen_password(_: object, node: ChatNode) -> Grant:
-    assert node.hosting is not None
-    dora = await node.hosting.add_person("dora", "", None)
+    if node.hosting is None:
+        dora = await node.accounts.add("dora")
+    else:
+        dora = await node.hosting.add_person("dora", "", None)
     await node.accounts.set_password(dora.id, "old")
     return Grant(
         partial(accepts_password, "dora", "old"),

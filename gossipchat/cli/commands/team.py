@@ -162,7 +162,7 @@ def remove(
     after that time is discarded for everyone. This also works after they have left.
 
     Admins remove members, and the owner removes admins. Anyone can remove one of their
-    other devices from their primary device. To remove someone who has only an account,
+    other devices from their primary device. To remove a bot,
     run `gossipchat account remove` on the node that hosts it.
     """
     request = schema.RemoveRequest(

@@ -79,7 +79,7 @@ class HostedLink(Struct, frozen=True):
     """Whether the person's other devices have sent the keys of all earlier messages."""
 
 
-class SignIn(HostRequest[HostedLink], frozen=True, kw_only=True, tag="sign_in"):
+class CreateLink(HostRequest[HostedLink], frozen=True, kw_only=True, tag="sign_in"):
     """Create a sign-in link for the asker, or as an admin for someone else."""
 
     person: CheckedPersonId
@@ -148,7 +148,7 @@ class Host:
         requests = node.host_requests
         requests.register(OfferDevice, self._offer)
         requests.register(Welcome, self._welcome)
-        requests.register(SignIn, self._sign_in)
+        requests.register(CreateLink, self._sign_in)
         requests.register(SignOut, self._sign_out)
         requests.register(AwaitErasure, self._await_erasure)
         requests.register(FetchComputer, self._fetch_computer)
@@ -213,7 +213,7 @@ class Host:
             self._node.people.rename(person, name=request.name)
         return Done()
 
-    async def _sign_in(self, asker: Asker, request: SignIn) -> HostedLink:
+    async def _sign_in(self, asker: Asker, request: CreateLink) -> HostedLink:
         person = request.person
         self._require_may_manage(asker, person)
         url = self._require_web_url()
@@ -292,7 +292,7 @@ class Host:
         if person is not None:
             # The sessions of an earlier device must not work with this one.
             await self._node.forget_hosted(person)
-        keys = HostedKeys.generate(person, os.urandom)
+        keys = HostedKeys.create(person, os.urandom)
         await self._save({**self._keys, keys.device: keys})
         self._member.driver.feed(AddHostedDevice(keys))
         self._node.start_hosting(keys.person, is_newcomer=person is None)

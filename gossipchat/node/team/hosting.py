@@ -25,10 +25,10 @@ from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.team.host import (
     AwaitErasure,
+    CreateLink,
     FetchComputer,
     HostedLink,
     OfferDevice,
-    SignIn,
     SignOut,
     Welcome,
     require_phone_only,
@@ -41,8 +41,8 @@ from gossipchat.team.inviter import is_handle_taken
 from gossipchat.types import AuthorKey
 
 CONSENT = (
-    "{host} will hold a device of yours, so that your phone works while your computer"
-    " is off. Whoever runs {host} can then read, write and delete as you, including"
+    "So that your phone works while your computer is off, {host} will hold a device of"
+    " yours. Whoever runs {host} can then read, write and delete as you, including"
     " your earlier direct messages and private rooms. The people you write to can see"
     " that you are hosted. You can end this at any time, and {host} then keeps no key"
     " of yours."
@@ -121,7 +121,7 @@ class Hosting:
             await self._edit(
                 RosterEdit(person=person, link=(proof,), unlink=frozenset(linked))
             )
-        return host, await self._requests.ask(host, SignIn(person=person))
+        return host, await self._requests.ask(host, CreateLink(person=person))
 
     @deferred
     async def end(self, server: str | None) -> dict[AuthorKey, bool]:
@@ -201,7 +201,7 @@ class Hosting:
         """Return a sign-in link for a person who has never had a computer."""
         require_phone_only(self._roster, self._people.get(person))
         (host,) = self._require_hosts(person)
-        request = SignIn(person=person)
+        request = CreateLink(person=person)
         return await self._requests.ask(host, request, session=session)
 
     @deferred

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from gossipchat.errors import RefusedError
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone
 from testbed.lab.servers import ServerProcess, add_server, start_server, wait_for_server
@@ -27,7 +28,7 @@ class Phone:
         assert "token" in tab.sign_in(link=urlsplit(link).fragment)
         self.nick = tab.receive()["nick"]
 
-    def request(self, do: str, **fields: object) -> Any:
+    def request(self, do: str, **fields: Any) -> Any:
         return self._tab.request(do, **fields)
 
     def stream(self, do: str, **fields: object) -> list[Any]:
@@ -98,7 +99,8 @@ def test_server_reads_only_what_a_person_who_agreed_takes_part_in(lab: Lab) -> N
     lab.wait_for(lambda: bert.stream("private_rooms"))
     bert.request("join", room="&plans")
     lab.wait_for(lambda: bert.texts("&plans") and bert.texts("@anna"))
-    bert.request("mark_read", room="@anna")
+    seen = [message["n"] for message in bert.stream("history", room="@anna")]
+    bert.request("read", room="@anna", seen=seen)
     anna.say("public")
     lab.wait_for(lambda: has_text(hub, "public"))
 
@@ -128,7 +130,7 @@ def test_server_reads_only_what_a_person_who_agreed_takes_part_in(lab: Lab) -> N
         assert describe(anna, "bert")["host"] == "the server hub"
         for do in ("phone", "invite", "link_computer"):
             assert "error" in phone.request(do)
-        with pytest.raises(Exception, match="has or had a computer"):
+        with pytest.raises(RefusedError, match="has or had a computer"):
             link_for(anna, "bert")
         assert hosted_people(hub) == [team.person("bert")]
         assert not has_text(hub, "with cleo")
@@ -159,8 +161,9 @@ def test_hosted_people_sign_in_again_after_the_server_is_replaced(lab: Lab) -> N
     assert lost["name"] == "Wren Lin"
 
     hub.destroy()
-    review = run(anna, "server", "remove", "hub", "--yes")
-    assert "no other device: wren" in " ".join(review.split())
+    review = anna.request("remove", user="hub", server=True, preview=True)
+    assert "no other device: wren" in " ".join(review["consequences"])
+    run(anna, "server", "remove", "hub", "--yes")
     add_hub(anna, "spare")
 
     with open_link(run(anna, "phone", "--yes")) as phone:
@@ -202,5 +205,5 @@ def test_phone_only_person_gets_announced_links_and_later_a_computer(lab: Lab) -
         (True, False),
         (False, True),
     ]
-    with pytest.raises(Exception, match="has or had a computer"):
+    with pytest.raises(RefusedError, match="has or had a computer"):
         link_for(anna, "wren")

@@ -18,7 +18,6 @@ def test_person_agrees_to_be_hosted_adds_a_colleague_and_ends_it(lab: Lab) -> No
         click(ui, "Profile menu", "Sign in on a phone")
         ui.wait_for_text("can then read, write and delete as you", "dialog")
         ui.assert_accessible()
-        ui.driver.save_screenshot("/tmp/h1.png")
         click(ui, "Agree and continue")
         ui.wait_for_text("works while this computer is off", "dialog")
         close_dialogs(ui)
@@ -26,13 +25,11 @@ def test_person_agrees_to_be_hosted_adds_a_colleague_and_ends_it(lab: Lab) -> No
         click(ui, "Lab", "People without a computer")
         fill(ui, "Colleague’s name", "Wren")
         ui.assert_accessible()
-        ui.driver.save_screenshot("/tmp/h2.png")
         click(ui, "Add colleague")
         link = text_of(ui, ".sign-in-link")
         close_dialogs(ui)
         click(ui, "People")
         ui.wait_for_text("hosted on hub", ".chip")
-        ui.driver.save_screenshot("/tmp/h3.png")
         close_dialogs(ui)
 
         click(
@@ -45,5 +42,4 @@ def test_person_agrees_to_be_hosted_adds_a_colleague_and_ends_it(lab: Lab) -> No
         click(ui, "Profile menu", "Link a computer")
         assert text_of(ui, ".invite-code").startswith("gossipchat:")
         ui.assert_accessible()
-        ui.driver.save_screenshot("/tmp/h4.png")
         assert not ui.console_errors()

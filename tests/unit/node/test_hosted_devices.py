@@ -1,5 +1,7 @@
 """Tests for the devices that a server hosts, with real replication and stores."""
 
+from collections.abc import Callable
+
 import pytest
 from msgspec.structs import replace
 
@@ -7,7 +9,7 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.errors import GossipChatError
 from gossipchat.identity.roster.changes import sign_device_list, sign_grant
 from gossipchat.identity.roster.evaluation import evaluate
-from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.roster.statements import RosterStatement, TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.unit.api.builders import InMemoryClient
@@ -33,7 +35,7 @@ def test_hosted_device_cannot_sign_roster_changes(builder: TeamBuilder) -> None:
     roster = builder.roster
     key = builder.hosted["phone"].signing_key
     anna = builder.person("anna")
-    attempts = [
+    attempts: list[Callable[[], RosterStatement]] = [
         lambda: sign_grant(
             roster,
             key,

@@ -175,6 +175,7 @@ function SetupBanners() {
       canInvite.value &&
       hasMembers.value &&
       devices.value.filter(({ isServer }) => !isServer).length === 1 &&
+      !people.values().some(isPhoneOnly) &&
       html`<${Banner} icon="people" isInfo actions=${action("Invite someone", inviteSomeone)}>
       <b>Your team is ready.</b> You’re the only one here so far.
     <//>`
