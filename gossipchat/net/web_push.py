@@ -210,6 +210,7 @@ _NETWORK_ERRORS = (
     defer.TimeoutError,
     client.ResponseFailed,
     client.RequestTransmissionFailed,
+    UnicodeError,  # The name resolves, but is not valid for TLS.
 )
 
 

@@ -6,8 +6,8 @@ import { workerRegistration } from "./worker.js";
 /** A browser that cannot reach its push service may never answer. */
 const SUBSCRIBE_TIMEOUT_MS = 30_000;
 
-/** @type {Promise<unknown>} */
-let lastUpdate = Promise.resolve();
+/** @type {{settings: string, done: Promise<void>} | null} */
+let latestUpdate = null;
 
 /**
  * Subscribe or unsubscribe. Rejects with an error that tells the user what is wrong.
@@ -15,9 +15,16 @@ let lastUpdate = Promise.resolve();
  * @param {{isOn: boolean, privateText: boolean}} settings
  */
 export function updatePush({ isOn, privateText }) {
-  const update = lastUpdate.then(() => (isOn ? subscribe(privateText) : unsubscribe()));
-  lastUpdate = update.catch(() => {});
-  return update;
+  const settings = `${isOn} ${privateText}`;
+  if (latestUpdate?.settings === settings) return latestUpdate.done;
+  // Updates take turns, so that the last one wins.
+  const done = Promise.allSettled([latestUpdate?.done])
+    .then(() => (isOn ? subscribe(privateText) : unsubscribe()))
+    .finally(() => {
+      if (latestUpdate?.done === done) latestUpdate = null;
+    });
+  latestUpdate = { settings, done };
+  return done;
 }
 
 /** @param {boolean} privateText */
