@@ -170,9 +170,12 @@ class Firefox:
         element = self._wait_for(f"{selector} is rendered", script, selector)
         self._command("WebDriver:ElementSendKeys", id=element[_ELEMENT_KEY], text=text)
 
-    def notifications(self) -> list[tuple[str, str]]:
-        """Return the title and body of each notification that is on the screen."""
-        return [(title, body) for title, body in self._run_privileged(_LIST_ALERTS)]
+    def wait_for_notification(self, title: str, body: str) -> None:
+        """Wait until a notification is on the screen."""
+        self._lab.wait_for(
+            lambda: [title, body] in self._run_privileged(_LIST_ALERTS),
+            f"Firefox shows the notification {body!r}",
+        )
 
     def click_notification(self) -> None:
         """Click the notification that is on the screen."""

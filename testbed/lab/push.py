@@ -109,7 +109,7 @@ class PushService:
 
     def subscribe(self, node: NodeProcess, *, private_text: bool = False) -> "Phone":
         """Sign in to a node's web UI as its owner, and subscribe."""
-        phone = Phone(self, node)
+        phone = Phone(self, node, node.request("link")["url"])
         phone.subscribe(private_text=private_text)
         return phone
 
@@ -203,21 +203,25 @@ class PushService:
 
 
 class Phone:
-    """A session of a node's owner, which connects only for the time of a request."""
+    """A browser's session on a node, which connects only for the time of a request."""
 
-    def __init__(self, service: PushService, node: NodeProcess) -> None:
+    def __init__(self, service: PushService, node: NodeProcess, link: str) -> None:
         self._node = node
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._auth = os.urandom(16)
-        link = urlsplit(node.request("link")["url"]).fragment
-        connection = self._connect({"link": link})
+        connection = self._connect({"link": urlsplit(link).fragment})
         self._token = json.loads(connection.recv())["token"]
         connection.shutdown()
         self.channel = Channel(key=self.request("push")["ok"]["key"])
         channel_id = uuid4().hex
         service.channels[channel_id] = self.channel
         self.endpoint = f"{service.url}/{channel_id}"
-        self.session: str = node.stream("sessions")[-1]["id"]
+
+    @property
+    def session(self) -> str:
+        """The session's ID."""
+        sessions = self.request("sessions")["items"]
+        return str(next(each["id"] for each in sessions if each["is_current"]))
 
     @property
     def notifications(self) -> list[Row]:
@@ -238,14 +242,18 @@ class Phone:
         )
 
     def request(self, do: str, **fields: object) -> Row:
-        """Send a request, and return the response or the node's refusal."""
+        """Send a request, and return the response, a stream's ``items`` or a refusal."""
         connection = self._connect({"token": self._token})
         try:
             response: Row = json.loads(connection.recv())
             if "refused" not in response:
                 connection.send(json.dumps({"v": 1, "id": 1, "do": do, **fields}))
                 response = json.loads(connection.recv())
-            return response
+            items = []
+            while "item" in response:
+                items.append(response["item"])
+                response = json.loads(connection.recv())
+            return {"items": items} if "end" in response else response
         finally:
             connection.shutdown()
 

@@ -1,60 +1,99 @@
-"""A person gets a notification in Firefox, through Web Push, and answers it."""
+"""A phone, played by Firefox, uses a team's server while its person's laptop is off."""
+
+from contextlib import suppress
 
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from testbed.lab import Lab
-from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
-from testbed.lab.firefox import Firefox
-from testbed.lab.push import PushService
-from testbed.team_builder import TeamBuilder
+from testbed.lab import NodeProcess
+from testbed.lab.firefox import Firefox, MarionetteError
+from testbed.lab.nat import NatLab
+from testbed.lab.pebble import Pebble
+from testbed.lab.push import Phone, PushService
+from testbed.lab.servers import DOMAIN, TeamWithServer
 
-pytestmark = [pytest.mark.processes]
+pytestmark = [pytest.mark.processes, pytest.mark.minute]
+
+APP_URL = f"https://{DOMAIN}/"
 
 
-def test_person_whose_page_is_closed_is_notified_and_replies(lab: Lab) -> None:
-    team = TeamBuilder.of("anna", "bert")
-    with PushService(lab) as service, Firefox(lab, "phone", service) as phone:
-        options = (*WEB_UI_OPTIONS, *service.trust("anna"))
-        anna, bert = lab.start_team(team, options=options)
-        bert.say("hello", "ops")
+def can_open_app(firefox: Firefox) -> bool:
+    with suppress(MarionetteError):
+        firefox.open(APP_URL)
+        return True
+    return False
+
+
+def phone_link(laptop: NodeProcess) -> str:
+    result = laptop.run_cli("phone", "--on", "hub", "--yes")
+    assert result.returncode == 0, result.stderr
+    return result.stdout.splitlines()[-1]
+
+
+def sign_in_and_subscribe(firefox: Firefox, link: str) -> None:
+    url, _, code = link.partition("#")
+    assert url == APP_URL
+    firefox.type("input", code.upper())
+    firefox.click("Sign in")
+    firefox.click("Profile menu")
+    firefox.click("Preferences")
+    firefox.click("Show notifications")
+    firefox.click("Show the text of private messages")
+    firefox.click("Send a test notification")
+    firefox.wait_for_text("Sent.", "dialog")
+    firefox.wait_for_notification("gossipchat", "Notifications work on this device.")
+
+
+def test_person_whose_laptop_is_off_is_notified_and_replies_as_herself(
+    internet: NatLab,
+) -> None:
+    lab = internet
+    pebble = Pebble(lab)
+    pebble.add_name(DOMAIN, lab.host_of("hub"))
+    pebble.trust_from("hub")
+    with PushService(lab) as service:
+        options = (f"--domain={DOMAIN}", *pebble.options, *service.trust("hub"))
+        team = TeamWithServer.start(lab, *options)
+        anna, cleo = team.anna, team.cleo
+        anna_id = anna.request("login")["id"]
         anna.request("mute", room="#ops")
-        url, _, code = sign_in_link(anna).partition("#")
+        lab.place("phone", team.home)
+        team.names.use_on("phone")
 
-        phone.open(url)
-        phone.type("input", code.upper())
-        phone.click("Sign in")
-        phone.click("Profile menu")
-        phone.click("Preferences")
-        phone.click("Show notifications")
-        phone.click("Show the text of private messages")
-        phone.click("Send a test notification")
-        phone.wait_for_text("Sent.", "dialog")
-        test = ("gossipchat", "Notifications work on this device.")
-        lab.wait_for(lambda: test in phone.notifications(), "the test is shown")
-        phone.open("about:blank")
+        with Firefox(lab, "phone", service) as firefox:
+            with pytest.raises(MarionetteError, match="insecure certificate"):
+                firefox.open(APP_URL)
+            firefox.trust(pebble.root)
+            lab.wait_for(lambda: can_open_app(firefox), "the certificate is trusted")
+            sign_in_and_subscribe(firefox, phone_link(anna))
+            firefox.open("about:blank")
+            (channel,) = service.channels.values()
 
-        # The mention comes first, so a notification about it would not be the last.
-        bert.say("@anna this room is muted", "ops")
-        bert.say("the database is down", "@anna")
-        direct = ("bert", "the database is down")
-        lab.wait_for(lambda: direct in phone.notifications(), "the message is shown")
-        (channel,) = service.channels.values()
-        assert len(channel.messages) == 2
+            tablet = Phone(service, team.server, phone_link(anna))
+            lab.wait_for(lambda: "#ops" in str(tablet.request("mute")["ok"]))
+            anna.kill()
 
-        phone.click_notification()
-        phone.switch_to_new_tab()
-        phone.wait_for_text("the database is down", ".message")
-        phone.type("textarea", "on it")
-        phone.type("textarea", Keys.ENTER)
-        lab.wait_for(lambda: "on it" in bert.texts("@anna"), "the reply arrives")
-        assert bert.history("@anna")[-1]["nick"] == "anna"
-        phone.open("about:blank")
+            # The mention comes first, so the direct message cannot overtake it.
+            cleo.say("@anna this room is muted", "ops")
+            cleo.say("the database is down", "@anna")
+            firefox.wait_for_notification("cleo", "the database is down")
+            assert len(channel.messages) == 2
 
-        (session,) = anna.stream("sessions")
-        witness = service.subscribe(anna)
-        anna.request("revoke_session", session=session["id"])
-        for count in (1, 2):
-            bert.say("are you still there?", "@anna")
-            lab.wait_for(lambda: len(witness.notifications) == count)  # noqa: B023
-        assert len(channel.messages) == 2
+            firefox.click_notification()
+            firefox.switch_to_new_tab()
+            firefox.wait_for_text("the database is down", ".message")
+            firefox.type("textarea", "on it")
+            firefox.type("textarea", Keys.ENTER)
+            lab.wait_for(lambda: "on it" in cleo.texts("@anna"), "the reply arrives")
+            assert cleo.history("@anna")[-1]["sender"] == anna_id
+            firefox.open("about:blank")
+
+            sessions = tablet.request("sessions")["items"]
+            (lost,) = [each["id"] for each in sessions if "Firefox" in each["label"]]
+            assert "ok" in tablet.request("revoke_session", session=lost)
+            # The tablet shows that the server has had time to notify the phone.
+            assert "ok" in tablet.subscribe()
+            for count in (1, 2):
+                cleo.say("are you still there?", "@anna")
+                lab.wait_for(lambda: len(tablet.notifications) == count)  # noqa: B023
+            assert len(channel.messages) == 2
