@@ -242,7 +242,7 @@ class Phone:
         )
 
     def request(self, do: str, **fields: object) -> Row:
-        """Send a request, and return the response, a stream's ``items`` or a refusal."""
+        """Send a request, and return its response, its ``items`` or a refusal."""
         connection = self._connect({"token": self._token})
         try:
             response: Row = json.loads(connection.recv())

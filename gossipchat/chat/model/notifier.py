@@ -238,12 +238,12 @@ class Notifier:
         self._newest = message.n
         if self.handled is None:
             self.handled = message.n - 1
-        storm = self._storms.get((message.sender, message.conversation))
-        if storm is not None and not storm.is_over(now):
+        if self._may_deserve_notification(event):
+            storm = self._storms.get((message.sender, message.conversation))
+            if storm is None or storm.is_over(now):
+                return self._mark_changed(message.conversation, now)
             storm.last_message_at = now
             storm.last_n = message.n
-        elif self._may_deserve_notification(event):
-            return self._mark_changed(message.conversation, now)
         if not self._changed:
             self.handled = message.n
         return []

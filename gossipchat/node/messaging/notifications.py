@@ -146,6 +146,7 @@ class PersonNotifications:
             )
 
         messages = []
+        # The list counts the messages of a group's duplicates as the group's own.
         for room in self._access.groups.with_duplicates(info.conversation):
             for level in Level:
                 messages += await self._reading.query(room, find, level)

@@ -6,6 +6,7 @@ from gossipchat.chat.model import notifier
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.errors import RefusedError
 from gossipchat.net.web_push import is_private
+from gossipchat.node.messaging.person_view import PersonView
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
@@ -15,11 +16,17 @@ from tests.unit.api.builders import InMemoryClient, items
 class Phone:
     """A recipient that waits while its person reads elsewhere, as Web Push does."""
 
-    def __init__(self, node: FakeNode, *, shows_private_text: bool = True) -> None:
+    def __init__(
+        self,
+        node: FakeNode,
+        view: PersonView | None = None,
+        *,
+        shows_private_text: bool = True,
+    ) -> None:
         self.node = node
         self.is_reachable = True
         self._received: list[NotificationInfo] = []
-        notifications = node.owner.notifications
+        notifications = (view or node.owner).notifications
         recipient = notifications.add_recipient(
             self._deliver, shows_private_text=shows_private_text
         )
@@ -139,23 +146,23 @@ def test_only_reading_in_another_client_delays_a_notification(node: FakeNode) ->
     assert phone.after(20) == [("bob", "two")]
 
 
-def test_reading_on_a_linked_device_delays_a_notification_or_cancels_it() -> None:
+def test_reading_on_a_laptop_delays_or_cancels_a_hosted_devices_notification() -> None:
     builder = TeamBuilder.of("anna", "bert")
-    builder.link("desktop", to="bert")
+    builder.add_server("hub")
     team = InlineTeam(builder)
-    phone = Phone(team["bert"])
+    phone = Phone(team["hub"], team.host("phone", on="hub", to="bert"))
 
-    def read_on_desktop(room: str) -> None:
+    def read_on_laptop(room: str) -> None:
         team.run(0.5)
-        team["desktop"].api.call("read", room=room, n=1000)
+        team["bert"].api.call("read", room=room, n=1000)
         team.run(1)
 
     team["anna"].say("chatter")
-    read_on_desktop("#lobby")
+    read_on_laptop("#lobby")
     team["anna"].say("@bert read later", room="#ops")
     team["anna"].say("never read", room="@bert")
     team.run(10)
-    read_on_desktop("#ops")
+    read_on_laptop("#ops")
     assert phone.after(notifier.READING_TIMEOUT - 10) == []
     assert phone.after(20) == [("anna", "never read")]
 
@@ -171,6 +178,19 @@ def test_backfill_causes_one_summary() -> None:
     team.connect("anna", "bert", "cara")
     team.run(10)
     assert phone.after(0) == [("7 new messages", "#ops (4), @cara (3)")]
+
+
+def test_message_in_a_duplicate_of_a_group_notifies() -> None:
+    """Both sides of a partition start the group, and the two rooms show as one."""
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "cara"))
+    phone = Phone(team["cara"])
+    team.disconnect("bert")
+    team["anna"].say("from anna", room="@bert,@cara")
+    team["bert"].say("from bert", room="@anna,@cara")
+    team.connect("anna", "bert", "cara")
+    team.run(10)
+    ((title, _),) = phone.after(0)
+    assert title.endswith("in @anna,@bert (+1 more)")
 
 
 def test_notification_waits_for_a_slow_backfill_but_not_forever() -> None:
@@ -202,6 +222,17 @@ def test_storm_from_a_bot_causes_one_notification_and_silences_nobody_else(
     assert phone.after(notifier.STORM_GAP) == []
     api.call("say", room="#ops", text="another alert", nick="monitor")
     assert phone.after() == [("monitor in #ops", "another alert")]
+
+
+def test_bot_messages_that_notify_nobody_do_not_prolong_a_storm(
+    node: FakeNode, api: InMemoryClient
+) -> None:
+    phone = Phone(node)
+    received = []
+    for text in ("@here down", "fyi", "fyi", "fyi", "@here down again"):
+        api.call("say", room="#ops", text=text, nick="monitor")
+        received += phone.after(30)
+    assert [body for _, body in received] == ["@here down", "@here down again"]
 
 
 def test_failed_delivery_is_retried_with_whatever_is_unread_by_then(

@@ -76,7 +76,7 @@ export function SignInPage({ refusal }) {
     </p>
     <p>
       On a phone, get a code under <b>People → Sign in on a phone</b> where you are signed in. If you
-      have an account on a colleague’s computer, ask them for a new link.
+      have only a phone, ask whoever added you for a new link.
     </p>
   <//>`;
 }

@@ -170,7 +170,7 @@ function DeviceChoices() {
     <${Choice}
       icon="phone"
       title="Sign in on a phone"
-      description="Scan a code. No app to install."
+      description="Scan a code. No app store needed."
       onClick=${() => openDialog(PhoneDialog)}
     />
     ${
