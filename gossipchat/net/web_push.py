@@ -12,6 +12,7 @@ certificate, follows no redirects, and reads a limited response.
 from __future__ import annotations
 
 import os
+import re
 from base64 import urlsafe_b64decode
 from functools import cache
 from io import BytesIO
@@ -22,9 +23,8 @@ from urllib.parse import urlsplit
 
 import certifi
 import http_ece
-from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
-from OpenSSL.crypto import X509
+from OpenSSL import crypto
 from py_vapid import Vapid, VapidException
 from twisted.internet import defer, error, ssl
 from twisted.internet.defer import Deferred
@@ -64,6 +64,7 @@ node's clock can be wrong in either direction."""
 
 _NAT64 = IPv6Network("64:ff9b::/96")
 _GONE = (404, 410)
+_PEM_CERTIFICATE = re.compile(rb"(?s)-+BEGIN CERTIFICATE-+.+?-+END CERTIFICATE-+")
 
 
 class PushError(RefusedError):
@@ -325,9 +326,9 @@ def _describe(exc: Exception) -> str:
 def _load_trust_root(path: str) -> Any:
     # OpenSSL knows the system's certificates only on Linux.
     try:
-        certificates = x509.load_pem_x509_certificates(Path(path).read_bytes())
-    except (OSError, ValueError) as exc:
+        blocks = _PEM_CERTIFICATE.findall(Path(path).read_bytes())
+        # The cryptography package objects to the serial numbers of some old roots.
+        certificates = [ssl.Certificate.loadPEM(block) for block in blocks]
+    except (OSError, crypto.Error) as exc:
         raise PushError(f"cannot read the trusted certificates: {exc}") from None
-    return ssl.trustRootFromCertificates(
-        [ssl.Certificate(X509.from_cryptography(each)) for each in certificates]
-    )
+    return ssl.trustRootFromCertificates(certificates)
