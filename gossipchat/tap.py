@@ -86,10 +86,12 @@ INVITE_OPTIONS = ("name",)
 
 SERVER_OPTIONS = tuple(
     option.name
-    for option in OPTIONS.values()
-    if not (option.is_secret or option.is_repeatable or option.name == "data")
+    for option in _BY_NAME.values()
+    if not (option.is_secret or option.is_repeatable)
+    and option.name not in ("data", "rpc-addr")
 )
-"""The options that a server saves in the data directory."""
+"""The options that a server saves in the data directory. The RPC port is left out,
+because it would open again without its secret token."""
 
 OPPOSITE_OPTIONS = (("no-certificate", "accept-terms"),)
 """A flag cannot be turned off, so one of a pair makes a server forget the other."""
@@ -283,6 +285,9 @@ class Options(usage.Options):
             if value not in (None, 0)
         }
         config_path = command_line.pop("config", None)
+        if config_path:
+            # A server remembers the file, and may next start in another directory.
+            command_line["config"] = str(parse_path("config", config_path))
         # The environment overrides the file, because clients do not read the file and
         # must still find the node's socket.
         if os.environ.get(DATA_DIR_ENV_VAR):
@@ -295,6 +300,7 @@ class Options(usage.Options):
             raise
         except UsageError as exc:
             raise usage.UsageError(str(exc)) from None
+        config_path = config_path or settings.server_options.get("config")
         if not config_path:
             return settings
         try:

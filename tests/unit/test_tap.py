@@ -135,6 +135,27 @@ def test_server_remembers_its_options_but_not_its_secrets() -> None:
     assert later.server_options == {**first.server_options, "name": "other"}
 
 
+def test_server_does_not_reopen_the_rpc_port_without_its_token() -> None:
+    first = parse("--data . --server --rpc-addr 0.0.0.0:7373 --rpc-auth abc")
+    Path("options.json").write_text(json.dumps(first.server_options))
+
+    assert parse("--data .").rpc_addr is None
+
+
+def test_server_remembers_its_configuration_file(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """With the default quota, it would evict the files that it was told to keep."""
+    first = parse("--data . --server", "[files]\nmax_bytes = 50_000_000_000")
+    Path("options.json").write_text(json.dumps(first.server_options))
+    monkeypatch.chdir("etc")
+
+    later = parse("--data ..")
+
+    assert later.config_for("files").max_bytes == 50_000_000_000
+    assert later.server_options == first.server_options
+
+
 def test_command_line_overrides_the_file_and_tags_are_merged() -> None:
     config = """
         nick = "al"

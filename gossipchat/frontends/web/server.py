@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -78,6 +79,10 @@ is its WebSocket. A connection that only fetches a file remains anonymous."""
 
 SERVER_WEB_LIMITS = SlotLimits(anonymous=128, authenticated=512, deadline=30.0)
 """The limits on a team's server, which may host everyone's phone."""
+
+KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 120, "TCP_KEEPINTVL": 15}
+"""Seconds of silence before the first TCP keepalive probe, and between further probes.
+A system that lacks one of these options uses its own default."""
 
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""
@@ -445,6 +450,7 @@ class BrowserConnection(Protocol):
     def connectionMade(self) -> None:
         """Pause the connection until the factory starts it."""
         self._slot = self._factory.slots.admit(self.transport)
+        _enable_keepalive(self.transport.socket)
         self.transport.pauseProducing()
         self._factory.add(self)
 
@@ -476,6 +482,20 @@ class BrowserConnection(Protocol):
             )
             self._protocol = tls_factory.buildProtocol(self.transport.getPeer())
         self._protocol.makeConnection(self.transport)
+
+
+def _enable_keepalive(tcp: socket.socket) -> None:
+    """
+    Make the system close a connection whose browser has vanished.
+
+    A phone that changes networks closes nothing. While the node has nothing to send,
+    such connections would use up their person's tabs.
+    """
+    with suppress(OSError):  # On macOS, this fails if the browser has disconnected.
+        tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for name, seconds in KEEPALIVE_OPTIONS.items():
+            if hasattr(socket, name):
+                tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), seconds)
 
 
 def _load_certificate(path: Path) -> CertificateOptions:

@@ -452,6 +452,10 @@ def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:
 
 
 def _check_server(body: RosterGrant | DeviceList) -> None:
+    # Any key can consent to be a server, but only a grant can make it one.
+    has_former_server = any(former.proof.is_server for former in body.former)
+    if has_former_server and isinstance(body, DeviceList):
+        raise DecodeError("statement.former", body.person, "devices, not a server")
     if not any(proof.is_server for proof in body.devices):
         return
     server, *others = body.devices

@@ -368,7 +368,7 @@ class NodeSettings:
             OptionGroup.SERVER,
             help="Run as a team's [server](../how-to/add-a-server.md), as `gossipchat"
             " server run` does. A server remembers its command-line options.",
-            details="It does not remember `--data`, `--config`, secrets and options"
+            details="It does not remember `--data`, `--rpc-addr`, secrets and options"
             " that can be repeated. To forget the others, delete `options.json` in the"
             " data directory. The defaults change to `--listen 0.0.0.0:7946 --reachable"
             " yes --irc none`, and the web UI is served on port 443, or on a free port"

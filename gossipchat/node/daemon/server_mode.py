@@ -15,7 +15,7 @@ KEY_BYTES = 32
 
 def prepare_server(settings: NodeSettings) -> KeyRing | None:
     """
-    Check that a data directory can belong to a server, and save the server's options.
+    Check that a data directory can belong to a server.
 
     The caller must hold the directory's lock.
 
@@ -25,7 +25,7 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
 
     Raises:
         RefusedError: The directory belongs to a person or to a shared-key cluster.
-        StoreError: A file cannot be read or written.
+        StoreError: A file cannot be read.
     """
     stored = read_team(settings.data)
     try:
@@ -38,11 +38,15 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
             f"{settings.data} belongs to {user}; give the server its own directory",
             option="data",
         )
+    return KeyRing([os.urandom(KEY_BYTES)]) if stored is None else None
+
+
+def save_server_options(settings: NodeSettings) -> None:
+    """Save the options with which a server has started, or raise ``StoreError``."""
     path = settings.data / SAVED_OPTIONS_FILE
     # A server has to start on a full disk too, if nothing has changed.
     if read_json(path, dict) != settings.server_options:
         write_json(path, settings.server_options, sync=True)
-    return KeyRing([os.urandom(KEY_BYTES)]) if stored is None else None
 
 
 def _is_server(stored: StoredTeam) -> bool:

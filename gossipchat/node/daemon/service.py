@@ -132,6 +132,9 @@ class MemberService(Service):
         try:
             self._open_node()
             self._start_frontends()
+            # An option that prevents the start must not prevent the next one too.
+            if self._configured.server:
+                self._save_server_options()
         except GossipChatError as exc:
             hint = f" (see --{exc.option})" if exc.option else ""
             raise self._process.startup_failed(f"{exc}{hint}") from None
@@ -180,6 +183,11 @@ class MemberService(Service):
         from gossipchat.node.daemon.server_mode import prepare_server
 
         self.member.keyring = prepare_server(self.member.settings)
+
+    def _save_server_options(self) -> None:
+        from gossipchat.node.daemon.server_mode import save_server_options
+
+        save_server_options(self._configured)
 
     def _save_initial_key(self) -> None:
         """

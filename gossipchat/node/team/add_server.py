@@ -92,7 +92,8 @@ class _Addition:
         if any(self._is_server(key) for _, key in roster.former_devices):
             raise RefusedError(
                 "this server has been removed from the team; to add it again, run"
-                " `gossipchat team leave` on it, and use the new code that it prints"
+                " `gossipchat team leave` on it, or delete its data directory if it"
+                " never joined, and use the new code that it prints"
             )
         try:
             response = await self._request(ServerOffer(offer=offer))

@@ -1,6 +1,7 @@
 """Determine how devices get into a running member's cluster."""
 
 from gossipchat.errors import RefusedError
+from gossipchat.node.config.settings import SAVED_OPTIONS_FILE
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.team.admission_mode import AdmissionMode
 
@@ -20,7 +21,9 @@ def admission_mode_of(member: RunningMember) -> AdmissionMode:
 def refuse_on_new_server(member: RunningMember) -> None:
     """Raise ``RefusedError`` if a member is a server that is not in a team yet."""
     if member.settings.server and member.peer.team is None:
+        saved_options = member.settings.data / SAVED_OPTIONS_FILE
         raise RefusedError(
             "this node is a server; create the team on your own computer, and run"
-            " `gossipchat server add` there with the code that the server printed"
+            " `gossipchat server add` there with the code that the server printed. If"
+            f" this is your own computer, stop the node and delete {saved_options}"
         )

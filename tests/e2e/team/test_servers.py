@@ -209,6 +209,17 @@ def test_bad_server_codes_are_explained_and_change_nothing(lab: Lab) -> None:
     assert "belongs to a person's device" in misplaced.stderr
 
 
+def test_server_does_not_remember_options_with_which_it_cannot_start(lab: Lab) -> None:
+    data_dir = lab.home / "hub"
+    options = (f"--data={data_dir}", "--listen=127.0.0.1:0", "--web=tcp:99999")
+
+    failed = lab.run("gossipchat", "server", "run", *options)
+
+    assert failed.returncode == 1
+    assert "--web tcp:99999" in failed.stderr
+    assert not (data_dir / "options.json").exists()
+
+
 def send_large_forged_approval(code: JoinCode) -> ServerResponse:
     """Return a server's response to as much evidence as an old team can have."""
     offer = JoinOffer(

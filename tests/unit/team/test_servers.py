@@ -11,12 +11,18 @@ from gossipchat.files.members import rank_members
 from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, AccountId, PersonKind
 from gossipchat.identity.roster.changes import sign_grant
-from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.roster.statements import (
+    FormerDevice,
+    RosterStatement,
+    TeamRank,
+    prove_first_device,
+)
 from gossipchat.identity.statements import NameStatement, ServerProfile
 from gossipchat.team.inviter import Inviter
 from gossipchat.tui.network import NetworkSummary
 from gossipchat.tui.render import cluster_status
 from gossipchat.types import AuthorKey, EntryId
+from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 
 PROFILE = ServerProfile(address="chat.example.com:7946", warnings=("disk on fire",))
@@ -66,6 +72,21 @@ def test_owner_cannot_turn_a_person_into_a_server_or_back(
             keep=(),
             devices=[replace(proof, is_server=not proof.is_server)],
         )
+
+
+def test_member_cannot_list_a_server_among_their_former_devices(
+    team: TeamBuilder,
+) -> None:
+    """After their removal, every node would take them for a former server."""
+    key = team.identities["bert"]
+    as_server = prove_first_device(
+        team.team, key, encryption_key_for(key), is_server=True
+    )
+    spare = team.link("spare", to="bert").body
+    forged = replace(spare, former=(FormerDevice(proof=as_server, is_removed=False),))
+
+    with pytest.raises(UsageError, match="not a server"):
+        RosterStatement.sign(team.team, key, forged)
 
 
 def test_server_cannot_be_addressed_and_leaves_its_name_free(team: TeamBuilder) -> None:

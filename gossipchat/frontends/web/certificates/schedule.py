@@ -126,7 +126,10 @@ class RenewalSchedule(Struct, kw_only=True):
     def warning(self, name: str, now: float) -> str | None:
         """Return what admins need to know about the certificate for a name, if any."""
         problem = self.attempts.problem
-        if not problem or not self.is_due(now):
+        # If the authority cannot be reached, the time is this host's. A clock that is
+        # far behind both causes that failure and hides that a renewal is due.
+        is_clock_behind = self.validity is not None and now < self.validity.start
+        if not problem or not (self.is_due(now) or is_clock_behind):
             return None
         if self.validity is None:
             return (

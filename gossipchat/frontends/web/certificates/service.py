@@ -141,7 +141,7 @@ class CertificateService(Service):
             except Exception as exc:
                 self._schedule.contact_failed(_describe(exc))
                 delay = self._schedule.retry_delay
-                if self._schedule.is_due(self._now()):
+                if self._schedule.is_due(self._now()) or self._warnings():
                     self._log_problem(delay)
             await deferLater(self._reactor, delay)
 

@@ -122,6 +122,17 @@ def test_admins_are_warned_days_before_expiry_but_not_after_a_brief_failure() ->
     assert lasting.warning("example.com", START + 600) is None
 
 
+def test_admins_are_warned_if_a_clock_in_the_past_keeps_the_authority_away() -> None:
+    """By such a clock, the authority's certificate is invalid and ours is never due."""
+    schedule = RenewalSchedule(validity=certificate(START, DAY), attempts=Attempts())
+    for _ in range(4):
+        schedule.contact_failed("check this server's clock")
+
+    warning = schedule.warning("example.com", START - 365 * DAY)
+
+    assert "cannot be renewed: check this server's clock" in (warning or "")
+
+
 def test_failures_to_reach_the_authority_are_forgotten_if_nothing_was_due() -> None:
     schedule = RenewalSchedule(validity=certificate(START, DAY), attempts=Attempts())
     for _ in range(10):

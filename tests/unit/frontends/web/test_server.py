@@ -623,6 +623,16 @@ async def test_tab_beyond_the_connection_limit_is_told_to_close_another_tab(
     assert refusal == {"refused": "too_many_tabs"}
 
 
+async def test_idle_tab_is_probed_so_that_a_vanished_phone_frees_its_place(
+    web: WebServer,
+) -> None:
+    with closing(await web.follow_messages()):
+        (connection,) = web.frontend.factory.connections
+        tcp = connection.transport.socket
+
+        assert tcp.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+
+
 # --- Startup --------------------------------------------------------------------------
 
 
