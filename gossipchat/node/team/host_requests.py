@@ -212,7 +212,8 @@ class HostRequests:
 
     def _is_authentic(self, signed: _Signed) -> bool:
         roster = self._people.roster
-        if roster is None or signed.device not in roster.devices:
+        # A hosted device never asks. Its host has the key, and must not gain its rank.
+        if roster is None or signed.device not in roster.nodes:
             return False
         local_key = self._member.key
         claim = _claim(local_key, signed.response_key, signed.challenge, signed.body)

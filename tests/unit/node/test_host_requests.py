@@ -1,5 +1,7 @@
 """Tests for the requests with which one node of a team asks another to do something."""
 
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
 import pytest
@@ -9,7 +11,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.errors import DecodeError, RefusedError
 from gossipchat.node.team import host_requests
-from gossipchat.node.team.host_requests import Asker, HostRequest
+from gossipchat.node.team.host_requests import Asker, HostRequest, HostRequests
 from gossipchat.types import AuthorKey
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
@@ -108,6 +110,24 @@ def test_recorded_request_cannot_be_repeated(
         scene.repeat(recorded)
 
     assert len(scene.handled) == 4
+
+
+def test_host_cannot_ask_with_the_key_of_an_admin_whom_it_hosts(scene: Scene) -> None:
+    builder = scene.team.builder
+    builder.host("phone", on="bert", to="anna")
+    scene.host.learn(builder.roster)
+    bert = scene.team["bert"].member
+    as_phone: Any = SimpleNamespace(
+        key=builder.device("phone"),
+        transport=SimpleNamespace(identity=builder.hosted["phone"].signing_key),
+        peer=bert.peer,
+        reactor=bert.reactor,
+    )
+    forger = HostRequests(as_phone)
+    forger.deliver = partial(scene.team.deliver, "bert")
+
+    with pytest.raises(RefusedError, match="cannot be reached"):
+        scene.result(forger.ask(scene.host.key, Echo(text="x")))
 
 
 def test_removed_device_and_altered_request_get_no_answer(scene: Scene) -> None:

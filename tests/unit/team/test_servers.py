@@ -119,6 +119,7 @@ def test_servers_are_asked_first_to_keep_every_file(team: TeamBuilder) -> None:
     members: Any = SimpleNamespace(
         storing_members=lambda: iter([*laptops, hub]),
         is_server=team.roster.servers.__contains__,
+        node_of=lambda device: device,
     )
     for number in range(20):
         file: Any = SimpleNamespace(id=bytes([number]), uploader=team.device("anna"))
