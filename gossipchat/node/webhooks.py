@@ -6,8 +6,9 @@ Only the hash of its secret is stored. An admin manages the webhooks of their ow
 and of the team's servers with the same requests (see ``node.team.host_requests``).
 
 A webhook outlasts the browser session that created it, because alerts must not stop
-when someone signs out. It works only while its creator is in the team and, for a
-private room, in that room, because the creator knows the secret.
+when someone signs out. It works only while its creator and the device that they used
+are in the team and, for a private room, while the creator is in that room, because
+whoever added the webhook knows the secret.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from collections.abc import Callable, Set
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from msgspec import Struct, json
 from twisted.internet.defer import Deferred, DeferredLock
@@ -35,7 +36,7 @@ from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.team.host_requests import Asker, HostRequest, HostRequests
-from gossipchat.types import room_name
+from gossipchat.types import AuthorKey, room_name
 
 WEBHOOKS_FILE = "webhooks.json"
 
@@ -44,6 +45,9 @@ URL_PATH = "hooks/"
 
 MAX_WEBHOOKS = 200
 """Maximum number of webhooks on one node. Their list has to fit into one response."""
+
+REFUSAL_WARNING_DURATION = 24 * 3600.0
+"""Seconds for which admins are warned that an alert was refused for good."""
 
 
 class Destination(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -63,6 +67,7 @@ class Webhook(Struct, frozen=True, kw_only=True):
     bot: PersonId
     creator: PersonId
     created_ms: int
+    creator_device: AuthorKey | None = None
 
 
 class WebhookAdded(Struct, frozen=True, kw_only=True):
@@ -79,7 +84,7 @@ class WebhookList(Struct, frozen=True, kw_only=True):
 
     webhooks: tuple[Webhook, ...]
     problems: dict[str, str]
-    """Why a webhook refuses alerts, by its ID."""
+    """Why a webhook refuses alerts or has recently refused one, by its ID."""
 
 
 class AddWebhook(
@@ -113,6 +118,11 @@ class _WebhooksFile(Struct, kw_only=True):
     webhooks: list[_StoredWebhook]
 
 
+class _Refusal(NamedTuple):
+    reason: str
+    expires_at: float
+
+
 class Webhooks:
     """
     The webhooks of this node.
@@ -140,6 +150,7 @@ class Webhooks:
         self._revocations = revocations
         self._view = view
         self._by_hash = {each.secret_hash: each.webhook for each in _read(self._path)}
+        self._refusals: dict[str, _Refusal] = {}
         self._join_lock = DeferredLock()
         self._invitation_check = CoalescedCall(member.reactor, self.accept_invitations)
         revocations.add_issuer(self, survives_restore=True)
@@ -173,13 +184,26 @@ class Webhooks:
                 " member whether the webhook was removed"
             )
         await self._join_if_invited(webhook)
+        if webhook not in self._by_hash.values():
+            raise RefusedError("the webhook was removed while the alert was waiting")
         await self._view(webhook.bot).send(self._require_room(webhook), alert)
 
+    def record_refusal(self, webhook: Webhook, reason: str) -> None:
+        """
+        Warn for a day that an alert was refused, and will not be sent again.
+
+        Most senders only log the answer, so the team would take the silence for peace.
+        """
+        self._refusals = self._recent_refusals()
+        expires_at = self._member.reactor.seconds() + REFUSAL_WARNING_DURATION
+        # The first reason stays, because a server publishes each change of a warning.
+        self._refusals.setdefault(webhook.id, _Refusal(reason, expires_at))
+
     def warnings(self) -> list[str]:
-        """Return a warning for each webhook that refuses alerts."""
+        """Return a warning for each webhook that refuses alerts, or recently did."""
         return [
-            f"the webhook {id} refuses alerts, because {problem}; remove it with"
-            f" `gossipchat webhook remove {id}`, and add another if it is needed"
+            f"the webhook {id} {problem}; if it is not needed or has to be replaced,"
+            f" run `gossipchat webhook remove {id}`"
             for id, problem in self._problems().items()
         ]
 
@@ -218,6 +242,8 @@ class Webhooks:
             raise RefusedError("the webhook's bot has been removed")
         if self._people.get(webhook.creator).is_removed:
             raise RefusedError("the webhook's creator has been removed from the team")
+        if webhook.creator_device in self._people.former_devices_of(webhook.creator):
+            raise RefusedError("the device that added the webhook has been removed")
         if not webhook.destination.private_id:
             return PublicRoom(room_name(webhook.destination.name))
         room = self._private_room(webhook)
@@ -230,12 +256,24 @@ class Webhooks:
 
     def _problems(self) -> dict[str, str]:
         problems = {}
+        refusals = self._recent_refusals()
         for webhook in self._by_hash.values():
             try:
                 self._require_room(webhook)
             except RefusedError as exc:
-                problems[webhook.id] = str(exc)
+                problems[webhook.id] = f"refuses alerts, because {exc}"
+                continue
+            if refusal := refusals.get(webhook.id):
+                problems[webhook.id] = (
+                    f"refused an alert in the last day: {refusal.reason}"
+                )
         return problems
+
+    def _recent_refusals(self) -> dict[str, _Refusal]:
+        now = self._member.reactor.seconds()
+        return {
+            id: each for id, each in self._refusals.items() if now < each.expires_at
+        }
 
     # --- Managing ---------------------------------------------------------------------
 
@@ -265,6 +303,7 @@ class Webhooks:
             destination=destination,
             bot=bot.id,
             creator=asker.person,
+            creator_device=asker.device,
             created_ms=wall_ms(),
         )
         secret = secrets.token_hex(20)

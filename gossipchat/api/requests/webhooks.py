@@ -24,7 +24,7 @@ class WebhookInfo(Result, frozen=True, kw_only=True):
     created_by: str
     """The nick of the person who added it."""
     problem: str = ""
-    """Why it refuses alerts, if it does."""
+    """That it refuses alerts or has recently refused one, and why."""
 
 
 class WebhookListing(Result, frozen=True, kw_only=True):

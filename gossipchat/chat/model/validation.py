@@ -43,6 +43,8 @@ def validate_body(body: SendableBody, max_text_bytes: int) -> SendableBody:
         caption = _validate_optional_text(body.text, max_text_bytes, "caption")
         return replace(body, text=caption)
     if alert := alert_of(body):
+        for mark in alert.marks:
+            _validate_optional_text(mark.value, max_text_bytes, "link")
         max_text_bytes = max(0, max_text_bytes - alert.value_bytes)
     if isinstance(body, MarkedUp):
         return replace(body, text=validate_text(body.text, max_text_bytes))

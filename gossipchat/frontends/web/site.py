@@ -155,7 +155,7 @@ class WebSite:
         self._context = WebSocketContext(node, reactor, wall_ms)
         self._files = load_static_files(static_dir)
         self._attachments = AttachmentRoutes(node, self._context.uploads, reactor)
-        self._webhooks = WebhookRoutes(node.webhooks)
+        self._webhooks = WebhookRoutes(node.webhooks, reactor)
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
@@ -165,6 +165,7 @@ class WebSite:
         """Cancel the queued work of connections that have closed."""
         self._context.pacer.cancel()
         self._context.anonymous_pacer.cancel()
+        self._webhooks.pacer.cancel()
 
     def _handle(self, connection: _HttpConnection, request: Any) -> None:
         for name, value in COMMON_HEADERS.items():

@@ -12,6 +12,7 @@ import json
 import re
 from collections.abc import Callable
 from contextlib import ExitStack
+from itertools import count
 from typing import Any
 from urllib.parse import parse_qs
 
@@ -20,13 +21,22 @@ from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.spans import Severity
 from gossipchat.chat.model.validation import validate_body
-from gossipchat.errors import UsageError
+from gossipchat.errors import TooLargeError, UsageError
 from gossipchat.frontends.web.slack_text import HERE, AlertWriter, emoji_named, unescape
 
 JsonObject = dict[str, Any]
 
+MAX_OBJECTS = 5000
+"""Maximum number of JSON objects in a payload. Even an empty one takes time."""
+
+_SURROGATE = re.compile(r"[\ud800-\udfff]")
+"""Half of a character, which a sender leaves behind when it shortens UTF-16 text."""
+
 _LABELED_FIELD = re.compile(r"\*(?P<label>[^*\n]+)\*:? *\n(?P<value>.*)", re.DOTALL)
 """A section's fields have no titles, so senders start them with a bold line."""
+
+_FORM = re.compile(r"(?:payload|text)=.*|\w+=\S*\s*", re.DOTALL)
+"""A form, which curl may have left unencoded, as opposed to text that quotes a URL."""
 
 _HEX_COLOR = re.compile(r"#?([0-9a-f]{6}|[0-9a-f]{3})")
 
@@ -109,18 +119,27 @@ def _decode(media_type: str, body: bytes) -> JsonObject | str:
 
 
 def _parse_form(text: str) -> JsonObject | str:
-    form = parse_qs(text)
+    if not _FORM.fullmatch(text):
+        return text
+    form = parse_qs(text, keep_blank_values=True)
     if "payload" in form:
         return _parse_json(form["payload"][0])
-    if text.startswith("text="):
-        return {"text": form.get("text", [""])[0]}
+    if "text" in form:
+        return {"text": form["text"][0]}
     return text
 
 
 def _parse_json(text: str) -> JsonObject:
+    numbers = count(1)
+
+    def count_object(value: JsonObject) -> JsonObject:
+        if next(numbers) > MAX_OBJECTS:
+            raise TooLargeError(f"the payload has more than {MAX_OBJECTS} JSON objects")
+        return value
+
     try:
         # Shell scripts put line breaks into strings without escaping them.
-        payload = json.loads(text, strict=False)
+        payload = json.loads(text, strict=False, object_hook=count_object)
     except (ValueError, RecursionError) as exc:
         raise UsageError(f"the payload is not valid JSON: {exc}") from None
     if not isinstance(payload, dict):
@@ -318,7 +337,8 @@ def _text_of_element(element: JsonObject) -> str:
 
 def _string(parent: JsonObject, key: str) -> str:
     value = parent.get(key)
-    return str(value) if type(value) in (str, int, float) else ""
+    text = str(value) if type(value) in (str, int, float) else ""
+    return _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", text)
 
 
 def _object(parent: JsonObject, key: str) -> JsonObject:

@@ -12,9 +12,11 @@ from math import ceil
 from typing import Any, NamedTuple
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.api.pacing import Pacer
 from gossipchat.errors import (
     GossipChatError,
     RateLimitError,
@@ -25,7 +27,7 @@ from gossipchat.errors import (
 from gossipchat.frontends.admission import Slot
 from gossipchat.frontends.http import send_response, send_text
 from gossipchat.frontends.web.slack_payloads import parse_request
-from gossipchat.node.webhooks import URL_PATH, Webhooks
+from gossipchat.node.webhooks import URL_PATH, Webhook, Webhooks
 
 log = Logger()
 
@@ -47,9 +49,15 @@ class _Refusal(NamedTuple):
 
 
 class WebhookRoutes:
-    """Handle the HTTP requests to a node's webhooks."""
+    """
+    Handle the HTTP requests to a node's webhooks.
 
-    def __init__(self, webhooks: Webhooks) -> None:
+    Attributes:
+        pacer: Spreads the parsing of simultaneous requests over turns of the reactor.
+    """
+
+    def __init__(self, webhooks: Webhooks, clock: IReactorTime) -> None:
+        self.pacer = Pacer(clock)
         self._webhooks = webhooks
         self._waiting = 0
 
@@ -69,17 +77,27 @@ class WebhookRoutes:
             return _Refusal(HTTPStatus.NOT_FOUND, UNKNOWN_WEBHOOK)
         if self._waiting >= MAX_WAITING:
             raise StoreError("too many alerts are waiting to be saved")
-        content_type = (request.getHeader(b"content-type") or b"").decode("latin-1")
-        alert = parse_request(content_type, request.content.getvalue())
         # A sender whose connection is displaced now would post the alert again.
         slot.suspend()
         self._waiting += 1
         try:
-            await self._webhooks.post(webhook, alert)
+            await self._parse_and_post(webhook, request)
         finally:
             self._waiting -= 1
             slot.abort_soon()
         return None
+
+    async def _parse_and_post(self, webhook: Webhook, request: Any) -> None:
+        content_type = (request.getHeader(b"content-type") or b"").decode("latin-1")
+        body = request.content.getvalue()
+        await self.pacer.step()
+        try:
+            await self._webhooks.post(webhook, parse_request(content_type, body))
+        except (RateLimitError, StoreError):
+            raise  # The sender is asked to retry, so the alert is not lost yet.
+        except (RefusedError, TooLargeError) as exc:
+            self._webhooks.record_refusal(webhook, str(exc))
+            raise
 
 
 def _refusal_for(failure: Failure) -> _Refusal:

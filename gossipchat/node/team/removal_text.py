@@ -11,6 +11,7 @@ from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -164,6 +165,11 @@ def describe_consequences(
     returning = _join(sorted(map(text.nick, after - before)))
     if returning:
         yield f"Back in the team, because their removal is discarded: {returning}."
+    if roster.servers and own and roster.people[subject].role >= TeamRank.ADMIN:
+        yield (
+            f"Any webhooks that were added to a server from {_join(own)} stop working,"
+            " and have to be replaced."
+        )
     yield from _describe_hosted(people, departing, text)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from testbed.lab import Lab
 from testbed.lab.invites import found_team, invite
-from testbed.lab.servers import add_server, start_server
+from testbed.lab.servers import add_server, start_server, wait_for_server
 from testbed.lab.webhooks import add_webhook, post
 
 pytestmark = pytest.mark.processes
@@ -47,6 +47,15 @@ def test_webhooks_on_a_server_outlast_the_laptop_but_not_their_removal(
     lab.wait_for(lambda: "webhook" in str(anna.status()["warnings"]), "anna is warned")
     status, reason = post(hub, berts, {"text": "still here"})
     assert status == 403 and "removed from the team" in reason
+
+    # A thief adds a webhook from an admin's second computer.
+    stolen = invite(anna, "stolen", device=True)
+    wait_for_server(stolen, hub)
+    lab.wait_for(lambda: stolen.run_json("webhook", "list"), "the server knows it")
+    thiefs = add_webhook(stolen, "#elsewhere", "--on=hub")
+    removal = anna.run_in_process("remove", "anna", "--device=stolen", "--yes")
+    assert "webhooks" in removal.stdout + removal.stderr
+    lab.wait_for(lambda: post(hub, thiefs, {"text": "boo"})[0] == 403, "it has ended")
 
     anna.stop()
     assert post(hub, public, {"text": "at night"}) == (200, "ok")

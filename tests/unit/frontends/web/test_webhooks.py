@@ -17,9 +17,13 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 
-from gossipchat.errors import NotPersistedError
+from gossipchat.chat.model.alerts import Alert, Mark
+from gossipchat.chat.model.bodies import Notice
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES
+from gossipchat.chat.model.validation import validate_body
+from gossipchat.errors import NotPersistedError, UsageError
 from gossipchat.frontends.http import MAX_POST_BYTES
-from gossipchat.node.webhooks import WEBHOOKS_FILE
+from gossipchat.node.webhooks import REFUSAL_WARNING_DURATION, WEBHOOKS_FILE
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient, stall_requests
@@ -144,6 +148,39 @@ async def test_bad_requests_get_an_error_and_no_secret_is_logged_or_stored(
     assert secret not in repr(events) + stored + repr(hooks.api.call("webhooks"))
 
 
+@pytest.mark.promise("clients")
+async def test_link_that_is_not_valid_unicode_does_not_stop_the_node(
+    hooks: Hooks,
+) -> None:
+    url = "https://example.org/\ud800"
+    mark = Mark(style="link", start=0, end=1, value=url)
+    with pytest.raises(UsageError, match="not valid Unicode"):
+        validate_body(Notice(text="x", alert=Alert(marks=(mark,))), MAX_TEXT_BYTES)
+
+    assert await hooks.status(json.dumps({"text": f"<{url}|graph>"})) == 200
+    assert [each["text"] for each in hooks.history()] == ["graph"]
+
+
+async def test_alert_that_is_refused_for_good_causes_a_warning_for_a_day(
+    hooks: Hooks,
+) -> None:
+    """Senders such as Alertmanager only log such an answer, where nobody looks."""
+    other = hooks.add("#dev")
+    hooks.api.call("archive", room="#dev")
+    assert await hooks.status("{") == 400
+    assert hooks.node.webhooks.warnings() == []
+
+    assert await hooks.status("x" * 40_000) == 413
+    assert await hooks.status() == 200
+    assert await hooks.status(added=other) == 403
+
+    large, archived = hooks.api.call("webhooks")["webhooks"]
+    assert "too long" in large["problem"] and "is archived" in archived["problem"]
+    assert len(hooks.node.webhooks.warnings()) == 2
+    hooks.node.clock.advance(REFUSAL_WARNING_DURATION)
+    assert hooks.node.webhooks.warnings() == []
+
+
 async def test_removed_webhook_is_refused_and_the_others_remain(hooks: Hooks) -> None:
     other = hooks.add("#dev")
 
@@ -192,7 +229,7 @@ async def test_webhook_that_cannot_post_says_why(hooks: Hooks) -> None:
     for added, reason in ((private, "not a member"), (hooks.added, "is archived")):
         response, body = await hooks.post("hello", added)
         assert response.status == 403 and reason in body
-    (warning,) = hooks.node.webhooks.warnings()
+    _, warning = hooks.node.webhooks.warnings()
     assert f"webhook remove {private['id']}" in warning
 
 

@@ -38,7 +38,7 @@ export function RoomWebhooks({ room, isPrivate }) {
     <span class="grow">
       <bdi>${safeName(webhook.nick)}</bdi>
       <small>On <bdi>${safeName(webhook.node)}</bdi>, added ${formatTime(webhook.created)}</small>
-      ${webhook.problem && html`<small class="error">Not working: ${safeText(webhook.problem)}</small>`}
+      ${webhook.problem && html`<small class="error">This webhook ${safeText(webhook.problem)}</small>`}
     </span>
     <${Button} aria-label="Remove the webhook ${safeName(webhook.nick)}" onClick=${() => run(() => remove(webhook))}>Remove<//>
   </li>`;
