@@ -30,6 +30,7 @@ from statistics import median
 
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results
+from bench.harness.usage import resident_bytes
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, State, encode
 from gossipchat.wire.packets import PacketCodec
@@ -38,7 +39,6 @@ from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.fake_member import FakeMember
 from testbed.lab.history import TEXT, write_history
 from testbed.lab.terminal import Tmux
-from testbed.network.hosts import resident_bytes
 
 Report = dict[str, object]
 

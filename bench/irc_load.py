@@ -11,22 +11,21 @@ Example:
 """
 
 import asyncio
-import re
 import shutil
 import socket
-import subprocess
 import sys
-import tempfile
 import time
 from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path
 from random import Random
 
 from bench.harness import options
+from bench.harness.labs import open_lab
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import GOSSIPCHAT
+from testbed.lab import Lab
+from testbed.lab.lab_process import Program
 
 STARTUP_TIMEOUT = 60.0
 JOIN_TIMEOUT = 120.0
@@ -143,13 +142,9 @@ def main(argv: Sequence[str] | None = None) -> None:
     args = _parse_args(argv)
     results = {}
     for server in ("gossipchat", "ngircd") if NGIRCD else ("gossipchat",):
-        with tempfile.TemporaryDirectory(prefix="gc-irc-") as directory:
-            process, port = _start_server(server, Path(directory))
-            try:
-                results[server] = asyncio.run(_measure(port, process.pid, args))
-            finally:
-                process.terminate()
-                process.wait()
+        with open_lab() as lab:
+            process, port = _start_server(lab, server)
+            results[server] = asyncio.run(_measure(port, process, args))
     table = format_table(results)
     save_results("irc_load", results, table)
     print(table)
@@ -164,12 +159,12 @@ def format_table(results: dict[str, dict[str, float]]) -> str:
     return markdown_table(["Server", *COLUMNS.values()], rows)
 
 
-async def _measure(port: int, pid: int, args: Namespace) -> dict[str, float]:
+async def _measure(port: int, server: Program, args: Namespace) -> dict[str, float]:
     pool = ClientPool(port, args.rooms)
     started_at = time.monotonic()
     await pool.connect(args.clients)
     join_time = time.monotonic() - started_at
-    peak_after_join = _peak_memory_mib(pid)
+    peak_after_join = server.peak_memory() >> 20
 
     expected = await pool.send_messages(args.rate, args.seconds, Random(args.seed))
     latencies = sorted(pool.latencies)
@@ -183,38 +178,33 @@ async def _measure(port: int, pid: int, args: Namespace) -> dict[str, float]:
         "p50_ms": round(latencies[len(latencies) // 2] * 1000),
         "p99_ms": round(latencies[len(latencies) * 99 // 100] * 1000),
         "peak_mib_after_join": peak_after_join,
-        "peak_mib": _peak_memory_mib(pid),
+        "peak_mib": server.peak_memory() >> 20,
     }
 
 
-def _peak_memory_mib(pid: int) -> int:
-    status = Path(f"/proc/{pid}/status").read_text(encoding="ascii")
-    return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) // 1024
-
-
-def _start_server(server: str, directory: Path) -> tuple[subprocess.Popen[bytes], int]:
+def _start_server(lab: Lab, server: str) -> tuple[Program, int]:
     """Start a server, and return its process and port once it accepts connections."""
     with socket.create_server(("127.0.0.1", 0)) as placeholder:
         port = placeholder.getsockname()[1]
     if server == "ngircd":
-        config = directory / "ngircd.conf"
+        config = lab.home / "ngircd.conf"
         config.write_text(NGIRCD_CONFIG.format(port=port))
         command = [str(NGIRCD), "--nodaemon", "--config", str(config)]
     else:
         command = [GOSSIPCHAT.executable("gossipchat"), "node"]
-        command += ["--data", str(directory / "node"), "--listen", "127.0.0.1:0"]
+        command += ["--data", str(lab.home / "node"), "--listen", "127.0.0.1:0"]
         command += ["--irc", f"tcp:{port}", "--irc-guests", "--web", "none"]
+    process = Program(lab, server, command)
+    process.launch()
 
-    log_path = directory / "log"
-    with log_path.open("wb") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=subprocess.STDOUT)
-    deadline = time.monotonic() + STARTUP_TIMEOUT
-    while time.monotonic() < deadline and process.poll() is None:
+    def is_listening() -> bool:
+        process.check_running()
         with suppress(OSError), socket.create_connection(("127.0.0.1", port)):
-            return process, port
-        time.sleep(0.1)
-    process.kill()
-    sys.exit(f"{server} did not start: {log_path.read_text()}")
+            return True
+        return False
+
+    lab.wait_for(is_listening, f"{server} has started", STARTUP_TIMEOUT)
+    return process, port
 
 
 def _parse_args(argv: Sequence[str] | None) -> Namespace:

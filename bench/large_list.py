@@ -37,12 +37,12 @@ from bench.harness.local_node import (
     running_reactor,
 )
 from bench.harness.results import markdown_table, save_results
+from bench.harness.usage import resident_bytes
 from gossipchat.api.chat_api import ChatApi
 from gossipchat.frontends.socket import SocketFrontend
 from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.types import Address
-from testbed.network.hosts import resident_bytes
 
 TASK_TIMEOUT = 600.0
 

@@ -12,25 +12,24 @@ Examples:
 """
 
 import re
-import shutil
 import sqlite3
 import time
 from argparse import Namespace
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 
 from bench.harness import options
 from bench.harness.connections import request_from_node
 from bench.harness.history import write_team
-from bench.harness.loopback import LoopbackNetwork
+from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import System
-from testbed.network.cleanup import new_work_dir
-from testbed.network.hosts import cpu_seconds
+from bench.harness.usage import cpu_seconds
+from testbed.lab import wait_until
 
 PEOPLE = 50
 MESSAGES_PER_DAY = 40 * PEOPLE
@@ -64,30 +63,29 @@ def main(argv: Sequence[str] | None = None) -> None:
 def measure(version: System, messages: int) -> Results:
     """Generate a history, and then restart its node, search and delete a message."""
     results: Results = {}
-    with ExitStack() as stack:
-        work_dir = new_work_dir()
-        stack.callback(shutil.rmtree, work_dir, ignore_errors=True)
-        network = stack.enter_context(LoopbackNetwork())
-        node = Member(network.add_host(), version, work_dir, is_in_team=True)
+    with open_lab() as lab:
+        node = Member(lab, "node", version, is_in_team=True)
         write_team(
             version,
             node.data_dir,
-            work_dir / "unused",
+            lab.home / "unused",
             people=PEOPLE,
             messages=messages,
             per_day=MESSAGES_PER_DAY,
             end_ms=int(time.time() * 1000),
         )
-        _start(node)
+        node.launch()
+        node.wait_for_api(TIMEOUT)
         (sent,) = _ask(node, do="say", room="lobby", text=RARE_WORD)
-        _wait_until(lambda: _is_indexed(node))
+        wait_until(lambda: _is_indexed(node), "the history is indexed", TIMEOUT)
         pages = _query(node, "PRAGMA page_count")
         size = pages * _query(node, "PRAGMA page_size")
         results["Bytes on disk per message"] = size / messages
 
-        node.host.kill()
-        _start(node)
-        results["Start: CPU (ms)"] = 1000 * cpu_seconds(node.host.pid)
+        node.kill()
+        node.launch()
+        node.wait_for_api(TIMEOUT)
+        results["Start: CPU (ms)"] = 1000 * cpu_seconds(node.pid)
         results["Start: MB read"] = _bytes_read(node) / 1e6
 
         searches = {
@@ -102,34 +100,28 @@ def measure(version: System, messages: int) -> Results:
         with _measured(node, results, "Delete a message"):
             _ask(node, do="redact", target=sent["id"])
             is_unerased = "SELECT value FROM marks WHERE what = 'unerased'"
-            _wait_until(lambda: not _query(node, is_unerased))
+            wait_until(
+                lambda: not _query(node, is_unerased),
+                "the message is erased",
+                TIMEOUT,
+                interval=POLL_INTERVAL,
+            )
     return results
 
 
 @contextmanager
 def _measured(node: Member, results: Results, label: str) -> Iterator[None]:
-    cpu_before = cpu_seconds(node.host.pid)
+    cpu_before = cpu_seconds(node.pid)
     bytes_before = _bytes_read(node)
     yield
-    results[f"{label}: CPU (ms)"] = 1000 * (cpu_seconds(node.host.pid) - cpu_before)
+    results[f"{label}: CPU (ms)"] = 1000 * (cpu_seconds(node.pid) - cpu_before)
     results[f"{label}: MB read"] = (_bytes_read(node) - bytes_before) / 1e6
 
 
 def _bytes_read(node: Member) -> int:
     """Return how much the node has read, whether from the disk or the page cache."""
-    counters = Path(f"/proc/{node.host.pid}/io").read_text(encoding="ascii")
+    counters = Path(f"/proc/{node.pid}/io").read_text(encoding="ascii")
     return int(re.findall(r"rchar: (\d+)", counters)[0])
-
-
-def _start(node: Member) -> None:
-    def is_up() -> bool:
-        connection = node.connect()
-        if connection is not None:
-            connection.close()
-        return connection is not None
-
-    node.start()
-    _wait_until(is_up)
 
 
 def _most_common_word(node: Member) -> str:
@@ -155,14 +147,6 @@ def _query(node: Member, query: str) -> Any:
     with closing(sqlite3.connect(uri, uri=True)) as database:
         (value,) = database.execute(query).fetchone()
     return value
-
-
-def _wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"the node was not ready within {TIMEOUT:g} s")
-        time.sleep(POLL_INTERVAL)
 
 
 def _parse_args(argv: Sequence[str] | None) -> Namespace:

@@ -18,7 +18,6 @@ Examples:
     python bench/message_path.py --workloads latency --with ../other-checkout
 """
 
-import shutil
 import time
 from argparse import Namespace
 from collections.abc import Sequence
@@ -29,13 +28,13 @@ from bench.harness import options
 from bench.harness.cluster import ProcessCluster
 from bench.harness.connections import request_from_node
 from bench.harness.history import write_history
-from bench.harness.loopback import LoopbackNetwork
+from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import percentile
 from bench.harness.systems import System
 from bench.harness.workload import MESSAGE_BYTES, NO_RATE_LIMIT
-from testbed.network.cleanup import new_work_dir
+from testbed.lab import wait_until
 from testbed.network.config import NetworkConfig
 
 WORKLOADS = ("latency", "backfill")
@@ -107,25 +106,22 @@ def measure_latencies(versions: Sequence[System], count: int) -> dict[str, Laten
 
 def measure_backfill(version: System, count: int) -> Backfill:
     """Time how fast a new node fetches a history of ``count`` messages."""
-    with ExitStack() as stack:
-        work_dir = new_work_dir()
-        stack.callback(shutil.rmtree, work_dir, ignore_errors=True)
-        network = stack.enter_context(LoopbackNetwork())
-        sender = Member(network.add_host(), version, work_dir)
-        receiver = Member(network.add_host(), version, work_dir)
+    with open_lab() as lab:
+        sender = Member(lab, "sender", version)
+        receiver = Member(lab, "receiver", version)
         write_history(version, sender.data_dir, count)
-        sender.start()
+        sender.launch()
         _wait_for_arrival(sender, count)
-        receiver.start(sender.address)
+        receiver.launch(sender.address)
 
         already_fetched = _wait_for_arrival(receiver, 1)
         started_at = time.monotonic()
-        sender_before = sender.host.usage()
-        receiver_before = receiver.host.usage()
+        sender_before = sender.usage()
+        receiver_before = receiver.usage()
         fetched = _wait_for_arrival(receiver, count) - already_fetched
         elapsed = time.monotonic() - started_at
-        sender_cpu = sender.host.usage().since(sender_before).cpu_s
-        receiver_cpu = receiver.host.usage().since(receiver_before).cpu_s
+        sender_cpu = sender.usage().since(sender_before).cpu_s
+        receiver_cpu = receiver.usage().since(receiver_before).cpu_s
     return Backfill(
         messages_per_second=fetched / elapsed,
         sender_cpu_us=1e6 * sender_cpu / fetched,
@@ -164,16 +160,16 @@ def _wait_for_arrival(node: Member, minimum: int) -> int:
 
     Return the latest arrival number. A node numbers messages as they arrive.
     """
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
+
+    def latest_arrival() -> int | None:
         with suppress(OSError):  # The node may still be starting.
             for response in request_from_node(node.data_dir, do="tail", last=1):
                 if "item" in response and response["item"]["n"] >= minimum:
                     return int(response["item"]["n"])
-        time.sleep(POLL_INTERVAL)
-    raise RuntimeError(
-        f"{node.name} has fewer than {minimum} messages after {TIMEOUT:g} s"
-    )
+        return None
+
+    description = f"{node.name} has {minimum} messages"
+    return wait_until(latest_arrival, description, TIMEOUT, interval=POLL_INTERVAL)
 
 
 def _format_latencies(results: dict[str, Latencies]) -> str:

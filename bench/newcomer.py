@@ -14,23 +14,21 @@ Examples:
     python bench/newcomer.py --messages 300000 --timeout 120 --with ../other-checkout
 """
 
-import shutil
 import sqlite3
 import time
 from argparse import Namespace
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import asdict, dataclass
 from itertools import pairwise
 
 from bench.harness import options
 from bench.harness.connections import request_from_node
 from bench.harness.history import write_team
-from bench.harness.loopback import LoopbackNetwork
+from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import System
-from testbed.network.cleanup import new_work_dir
 
 MESSAGES_PER_PERSON_PER_DAY = 40
 DAY_MS = 24 * 3600 * 1000
@@ -74,12 +72,9 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def measure(version: System, args: Namespace) -> Result:
     """Generate a team with its history, and watch a newcomer fetch it."""
-    with ExitStack() as stack:
-        work_dir = new_work_dir()
-        stack.callback(shutil.rmtree, work_dir, ignore_errors=True)
-        network = stack.enter_context(LoopbackNetwork())
-        sender = Member(network.add_host(), version, work_dir, is_in_team=True)
-        newcomer = Member(network.add_host(), version, work_dir, is_in_team=True)
+    with open_lab() as lab:
+        sender = Member(lab, "sender", version, is_in_team=True)
+        newcomer = Member(lab, "newcomer", version, is_in_team=True)
         end_ms = int(time.time() * 1000)
         write_team(
             version,
@@ -90,17 +85,17 @@ def measure(version: System, args: Namespace) -> Result:
             per_day=_messages_per_day(args),
             end_ms=end_ms,
         )
-        sender.start()
-        _wait_until_started(sender)
+        sender.launch()
+        sender.wait_for_api(MAX_START_SECONDS)
         _wait_until_idle(sender)
 
-        sender_before = sender.host.usage()
-        newcomer.start(sender.address)
-        _wait_until_started(newcomer)
-        newcomer_before = newcomer.host.usage()
+        sender_before = sender.usage()
+        newcomer.launch(sender.address)
+        newcomer.wait_for_api(MAX_START_SECONDS)
+        newcomer_before = newcomer.usage()
         result = _watch(newcomer, args, last_day_ms=end_ms - DAY_MS)
-        result.sender_cpu_s = sender.host.usage().since(sender_before).cpu_s
-        result.newcomer_cpu_s = newcomer.host.usage().since(newcomer_before).cpu_s
+        result.sender_cpu_s = sender.usage().since(sender_before).cpu_s
+        result.newcomer_cpu_s = newcomer.usage().since(newcomer_before).cpu_s
     return result
 
 
@@ -146,22 +141,13 @@ def _read_percentage(node: Member) -> list[int]:
     return [backfill["percent"]] if backfill else []
 
 
-def _wait_until_started(node: Member) -> None:
-    deadline = time.monotonic() + MAX_START_SECONDS
-    while (connection := node.connect()) is None:
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"{node.name} did not start in {MAX_START_SECONDS:g} s")
-        time.sleep(POLL_INTERVAL)
-    connection.close()
-
-
 def _wait_until_idle(node: Member) -> None:
     """Wait for a node to finish checking and indexing the generated history."""
     deadline = time.monotonic() + MAX_START_SECONDS
     while time.monotonic() < deadline:
-        before = node.host.usage()
+        before = node.usage()
         time.sleep(1)
-        if node.host.usage().since(before).cpu_s < IDLE_CPU_SHARE:
+        if node.usage().since(before).cpu_s < IDLE_CPU_SHARE:
             return
 
 

@@ -10,27 +10,23 @@ Example:
     python bench/private_rooms.py --rooms 100 --messages 30000
 """
 
-import os
-import re
 import sqlite3
-import subprocess
-import sys
-import tempfile
 import time
 from argparse import Namespace
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, closing
-from pathlib import Path
 from random import Random
 from select import select
 from statistics import median
 
 from bench.harness import options
+from bench.harness.labs import open_lab
 from bench.harness.results import markdown_table, save_results
-from bench.harness.systems import GOSSIPCHAT
-from bench.harness.workload import MESSAGE_BYTES, NO_RATE_LIMIT
+from bench.harness.usage import cpu_seconds
+from bench.harness.workload import MESSAGE_BYTES
 from gossipchat.api import schema
-from gossipchat.client.connection import Client, connect
+from gossipchat.client.connection import Client
+from testbed.lab import NO_FRONTENDS, Lab, NodeProcess, wait_until
 
 NODE_NAMES = ("alice", "bob", "carol")
 TIMEOUT = 300.0
@@ -57,91 +53,50 @@ METRIC_LABELS = {
 Metrics = dict[str, float]
 
 
-class Node:
-    """A gossipchat process on loopback, with a client connection while it runs."""
-
-    def __init__(self, directory: Path, name: str, settings_path: Path) -> None:
-        self._data_dir = directory / name
-        self._command = [GOSSIPCHAT.executable("gossipchat"), "node"]
-        self._command += ["--data", str(self._data_dir), "--name", name, "--nick", name]
-        self._command += ["--listen", "127.0.0.1:0", "--irc", "none", "--web", "none"]
-        self._command += ["--config", str(settings_path)]
-
-    def start(self, seed: str | None = None) -> str:
-        """Start the node, wait until it is up and return its address."""
-        command = [*self._command, "--seed", seed] if seed else self._command
-        log_path = self._data_dir.with_suffix(".log")
-        with log_path.open("wb") as log:
-            self._process = subprocess.Popen(command, stdout=log, stderr=log)
-        _wait_until(lambda: " api=" in log_path.read_text(), interval=0.005)
-        self.client = connect(self._data_dir)
-        return str(re.findall(r"gossipchat up: \S+ (\S+)", log_path.read_text())[0])
-
-    def stop(self) -> None:
-        """Stop the node and wait for it to exit."""
-        self.client.close()
-        self._process.terminate()
-        self._process.wait()
-
-    def cpu_seconds(self) -> float:
-        """Return the user and system CPU time that the process has used."""
-        fields = Path(f"/proc/{self._process.pid}/stat").read_text().split()
-        return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
-
-    def count_people(self) -> int:
-        """Return the number of people that the node knows."""
-        return len(list(self.client.stream(schema.PeopleRequest())))
-
-    def query(self, sql: str, *parameters: object) -> int:
-        """Run a query that returns one integer on the node's database."""
-        (wal_path,) = self._data_dir.glob("*-wal")
-        with closing(sqlite3.connect(str(wal_path).removesuffix("-wal"))) as database:
-            return int(database.execute(sql, parameters).fetchone()[0] or 0)
-
-
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print a table and save the results."""
     args = _parse_args(argv)
     results: dict[str, list[Metrics]] = {"public": [], "private": []}
     for _ in range(args.rounds):
         for room_type, runs in results.items():
-            with tempfile.TemporaryDirectory(prefix="gc-rooms-") as directory:
-                metrics = measure(
-                    Path(directory),
-                    private=room_type == "private",
-                    room_count=args.rooms,
-                    message_count=args.messages,
-                )
+            metrics = measure(
+                private=room_type == "private",
+                room_count=args.rooms,
+                message_count=args.messages,
+            )
             runs.append(metrics)
     table = format_table(results)
     save_results("private_rooms", results, table)
     print(table)
 
 
-def measure(
-    directory: Path, *, private: bool, room_count: int, message_count: int
-) -> Metrics:
-    """Start three nodes in the directory and measure one type of room."""
-    with ExitStack() as stack:
-        nodes = _start_nodes(directory, stack)
+def measure(*, private: bool, room_count: int, message_count: int) -> Metrics:
+    """Start three nodes and measure one type of room."""
+    with open_lab() as lab, ExitStack() as stack:
+        nodes = _start_nodes(lab)
         sender, receiver, _ = nodes
-        rooms = _create_rooms(sender.client, room_count, private=private)
+        client = stack.enter_context(sender.connect()).typed
+        rooms = _create_rooms(client, room_count, private=private)
 
         started_at = time.monotonic()
-        cpu_before = sum(node.cpu_seconds() for node in nodes)
-        _send_messages(sender.client, rooms, message_count)
+        cpu_before = sum(cpu_seconds(node.pid) for node in nodes)
+        _send_messages(client, rooms, message_count)
         _wait_for_messages(nodes, message_count)
         elapsed = time.monotonic() - started_at
-        cpu_used = sum(node.cpu_seconds() for node in nodes) - cpu_before
+        cpu_used = sum(cpu_seconds(node.pid) for node in nodes) - cpu_before
 
-        traffic = sender.query(TOTAL_BATCH_BYTES_QUERY)
-        sender.client.request(
-            schema.SayRequest(room=rooms[0], text="x" * MESSAGE_BYTES)
+        traffic = _query(sender, TOTAL_BATCH_BYTES_QUERY)
+        client.request(schema.SayRequest(room=rooms[0], text="x" * MESSAGE_BYTES))
+        lab.wait_for(
+            lambda: _query(receiver, IS_INDEXED_QUERY),
+            "the messages are indexed",
+            TIMEOUT,
         )
-        _wait_until(lambda: receiver.query(IS_INDEXED_QUERY) > 0)
-        disk = receiver.query("PRAGMA page_count") * receiver.query("PRAGMA page_size")
+        disk = _query(receiver, "PRAGMA page_count") * _query(
+            receiver, "PRAGMA page_size"
+        )
         restarts = [_time_restart(receiver) for _ in range(3)]
-        single_message_traffic = sender.query(TOTAL_BATCH_BYTES_QUERY) - traffic
+        single_message_traffic = _query(sender, TOTAL_BATCH_BYTES_QUERY) - traffic
 
     return {
         "messages_per_second": message_count / elapsed,
@@ -165,16 +120,23 @@ def format_table(results: Mapping[str, Sequence[Metrics]]) -> str:
     return markdown_table(["Median", "Public", "Private", "Difference"], rows)
 
 
-def _start_nodes(directory: Path, stack: ExitStack) -> list[Node]:
-    settings_path = directory / "settings.toml"
-    settings_path.write_text(NO_RATE_LIMIT)
-    nodes = [Node(directory, name, settings_path) for name in NODE_NAMES]
-    seed = None
-    for node in nodes:
-        seed = node.start(seed)
-        stack.callback(node.stop)
+def _start_nodes(lab: Lab) -> list[NodeProcess]:
+    common_options = (*NO_FRONTENDS, *lab.no_rate_limit())
+    nodes: list[NodeProcess] = []
+    for name in NODE_NAMES:
+        seed = ("--seed", nodes[-1].address) if nodes else ()
+        node = NodeProcess(lab, name, (*common_options, "--nick", name, *seed))
+        node.program = ("gossipchat", "node")
+        node.start()
+        # Time restarts without a seed, as users restart their nodes.
+        node.options = (*common_options, "--nick", name)
+        nodes.append(node)
     # Only people who are known can be invited to a room.
-    _wait_until(lambda: all(node.count_people() == len(nodes) for node in nodes))
+    lab.wait_for_each(
+        nodes,
+        lambda node: len(node.stream("people")) == len(nodes),
+        "everyone is known",
+    )
     return nodes
 
 
@@ -210,25 +172,30 @@ def _count_responses(client: Client) -> int:
     return len(client.receive())
 
 
-def _time_restart(node: Node) -> tuple[float, float]:
+def _time_restart(node: NodeProcess) -> tuple[float, float]:
     """Restart a node, and return the wall time and CPU time that it took to start."""
     node.stop()
     started_at = time.monotonic()
-    node.start()
-    return time.monotonic() - started_at, node.cpu_seconds()
+    node.launch()
+    wait_until(node.is_up, f"{node.name} is up", TIMEOUT, interval=0.005)
+    node.connect().close()
+    return time.monotonic() - started_at, cpu_seconds(node.pid)
 
 
-def _wait_for_messages(nodes: Sequence[Node], count: int) -> None:
-    sql = "SELECT count(*) FROM entries WHERE kind = ?"
-    _wait_until(lambda: all(node.query(sql, "say") >= count for node in nodes))
+def _wait_for_messages(nodes: Sequence[NodeProcess], count: int) -> None:
+    sql = "SELECT count(*) FROM entries WHERE kind = 'say'"
+    wait_until(
+        lambda: all(_query(node, sql) >= count for node in nodes),
+        "every node has all messages",
+        TIMEOUT,
+        interval=0.05,
+    )
 
 
-def _wait_until(condition: Callable[[], bool], interval: float = 0.05) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        if time.monotonic() > deadline:
-            sys.exit(f"timed out after {TIMEOUT:g} s waiting for the nodes")
-        time.sleep(interval)
+def _query(node: NodeProcess, sql: str) -> int:
+    """Run a query that returns one integer on the node's database."""
+    with closing(sqlite3.connect(node.data_dir / "gossipchat.db")) as database:
+        return int(database.execute(sql).fetchone()[0] or 0)
 
 
 def _parse_args(argv: Sequence[str] | None) -> Namespace:

@@ -13,23 +13,23 @@ Example:
 import json
 import os
 import signal
-import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 from bench.harness import options
+from bench.harness.labs import open_lab
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import REPOSITORY_ROOT
 from gossipchat import Cluster
+from testbed.lab import wait_until
+from testbed.lab.lab_process import Program
 
 EXAMPLES = REPOSITORY_ROOT / "docs" / "examples"
 TIMEOUT = 120.0
-POLL_INTERVAL = 0.1
 
 SETTLE_TIME = 3.0
 """Seconds between the arrival of the last worker and the next kill."""
@@ -80,21 +80,21 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def measure(workers: int, kills: int, gunicorn_options: Sequence[str]) -> list[float]:
     """Return the seconds that the surviving workers took to react to each kill."""
-    with Cluster() as seed, tempfile.TemporaryDirectory() as directory:
-        reports = Path(directory, "reports.jsonl")
+    with Cluster() as seed, open_lab() as lab:
+        reports = lab.home / "reports.jsonl"
         reports.touch()
-        Path(directory, "hooks.py").write_text(REPORTING_HOOKS)
+        (lab.home / "hooks.py").write_text(REPORTING_HOOKS)
         command = [sys.executable, "-m", "gunicorn", "-c", "hooks.py", "flask_app:app"]
         command += ["--workers", str(workers), "--bind", "127.0.0.1:0"]
         command += ["--log-level", "critical", *gunicorn_options]
-        environment = {"SEEDS": str(seed.address), "PYTHONPATH": str(EXAMPLES)}
-        environment["HOME"] = directory
-        with subprocess.Popen(command, cwd=directory, env=environment) as server:
-            try:
-                killed: set[str] = set()
-                return [_kill_one(reports, workers, killed) for _ in range(kills)]
-            finally:
-                server.terminate()
+        environment = ["env", f"SEEDS={seed.address}", f"PYTHONPATH={EXAMPLES}"]
+        server = Program(lab, "gunicorn", [*environment, *command])
+        server.launch()
+        try:
+            killed: set[str] = set()
+            return [_kill_one(reports, workers, killed) for _ in range(kills)]
+        finally:
+            server.stop()  # Killing gunicorn would leave its workers running.
 
 
 def _kill_one(reports: Path, workers: int, killed: set[str]) -> float:
@@ -109,7 +109,7 @@ def _kill_one(reports: Path, workers: int, killed: set[str]) -> float:
         agree = all(row["owners"] == sorted(latest) for row in latest.values())
         return agree and len(latest) == workers
 
-    _wait_until(is_balanced)
+    wait_until(is_balanced, "every worker owns jobs", TIMEOUT)
     time.sleep(SETTLE_TIME)
     victim, *survivors = latest_reports().values()
     killed.add(victim["name"])
@@ -124,21 +124,13 @@ def _kill_one(reports: Path, workers: int, killed: set[str]) -> float:
                 rebalanced_at.setdefault(row["name"], row["time"])
         return all(survivor["name"] in rebalanced_at for survivor in survivors)
 
-    _wait_until(has_rebalanced)
+    wait_until(has_rebalanced, "the survivors have rebalanced", TIMEOUT)
     return max(rebalanced_at[survivor["name"]] for survivor in survivors) - killed_at
 
 
 def _read(reports: Path) -> list[Report]:
     complete_lines = reports.read_text().split("\n")[:-1]
     return [json.loads(line) for line in complete_lines]
-
-
-def _wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        if time.monotonic() > deadline:
-            raise SystemExit(f"the workers did not rebalance within {TIMEOUT:g} s")
-        time.sleep(POLL_INTERVAL)
 
 
 if __name__ == "__main__":

@@ -1,10 +1,10 @@
 """Start a cluster of real processes and record what each member reports, and when."""
 
 import selectors
-import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack
 from functools import partial
 from typing import NamedTuple, Self
 
@@ -15,13 +15,12 @@ from bench.harness.connections import (
     StatusReported,
     SuspicionRaised,
 )
-from bench.harness.loopback import create_network
-from bench.harness.members import Member
+from bench.harness.labs import open_lab
+from bench.harness.members import CONNECT_INTERVAL, Member
 from bench.harness.progress import ProgressCallback, ignore_progress
 from bench.harness.systems import System
-from testbed.network.cleanup import new_work_dir
+from testbed.lab.namespaces import NamespaceLab
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
-from testbed.network.namespaces import NamespaceNetwork
 from testbed.network.packet_filter import PacketFilter
 
 STARTUP_TIMEOUT = 120.0
@@ -29,9 +28,6 @@ STARTUP_TIMEOUT = 120.0
 
 STARTUP_TIMEOUT_PER_MEMBER = 4.0
 """Seconds to wait for each member of a batch, if that adds up to a longer timeout."""
-
-CONNECT_INTERVAL = 0.05
-"""Minimum seconds between two attempts to connect to a member that is starting."""
 
 POLL_INTERVAL = 0.1
 """Maximum seconds between two checks of a condition."""
@@ -58,8 +54,10 @@ class ProcessCluster:
     """
     A cluster whose members are processes of one system, each on its own host.
 
-    Entering the context starts the members and waits for them to converge. The cluster
-    has no background thread: events are recorded only while ``watch`` is running.
+    Entering the context starts the members in a lab and waits for them to converge.
+    Whereas tests poll, the cluster subscribes to each member's events, which gives
+    exact times and costs idle members nothing. It has no background thread: events are
+    recorded only while ``watch`` is running.
 
     Args:
         system: The program that the members run.
@@ -91,7 +89,6 @@ class ProcessCluster:
     ) -> None:
         self.system = system
         self.size = size
-        self.network = create_network(network)
         self.members: list[Member] = []
         self.views: dict[str, dict[str, str]] = {}
         """The latest status of each member, by observer and then by subject."""
@@ -115,21 +112,21 @@ class ProcessCluster:
 
     def __enter__(self) -> Self:
         """Start the members, and raise ``RuntimeError`` if they fail to converge."""
-        self._work_dir = new_work_dir()
-        self.network.__enter__()
-        try:
+        with ExitStack() as stack:
+            self._lab = stack.enter_context(open_lab(self._network_config))
+            stack.callback(self._disconnect_all)
             self._start_members()
-        except BaseException:
-            self.__exit__()
-            raise
+            self._cleanup = stack.pop_all()
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        """Kill the members and remove their hosts and files."""
-        for name in list(self._connections):
-            self._disconnect(name)
-        self.network.__exit__()
-        shutil.rmtree(self._work_dir, ignore_errors=True)
+        """Close the connections and the lab."""
+        self._cleanup.close()
+
+    @property
+    def counts_traffic(self) -> bool:
+        """Whether the members' usage includes their network traffic."""
+        return not self._network_config.loopback
 
     @property
     def names(self) -> list[str]:
@@ -150,13 +147,13 @@ class ProcessCluster:
     @property
     def packet_filter(self) -> PacketFilter:
         """The filter that drops packets between hosts. Loopback has no such filter."""
-        assert isinstance(self.network, NamespaceNetwork), "namespaces are required"
-        return self.network.packet_filter
+        assert isinstance(self._lab, NamespaceLab), "namespaces are required"
+        return self._lab.network.packet_filter
 
     def restart(self, member: Member) -> None:
         """Restart a killed member, with another member as its seed."""
         seed = next(other for other in self.members if other is not member)
-        member.start(seed.address)
+        member.launch(seed.address)
         self._connect(member)
 
     def send_message(self, sender: Member, number: int, text: str) -> None:
@@ -229,18 +226,18 @@ class ProcessCluster:
     def _start_members(self) -> None:
         for index in range(self.size):
             member = Member(
-                self.network.add_host(),
+                self._lab,
+                # The length of a name affects the traffic figures.
+                f"bench-member-{index}",
                 self.system,
-                self._work_dir,
                 is_listener=index < self._listeners,
                 settings=self._settings,
             )
             self.members.append(member)
-        if self._network_config.static_arp and isinstance(
-            self.network, NamespaceNetwork
-        ):
-            for host in self.network.hosts:
-                host.add_neighbors(self.network.hosts)
+        if self._network_config.static_arp and not self._network_config.loopback:
+            hosts = [member.host for member in self.members]
+            for host in hosts:
+                host.add_neighbors(hosts)
 
         started_at = time.monotonic()
         timeout = max(STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self._batch_size)
@@ -251,7 +248,7 @@ class ProcessCluster:
             running = self.members[: first + self._batch_size]
             for number, member in enumerate(running[first:], first + 1):
                 has_seed = self._is_connected and member is not seed
-                member.start(seed.address if has_seed else None)
+                member.launch(seed.address if has_seed else None)
                 self._report_progress(number, self.size)
                 if member is seed and self._batch_size < self.size:
                     # Otherwise the first batch would be delayed until it retries.
@@ -302,6 +299,10 @@ class ProcessCluster:
         self._selector.register(connection, selectors.EVENT_READ, member.name)
         return True
 
+    def _disconnect_all(self) -> None:
+        for name in list(self._connections):
+            self._disconnect(name)
+
     def _disconnect(self, name: str) -> None:
         connection = self._connections.pop(name, None)
         if connection is not None:
@@ -340,4 +341,4 @@ class ProcessCluster:
 
 def ip_addresses(members: Sequence[Member]) -> list[str]:
     """Return the IP addresses of the members' hosts."""
-    return [member.host.ip_address for member in members]
+    return [member.ip_address for member in members]

@@ -9,7 +9,6 @@ instead of using the client library, so that it also works with other versions.
 import json
 import os
 import socket
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -169,30 +168,29 @@ class SerfConnection:
 
 
 class KinshipConnection:
-    """The standard input and output of a ``kinship_member.py`` process."""
+    """
+    A connection to a ``kinship_member.py`` process, which accepts only one.
 
-    def __init__(
-        self, process: "subprocess.Popen[bytes]", *, follow_messages: bool = False
-    ) -> None:
-        assert process.stdin is not None
-        assert process.stdout is not None
-        self._stdin = process.stdin
-        self._stdout = process.stdout
+    Raises:
+        OSError: The member is not listening yet.
+    """
+
+    def __init__(self, path: Path, *, follow_messages: bool = False) -> None:
+        self._socket = _connect_to(path)
         self._follows_messages = follow_messages
         self._partial_line = b""
 
     def fileno(self) -> int:
         """Return the file descriptor to wait on."""
-        return self._stdout.fileno()
+        return self._socket.fileno()
 
     def send_message(self, number: int, text: str) -> None:
         """Make the member broadcast a message. kinship reports no outcome."""
-        self._stdin.write(text.encode() + b"\n")
-        self._stdin.flush()
+        self._socket.sendall(text.encode() + b"\n")
 
     def read(self) -> list[Event] | None:
         """Return the events that have arrived, or None if the process has exited."""
-        data = os.read(self.fileno(), READ_SIZE)
+        data = _receive(self._socket)
         if not data:
             return None
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
@@ -205,9 +203,8 @@ class KinshipConnection:
         return events
 
     def close(self) -> None:
-        """Close the pipes."""
-        self._stdin.close()
-        self._stdout.close()
+        """Close the connection."""
+        self._socket.close()
 
 
 def node_status(data_dir: Path) -> dict[str, Any]:
@@ -269,9 +266,13 @@ class _NonBlockingWriter:
 
 
 def _connect_to_node(data_dir: Path) -> socket.socket:
+    return _connect_to(data_dir / "api.sock")
+
+
+def _connect_to(path: Path) -> socket.socket:
     sock = socket.socket(socket.AF_UNIX)
     try:
-        sock.connect(os.fspath(data_dir / "api.sock"))
+        sock.connect(os.fspath(path))
     except OSError:
         sock.close()
         raise

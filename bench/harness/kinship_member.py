@@ -1,17 +1,20 @@
 """
-Run one member of a kinship cluster and print its view of the other members.
+Run one member of a kinship cluster and report its view of the other members.
 
-    python bench/harness/kinship_member.py NAME HOST:PORT PRESET [SEED]
+    python bench/harness/kinship_member.py SOCKET NAME HOST:PORT PRESET [SEED]
 
-The output is one JSON object per line, with the fields ``name`` and ``status``. The
-current members are printed first, followed by every change. Each line of the input is
-broadcast, and every member prints it as an object with the field ``text``.
+The member accepts one connection on the Unix socket, which becomes its standard input
+and output. The output is one JSON object per line, with the fields ``name`` and
+``status``. The current members are printed first, followed by every change. Each line
+of the input is broadcast, and every member prints it with the field ``text``.
 """
 
 import json
 import os
+import socket
 import sys
 import threading
+from contextlib import suppress
 from typing import Any
 
 from kinship import Config, EventsLost, State, UserMessage
@@ -27,7 +30,7 @@ STATUS_NAMES = {
 
 def main() -> None:
     """Join the cluster and report status changes until the process is killed."""
-    name, address, preset, *seeds = sys.argv[1:]
+    socket_path, name, address, preset, *seeds = sys.argv[1:]
     settings: dict[str, Any] = {
         "name": name,
         "bind": address,
@@ -37,6 +40,7 @@ def main() -> None:
     cluster = Cluster(getattr(Config, preset)(**settings)).start()
 
     events = cluster.events()
+    _accept_as_standard_streams(socket_path)
     threading.Thread(target=_broadcast_input, args=(cluster,), daemon=True).start()
     for member in cluster.members():
         _print_status(member.name, member.state)
@@ -48,6 +52,16 @@ def main() -> None:
             _print(text=event.data.decode())
         elif event is not None:
             _print_status(event.member.name, event.member.state)
+
+
+def _accept_as_standard_streams(path: str) -> None:
+    with suppress(FileNotFoundError):
+        os.unlink(path)  # A member that was killed has left its socket behind.
+    with socket.create_server(path, family=socket.AF_UNIX) as server:
+        connection, _ = server.accept()
+    with connection:
+        os.dup2(connection.fileno(), sys.stdin.fileno())
+        os.dup2(connection.fileno(), sys.stdout.fileno())
 
 
 def _broadcast_input(cluster: Cluster) -> None:

@@ -1,6 +1,5 @@
-"""Start a gossipchat node, a Serf agent or a kinship member, and connect to it."""
+"""The command lines of the systems that benchmarks compare, and connections to them."""
 
-import subprocess
 import sys
 from pathlib import Path
 
@@ -11,8 +10,12 @@ from bench.harness.connections import (
     SerfConnection,
 )
 from bench.harness.systems import KINSHIP, SERF, System
+from bench.harness.usage import Usage, read_usage
+from testbed.lab import NO_FRONTENDS, Lab, wait_until
+from testbed.lab.lab_process import LabProcess
+from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.serf import agent_command
-from testbed.network.hosts import Host
+from testbed.network.namespaces import NamespaceHost
 
 GOSSIP_PORT = 7946
 SERF_RPC_PORT = 7373
@@ -21,15 +24,20 @@ KINSHIP_SCRIPT = Path(__file__).with_name("kinship_member.py")
 PROFILE = "lan"
 """The timing preset. All three systems have one with this name."""
 
+CONNECT_INTERVAL = 0.05
+"""Minimum seconds between two attempts to connect to a member that is starting."""
 
-class Member:
+
+class Member(LabProcess):
     """
-    One member process on its own host.
+    A lab's process that runs Serf, kinship or any version of gossipchat.
+
+    Unlike the tests' ``NodeProcess``, it does not use this checkout's API client.
 
     Args:
-        host: The host that runs the process. The member takes the host's name.
+        lab: The lab that runs the process and gives it a host.
+        name: The member's name.
         system: The program to run.
-        work_dir: The directory for the member's data, settings and log.
         is_listener: Whether connections to the member also report message deliveries.
         settings: The contents of a TOML settings file. Only gossipchat uses it.
         is_in_team: Whether the caller puts a team's files in the data directory.
@@ -37,47 +45,53 @@ class Member:
 
     def __init__(
         self,
-        host: Host,
+        lab: Lab,
+        name: str,
         system: System,
-        work_dir: Path,
         *,
         is_listener: bool = False,
         settings: str = "",
         is_in_team: bool = False,
     ) -> None:
-        self.host = host
+        super().__init__(lab, name, f"{name}.log")
         self.system = system
-        self.name = host.name
         self.is_listener = is_listener
-        self.data_dir = work_dir / self.name
-        self._work_dir = work_dir
-        self._log_path = work_dir / f"{self.name}.log"
-        self._settings = settings
-        self._is_in_team = is_in_team
-        self._process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def address(self) -> str:
+        self.data_dir = lab.home / name
+        self.ip_address = lab.host_of(name)
+        self.address = f"{self.ip_address}:{GOSSIP_PORT}"
         """The ``HOST:PORT`` at which other members reach this one."""
-        return f"{self.host.ip_address}:{GOSSIP_PORT}"
+        self._has_namespace = isinstance(lab, NamespaceLab)
+        self._kinship_socket = lab.home / f"{name}.sock"
+        self._config_option = lab.config_option(settings) if settings else ()
+        self._is_in_team = is_in_team
+        self._seed: str | None = None
 
     @property
-    def rpc_address(self) -> str:
-        """The ``HOST:PORT`` of a Serf agent's RPC server, as seen from its host."""
-        return f"{self.host.local_address}:{SERF_RPC_PORT}"
+    def host(self) -> NamespaceHost:
+        """The member's network namespace. A member on loopback has none."""
+        assert isinstance(self.lab, NamespaceLab), "namespaces are required"
+        return self.lab.network_host(self.name)
 
-    def start(self, seed: str | None = None) -> None:
-        """Start the process without waiting for it, optionally joining a seed."""
+    def command(self) -> tuple[str, ...]:
+        """Return the command line that starts the member."""
         if self.system == SERF:
-            command = self._serf_command(seed)
-        elif self.system == KINSHIP:
-            command = self._kinship_command(seed)
-        else:
-            command = self._node_command(seed)
-        with self._log_path.open("ab") as log:
-            self._process = self.host.start(
-                command, log, self._work_dir, with_pipes=self.system == KINSHIP
-            )
+            return tuple(self._serf_command())
+        if self.system == KINSHIP:
+            return tuple(self._kinship_command())
+        return tuple(self._node_command())
+
+    def launch(self, seed: str | None = None) -> None:
+        """Start the process without waiting for it, optionally joining a seed."""
+        self._seed = seed
+        super().launch()
+
+    def wait_for_api(self, timeout: float) -> None:
+        """Wait until a gossipchat node accepts connections to its API socket."""
+        assert self.system.is_gossipchat
+        description = f"{self.name} has started"
+        wait_until(
+            self.connect, description, timeout, interval=CONNECT_INTERVAL
+        ).close()
 
     def connect(self) -> Connection | None:
         """
@@ -86,49 +100,50 @@ class Member:
         Raises:
             RuntimeError: The process has exited.
         """
-        assert self._process is not None
-        if self._process.poll() is not None:
-            log = self._log_path.read_text(errors="replace")
-            raise RuntimeError(f"{self.name} exited unexpectedly: {log[-2000:]}")
-        if self.system == KINSHIP:
-            return KinshipConnection(self._process, follow_messages=self.is_listener)
+        self.check_running()
+        follow = self.is_listener
         try:
             if self.system == SERF:
-                sock = self.host.connect(SERF_RPC_PORT)
-                return SerfConnection(sock, follow_messages=self.is_listener)
-            return NodeConnection(self.data_dir, follow_messages=self.is_listener)
+                sock = self.lab.connect_locally(self.name, SERF_RPC_PORT)
+                sock.settimeout(None)  # With a timeout, even MSG_DONTWAIT would wait.
+                return SerfConnection(sock, follow_messages=follow)
+            if self.system == KINSHIP:
+                return KinshipConnection(self._kinship_socket, follow_messages=follow)
+            return NodeConnection(self.data_dir, follow_messages=follow)
         except OSError:
             return None
 
-    def _node_command(self, seed: str | None) -> list[str]:
-        """Write the node's settings file, and return its command line."""
+    def usage(self) -> Usage:
+        """Return the resources used so far. Traffic is not counted on loopback."""
+        self.check_running()
+        return read_usage(self.pid, with_traffic=self._has_namespace)
+
+    def _node_command(self) -> list[str]:
+        listen = self.host.listen_address if self._has_namespace else self.ip_address
         command = [self.system.executable("gossipchat"), "node"]
         command += ["--name", self.name, "--data", str(self.data_dir)]
-        command += ["--listen", f"{self.host.listen_address}:{GOSSIP_PORT}"]
-        command += ["--profile", PROFILE]
-        command += ["--irc", "none", "--web", "none"]
+        command += ["--listen", f"{listen}:{GOSSIP_PORT}"]
+        command += ["--profile", PROFILE, *NO_FRONTENDS, *self._config_option]
         if not self.system.has_chat:
             command.append("--no-chat")
         if not self._is_in_team:
             command.append("--open")
-        if seed:
-            command += ["--seed", seed]
-        if self._settings:
-            settings_path = self._work_dir / f"{self.name}.toml"
-            settings_path.write_text(self._settings, encoding="utf-8")
-            command += ["--config", str(settings_path)]
+        if self._seed:
+            command += ["--seed", self._seed]
         return command
 
-    def _serf_command(self, seed: str | None) -> list[str]:
-        command = list(agent_command(self.name, self.address, self.rpc_address))
+    def _serf_command(self) -> list[str]:
+        rpc_host = "127.0.0.1" if self._has_namespace else self.ip_address
+        rpc_address = f"{rpc_host}:{SERF_RPC_PORT}"
+        command = list(agent_command(self.name, self.address, rpc_address))
         command.append(f"-profile={PROFILE}")
-        if seed:
-            command += [f"-retry-join={seed}", "-retry-interval=1s"]
+        if self._seed:
+            command += [f"-retry-join={self._seed}", "-retry-interval=1s"]
         return command
 
-    def _kinship_command(self, seed: str | None) -> list[str]:
-        command = [sys.executable, str(KINSHIP_SCRIPT), self.name, self.address]
-        command += [PROFILE]
-        if seed:
-            command.append(seed)
+    def _kinship_command(self) -> list[str]:
+        command = [sys.executable, str(KINSHIP_SCRIPT), str(self._kinship_socket)]
+        command += [self.name, self.address, PROFILE]
+        if self._seed:
+            command.append(self._seed)
         return command

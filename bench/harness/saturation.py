@@ -32,7 +32,7 @@ def saturated(members: Sequence[Member]) -> Iterator[None]:
     """
     cpus = {max(os.sched_getaffinity(0))}
     for member in members:
-        for thread in Path(f"/proc/{member.host.pid}/task").iterdir():
+        for thread in Path(f"/proc/{member.pid}/task").iterdir():
             with suppress(ProcessLookupError):  # The thread has exited.
                 os.sched_setaffinity(int(thread.name), cpus)
                 os.setpriority(os.PRIO_PROCESS, int(thread.name), LOWEST_PRIORITY)

@@ -150,19 +150,19 @@ class _Workload:
         cluster.send_results.clear()
         entries_before = self._stored_entries()
         new_before, duplicates_before = self._batch_counts()
-        usage_before = [member.host.usage() for member in cluster.members]
+        usage_before = [member.usage() for member in cluster.members]
         ticks_before = read_cpu_ticks()
 
         self._send_all(senders, report_progress)
         self._drain(entries_before)
 
         usage = [
-            member.host.usage().since(before)
+            member.usage().since(before)
             for member, before in zip(cluster.members, usage_before, strict=True)
         ]
         result.steal_time = stolen_fraction(ticks_before, read_cpu_ticks())
         result.cpu_s = sum(used.cpu_s for used in usage)
-        if cluster.network.counts_traffic:
+        if cluster.counts_traffic:
             result.bytes_sent = sum(used.bytes_sent for used in usage)
 
         self._analyze_deliveries()

@@ -32,7 +32,6 @@ from bench.harness.saturation import saturated
 from bench.harness.stats import group_by
 from bench.harness.systems import System
 from testbed.network.config import NetworkConfig
-from testbed.network.namespaces import NamespaceHost
 
 FAULTS = ("killed", "vanished", "frozen", "rejected", "fenced", "saturated")
 DEFAULT_FAULTS = ("killed", "vanished", "frozen", "rejected")
@@ -243,14 +242,14 @@ def _inject(cluster: ProcessCluster, fault: str, victim: Member, peer: Member) -
     """
     match fault:
         case "killed":
-            victim.host.kill()
+            victim.kill()
             return partial(cluster.restart, victim)
         case "vanished" | "saturated":
-            _namespace_host(victim).unplug()
-            return _namespace_host(victim).plug_in
+            victim.host.unplug()
+            return victim.host.plug_in
         case "frozen":
-            victim.host.freeze()
-            return victim.host.thaw
+            victim.freeze()
+            return victim.thaw
         case "rejected":
             return _put_firewall_between(victim, [peer])
         case "fenced":
@@ -263,19 +262,14 @@ def _inject(cluster: ProcessCluster, fault: str, victim: Member, peer: Member) -
 
 def _put_firewall_between(victim: Member, others: Sequence[Member]) -> Undo:
     for other in others:
-        _namespace_host(victim).reject(other.host.ip_address)
-        _namespace_host(other).reject(victim.host.ip_address)
+        victim.host.reject(other.ip_address)
+        other.host.reject(victim.ip_address)
 
     def remove_firewall() -> None:
         for member in (victim, *others):
-            _namespace_host(member).clear_firewall()
+            member.host.clear_firewall()
 
     return remove_firewall
-
-
-def _namespace_host(member: Member) -> NamespaceHost:
-    assert isinstance(member.host, NamespaceHost), "this fault requires namespaces"
-    return member.host
 
 
 def _median_detection_time(runs: Sequence[CrashResult], fault: str) -> float:

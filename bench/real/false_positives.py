@@ -56,10 +56,10 @@ def _pause_repeatedly(
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         for member in targets:
-            member.host.freeze()
+            member.freeze()
         cluster.watch(paused)
         for member in targets:
-            member.host.thaw()
+            member.thaw()
         cluster.watch(running)
 
 

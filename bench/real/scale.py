@@ -29,10 +29,10 @@ from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import System
+from bench.harness.usage import Usage, cpu_seconds
 from bench.harness.workload import run_workload
 from bench.real.crash_detection import measure_fault
 from testbed.network.config import NetworkConfig
-from testbed.network.hosts import Usage, cpu_seconds
 from testbed.simulator.experiments import choose_sides
 
 DEFAULT_SIZES = [16, 64]
@@ -294,7 +294,7 @@ class Trial:
         metrics["idle_memory"] = statistics.mean(usage.rss for usage in used) / (
             1 << 20
         )
-        if self._cluster.network.counts_traffic:
+        if self._cluster.counts_traffic:
             bytes_sent = sum(usage.bytes_sent for usage in used)
             packets_sent = sum(usage.packets_sent for usage in used)
             metrics["idle_bytes"] = bytes_sent / member_seconds
@@ -540,11 +540,11 @@ def _format_samples(samples: Sequence[float], number_format: str) -> str:
 
 
 def _mean_cpu_ms(members: Sequence[Member]) -> float:
-    return 1000 * statistics.mean(cpu_seconds(member.host.pid) for member in members)
+    return 1000 * statistics.mean(cpu_seconds(member.pid) for member in members)
 
 
 def _usage(members: Sequence[Member]) -> list[Usage]:
-    return [member.host.usage() for member in members]
+    return [member.usage() for member in members]
 
 
 def _print_startup_progress(started: int, size: int) -> None:

@@ -10,6 +10,7 @@ This package exports the most commonly used names. Import the rest from these mo
 - ``history``: generates a large message history.
 - ``irc``: a minimal IRC client.
 - ``irc_clients``: runs third-party IRC clients.
+- ``lab_process``: starts, signals and inspects any long-running process.
 - ``namespaces``: runs nodes in network namespaces that can be partitioned.
 - ``nat``: puts those namespaces behind home routers.
 - ``pebble``: runs a certificate authority.

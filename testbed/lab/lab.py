@@ -22,7 +22,8 @@ from random import SystemRandom
 from typing import IO
 
 from testbed.lab.forking import ForkedProcess, run_forked
-from testbed.lab.node import TWISTD_FOREGROUND, MemberProcess, NodeProcess, Process
+from testbed.lab.lab_process import Process
+from testbed.lab.node import TWISTD_FOREGROUND, MemberProcess, NodeProcess
 from testbed.lab.output import CommandResult
 from testbed.lab.processes import (
     BIN,
@@ -57,22 +58,30 @@ class Lab:
     """
     A group of test processes with a private temporary directory and loopback address.
 
+    Args:
+        record_timing: Receives the time that each wait took.
+        home: An empty directory to use, and to remove, instead of a new one.
+
     Attributes:
         forks_nodes: Whether nodes and their client commands are forked from an
             interpreter that has already imported their code, where that is possible.
             This saves up to a second each, but distorts a process's start time and
             memory, and hides what it imports.
+        starts_sessions: Whether each spawned process gets a session of its own.
     """
 
-    def __init__(self, record_timing: Callable[[str, float], None]) -> None:
+    def __init__(
+        self, record_timing: Callable[[str, float], None], *, home: Path | None = None
+    ) -> None:
         # pytest's tmp_path can exceed the 107-byte limit on Unix socket paths.
-        self.home = Path(tempfile.mkdtemp(prefix="gc-", dir="/tmp"))
+        self.home = home or Path(tempfile.mkdtemp(prefix="gc-", dir="/tmp"))
         self.host = loopback_host()
         self.nodes: list[NodeProcess] = []
         self.record_timing = record_timing
         self.command_prefixes: dict[str, tuple[str, ...]] = {}
         """Arguments to prepend to a node's command, keyed by node name."""
         self.forks_nodes = False
+        self.starts_sessions = True
         self._processes: list[Process] = []
         self._config_count = 0
 
@@ -286,7 +295,7 @@ class Lab:
             stderr=subprocess.STDOUT,
             cwd=self.home,
             env=self.environment(),
-            start_new_session=True,
+            start_new_session=self.starts_sessions,
         )
         self._processes.append(process)
         return process
@@ -355,6 +364,11 @@ class Lab:
                     excerpt = "; ".join(lines[index : index + TRACEBACK_LINES])
                     excerpts.append(f"{path.name}: {excerpt}")
         return excerpts
+
+    def signal_all(self, number: signal.Signals) -> None:
+        """Signal every process that this lab started, without waiting for any."""
+        for process in self._processes:
+            process.send_signal(number)
 
     def close(self) -> None:
         """Kill the processes that this lab started and remove its directory."""

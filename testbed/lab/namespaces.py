@@ -2,9 +2,11 @@
 
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
+from pathlib import Path
 
 from gossipchat.wire.keyring import format_keyring_file
 from testbed.lab import NO_FRONTENDS, Lab, NodeProcess
+from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
 from testbed.network.interfaces import HOST_INTERFACE, ip
 from testbed.network.namespaces import DEFAULT_SUBNET, NamespaceHost, NamespaceNetwork
 
@@ -19,23 +21,30 @@ class NamespaceLab(Lab):
     Args:
         record_timing: Receives the time that each wait took.
         subnet: The first three bytes of the hosts' addresses.
+        config: The network's delay and loss, and which hosts are behind NAT.
+        home: An empty directory to use, and to remove, instead of a new one.
     """
 
     def __init__(
-        self, record_timing: Callable[[str, float], None], subnet: str = DEFAULT_SUBNET
+        self,
+        record_timing: Callable[[str, float], None],
+        subnet: str = DEFAULT_SUBNET,
+        *,
+        config: NetworkConfig = DEFAULT_NETWORK,
+        home: Path | None = None,
     ) -> None:
-        super().__init__(record_timing)
+        super().__init__(record_timing, home=home)
         self._cleanup = ExitStack()
-        self.network = self._cleanup.enter_context(NamespaceNetwork(subnet=subnet))
+        self.network = self._cleanup.enter_context(NamespaceNetwork(config, subnet))
         self._hosts: dict[str, NamespaceHost] = {}
 
     def host_of(self, name: str) -> str:
         """Return the named node's IP address, creating its host on first use."""
-        return self._host(name).ip_address
+        return self.network_host(name).ip_address
 
     def namespace_of(self, name: str) -> str:
         """Return the named node's namespace, creating its host on first use."""
-        return self._host(name).name
+        return self.network_host(name).name
 
     def start_with_key(
         self,
@@ -73,7 +82,8 @@ class NamespaceLab(Lab):
         with self._cleanup:
             super().close()
 
-    def _host(self, name: str) -> NamespaceHost:
+    def network_host(self, name: str) -> NamespaceHost:
+        """Return the named node's host, creating it on first use."""
         if name not in self._hosts:
             self._hosts[name] = self._create_host()
         return self._hosts[name]

@@ -1,17 +1,14 @@
 """Control and query a node process. The base class is shared with Serf agents."""
 
 import re
-import signal
-import subprocess
 import time
-from abc import ABC, abstractmethod
+from abc import abstractmethod
 from collections.abc import Iterable, Sequence
-from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from testbed.lab.api import JsonClient
-from testbed.lab.forking import ForkedProcess
 from testbed.lab.in_process import run_in_process
+from testbed.lab.lab_process import LabProcess
 from testbed.lab.output import CommandResult, Follower, Row
 from testbed.lab.waiting import COMMAND_TIMEOUT, DEFAULT_TIMEOUT, wait_until
 
@@ -25,24 +22,12 @@ LOCAL_MESSAGE_FIELDS = ("n", "arrived", "late", "gap", "is_own", "is_mention")
 
 TWISTD_FOREGROUND = ("twistd", "-n", "--pidfile=", "gossipchat")
 
-Process: TypeAlias = "subprocess.Popen[bytes] | ForkedProcess"
 
-
-class MemberProcess(ABC):
+class MemberProcess(LabProcess):
     """A process that is a cluster member: either a gossipchat node or a Serf agent."""
 
     address: str
     """The member's HOST:PORT. For a node, this is read from its startup message."""
-
-    def __init__(self, lab: "Lab", name: str, log: str) -> None:
-        self.lab = lab
-        self.name = name
-        self.log = lab.home / log
-        self._log_start = 0
-
-    @abstractmethod
-    def command(self) -> tuple[str, ...]:
-        """Return the command line that starts the process."""
 
     @abstractmethod
     def is_up(self) -> bool:
@@ -52,12 +37,6 @@ class MemberProcess(ABC):
     def members(self) -> dict[str, str]:
         """Return the status of each member that this process knows, keyed by name."""
 
-    def launch(self) -> None:
-        """Start the process without waiting for it to come up."""
-        with self.log.open("ab") as log:
-            self._log_start = log.tell()
-            self.process = self.lab.spawn_member(self.name, self.command(), log)
-
     def wait_until_up(self) -> None:
         wait_until(self.is_up, f"{self.name} is up", DEFAULT_TIMEOUT)
 
@@ -66,55 +45,10 @@ class MemberProcess(ABC):
         self.wait_until_up()
 
     @property
-    def pid(self) -> int:
-        return self.process.pid
-
-    @property
     def socket_address(self) -> tuple[str, int]:
         """The member's address as a ``(host, port)`` tuple."""
         host, _, port = self.address.rpartition(":")
         return host, int(port)
-
-    def output(self) -> str:
-        """Return the process's output since it was last started."""
-        with self.log.open("rb") as log:
-            log.seek(self._log_start)
-            return log.read().decode("utf-8", "replace")
-
-    def signal(self, number: signal.Signals) -> None:
-        self.process.send_signal(number)
-
-    def kill(self) -> None:
-        """Simulate a crash with SIGKILL and wait for the process to exit."""
-        self.process.kill()
-        self.process.wait()
-
-    def freeze(self) -> None:
-        """Pause the process with SIGSTOP. Its sockets stay open."""
-        self.signal(signal.SIGSTOP)
-
-    def thaw(self) -> None:
-        """Resume a paused process with SIGCONT."""
-        self.signal(signal.SIGCONT)
-
-    def stop(self) -> int:
-        """Stop the process with SIGTERM and return its exit status."""
-        self.signal(signal.SIGTERM)
-        return self.wait_for_exit()
-
-    def wait_for_exit(self) -> int:
-        """Wait for the process to exit and return its exit status."""
-        self.lab.wait_for(
-            lambda: self.process.poll() is not None, f"{self.name} has exited"
-        )
-        return self.process.wait()
-
-    def log_lines(self, pattern: str = "") -> list[str]:
-        """
-        Return the log lines that match ``pattern``, including those of earlier runs.
-        """
-        text = self.log.read_text(encoding="utf-8", errors="replace")
-        return [line for line in text.splitlines() if re.search(pattern, line)]
 
     def names(self, status: str) -> set[str]:
         """Return the names of the members that have this status."""
@@ -135,6 +69,8 @@ class NodeProcess(MemberProcess):
 
     def __init__(self, lab: "Lab", name: str, options: Sequence[str]) -> None:
         super().__init__(lab, name, f"{name}.log")
+        self.program: tuple[str, ...] = TWISTD_FOREGROUND
+        """The part of the command line that precedes the options."""
         self.options = tuple(options)
         self.data_dir = lab.home / name
         self.listen = f"{lab.host_of(name)}:0"
@@ -148,7 +84,7 @@ class NodeProcess(MemberProcess):
             "--listen",
             self.listen,
         )
-        return (*TWISTD_FOREGROUND, *node_options, *self.options)
+        return (*self.program, *node_options, *self.options)
 
     def restart(self) -> None:
         """Start the node again on the same address and wait until it is up."""
@@ -293,17 +229,3 @@ class NodeProcess(MemberProcess):
         with path.open("wb") as output:
             self.lab.spawn_client(*command, output=output)
         return Follower(path)
-
-    def memory(self) -> int:
-        """Return the resident set size of the process in bytes."""
-        return self._memory_figure("VmRSS")
-
-    def peak_memory(self) -> int:
-        """Return the highest resident set size since the process started, in bytes."""
-        return self._memory_figure("VmHWM")
-
-    def _memory_figure(self, name: str) -> int:
-        status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")
-        kilobytes = re.search(rf"^{name}:\s+(\d+) kB", status, re.MULTILINE)
-        assert kilobytes is not None
-        return int(kilobytes[1]) * 1024

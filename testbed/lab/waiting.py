@@ -21,10 +21,16 @@ COMMAND_TIMEOUT = 60.0
 
 
 def wait_until(
-    condition: Callable[[], T | None], description: str, timeout: float
+    condition: Callable[[], T | None],
+    description: str,
+    timeout: float,
+    *,
+    interval: float | None = None,
 ) -> T:
     """
     Poll ``condition`` until it returns a truthy value, and return that value.
+
+    Polling backs off, unless a measurement asks for a fixed ``interval`` in seconds.
 
     Raises:
         AssertionError: The condition was not met within ``timeout`` seconds.
@@ -33,7 +39,7 @@ def wait_until(
     while not (result := condition()):
         waited = time.monotonic() - started_at
         assert waited < timeout, f"timed out after {timeout:g} s: {description}"
-        pause(min(MAX_POLL_INTERVAL, max(POLL_INTERVAL, waited / 20)))
+        pause(interval or min(MAX_POLL_INTERVAL, max(POLL_INTERVAL, waited / 20)))
     return result
 
 

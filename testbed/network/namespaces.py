@@ -17,7 +17,6 @@ import subprocess
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Self, TypeVar
@@ -29,7 +28,6 @@ from testbed.network.cleanup import (
     remove_namespace,
 )
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
-from testbed.network.hosts import Host, Usage
 from testbed.network.interfaces import (
     HOST_INTERFACE,
     InterfacePairs,
@@ -50,7 +48,7 @@ DEFAULT_SUBNET = "10.77.0"
 """The first three bytes of the first 250 hosts' addresses."""
 
 
-class NamespaceHost(Host):
+class NamespaceHost:
     """
     A network namespace with one interface that is connected to the bridge.
 
@@ -68,12 +66,10 @@ class NamespaceHost(Host):
         behind_nat: bool = False,
     ) -> None:
         name = f"{network_name}-{index}"
-        super().__init__(
-            name=name,
-            ip_address=ip_address,
-            local_address="127.0.0.1",
-            command_prefix=("ip", "netns", "exec", name),
-        )
+        self.name = name
+        self.ip_address = ip_address
+        self.listen_address = ip_address
+        """The host's own address, which differs from ``ip_address`` behind NAT."""
         self._bridge_namespace = network_name
         # Interface names are limited to 15 characters.
         self.bridge_port = f"{network_name[-8:]}.{index}"
@@ -102,12 +98,6 @@ class NamespaceHost(Host):
         if behind_nat:
             router = Router(edge, uplink=HOST_INTERFACE)
             self.listen_address = router.attach(name, HOST_INTERFACE)
-
-    def connect(self, port: int) -> socket.socket:
-        """Open a TCP connection to a port on the namespace's loopback interface."""
-        sock = connect_in(self.name, port, timeout=5)
-        sock.settimeout(None)
-        return sock
 
     def add_neighbors(self, hosts: Iterable["NamespaceHost"]) -> None:
         """
@@ -146,39 +136,13 @@ class NamespaceHost(Host):
         if self._has_firewall:
             nft(self.name, "flush chain inet firewall inbound")
 
-    def usage(self) -> Usage:
-        """Return the resources used so far, including network traffic."""
-        counters = self._interface_counters()
-        return replace(
-            super().usage(),
-            bytes_received=counters[0],
-            packets_received=counters[1],
-            bytes_sent=counters[8],
-            packets_sent=counters[9],
-            udp_sent=self._protocol_counter("Udp", "OutDatagrams"),
-            tcp_sent=self._protocol_counter("Tcp", "OutSegs"),
-        )
-
     def close(self) -> None:
         """Kill the host's processes and remove its namespaces."""
-        super().close()
         for namespace in self._namespaces:
             remove_namespace(namespace)
 
     def _configure_bridge_port(self, *settings: str) -> None:
         ip("-n", self._bridge_namespace, "link", "set", self.bridge_port, *settings)
-
-    def _interface_counters(self) -> list[int]:
-        """Return the interface's row of ``/proc/net/dev``."""
-        text = Path(f"/proc/{self.pid}/net/dev").read_text(encoding="ascii")
-        row = next(line for line in text.splitlines() if HOST_INTERFACE in line)
-        return [int(field) for field in row.partition(":")[2].split()]
-
-    def _protocol_counter(self, protocol: str, counter: str) -> int:
-        text = Path(f"/proc/{self.pid}/net/snmp").read_text(encoding="ascii")
-        rows = [line for line in text.splitlines() if line.startswith(f"{protocol}:")]
-        names, values = (row.split() for row in rows)
-        return int(values[names.index(counter)])
 
 
 class NamespaceNetwork:
@@ -189,8 +153,6 @@ class NamespaceNetwork:
         config: The delay, the loss and which hosts are behind NAT.
         subnet: The first three bytes of the first 250 hosts' addresses.
     """
-
-    counts_traffic = True
 
     def __init__(
         self, config: NetworkConfig = DEFAULT_NETWORK, subnet: str = DEFAULT_SUBNET
@@ -211,9 +173,6 @@ class NamespaceNetwork:
 
     def __exit__(self, *exc_info: object) -> None:
         """Remove the hosts and the bridge, and kill the processes on them."""
-        # Removing a namespace takes many seconds while hundreds of members are busy.
-        for host in self.hosts:
-            host.request_kill()
         for host in self.hosts:
             host.close()
         self.interface_pairs.close()

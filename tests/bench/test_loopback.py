@@ -1,15 +1,18 @@
 """Tests for the benchmarks' fallback to loopback when namespaces are unavailable."""
 
+import os
+from ipaddress import IPv4Address
 from pathlib import Path
 
 import pytest
 
+from bench.harness.labs import open_lab
 from bench.harness.loopback import (
     SKIPPED_EXIT_STATUS,
-    LoopbackHost,
     should_use_loopback,
     supported_scenarios,
 )
+from testbed.lab.lab_process import Program
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
 
 LOOPBACK = NetworkConfig(loopback=True)
@@ -63,18 +66,21 @@ def test_benchmark_exits_if_every_scenario_is_skipped() -> None:
     assert exc_info.value.code == SKIPPED_EXIT_STATUS
 
 
-def test_loopback_host_measures_its_process_and_kills_the_process_when_closed(
-    tmp_path: Path,
-) -> None:
-    host = LoopbackHost(name="gc-host", ip_address="127.0.0.1")
-    with (tmp_path / "log").open("wb") as log:
-        process = host.start(["sleep", "600"], log, tmp_path)
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_lab_runs_a_process_in_our_session_and_removes_it_afterward() -> None:
+    """In a session of its own, a process could be exempt from our priorities."""
+    with open_lab() as lab:
+        sleeper = Program(lab, "sleeper", ["sleep", "600"])
+        sleeper.launch()
+        assert os.getsid(sleeper.pid) == os.getsid(0)
 
-    try:
-        usage = host.usage()
-        assert usage.rss > 0
-        assert usage.bytes_sent == usage.packets_sent == 0
-    finally:
-        host.close()
+    assert sleeper.process.poll() is not None
+    assert not lab.home.exists()
 
-    assert process.poll() is not None
+
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_loopback_lab_has_distinct_addresses_for_more_members_than_a_subnet() -> None:
+    with open_lab() as lab:
+        addresses = {IPv4Address(lab.host_of(str(number))) for number in range(300)}
+
+    assert len(addresses) == 300

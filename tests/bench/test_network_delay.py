@@ -3,16 +3,18 @@
 import json
 import os
 import sys
-from pathlib import Path
+from contextlib import closing
 from random import Random
 
 import pytest
 
+from testbed.lab.lab_process import Program
+from testbed.lab.namespaces import NamespaceLab
 from testbed.network.cleanup import NAMESPACE_DIR
 from testbed.network.config import NetworkConfig
 from testbed.network.delay_relay import MAX_QUEUED_FRAMES, DelayModel, Direction, Relay
 from testbed.network.interfaces import delay_unavailable_reason
-from testbed.network.namespaces import NamespaceNetwork, namespaces_unavailable_reason
+from testbed.network.namespaces import namespaces_unavailable_reason
 
 DELAY_MS = 20.0
 JITTER_MS = 10.0
@@ -68,25 +70,23 @@ print(json.dumps([round_trip(b"try%d" % number, 0.15) for number in range(2)]))
 
 
 @pytest.mark.processes
-def test_delayed_network_keeps_packets_in_order_and_can_be_partitioned(
-    tmp_path: Path,
-) -> None:
+def test_delayed_network_keeps_packets_in_order_and_can_be_partitioned() -> None:
     """The test also checks that the namespaces and the relay are removed afterwards."""
     if reason := namespaces_unavailable_reason() or delay_unavailable_reason():
         pytest.skip(reason)
-    network = NamespaceNetwork(NetworkConfig(delay_ms=DELAY_MS, jitter_ms=JITTER_MS))
+    config = NetworkConfig(delay_ms=DELAY_MS, jitter_ms=JITTER_MS)
 
-    with network, (tmp_path / "log").open("wb") as log:
-        server = network.add_host()
-        client = network.add_host()
-        server.start([sys.executable, "-I", "-c", ECHO_SERVER], log, tmp_path)
+    with closing(NamespaceLab(lambda *_: None, config=config)) as lab:
+        network = lab.network
+        Program(lab, "server", [sys.executable, "-I", "-c", ECHO_SERVER]).launch()
 
         def run_client(script: str) -> str:
-            program = CLIENT_PRELUDE + script
-            return client.run(sys.executable, "-I", "-c", program, server.ip_address)
+            command = (sys.executable, "-I", "-c", CLIENT_PRELUDE + script)
+            prefix = lab.command_prefix("client")
+            return lab.run(*prefix, *command, lab.host_of("server")).stdout
 
         round_trips, echoed = json.loads(run_client(MEASURE_ROUND_TRIPS_AND_ORDER))
-        network.packet_filter.partition([[server.ip_address], [client.ip_address]])
+        lab.partition(["server"], ["client"])
         assert json.loads(run_client(TRY_TWO_ROUND_TRIPS)) == [None, None]
         relay_pid = network.interface_pairs.relay_pid
 
