@@ -164,8 +164,8 @@ def test_client_is_told_who_hosts_an_account_that_is_invited_to_a_private_room(
     server.advance(SYNC_DELAY)
 
     assert anna.receive()[-1] == (
-        ":irc.test NOTICE &family :wren can now read this channel. So can bert, who"
-        " runs the node that wren uses."
+        ":irc.test NOTICE &family :wren can now read this channel. So can their"
+        " host, bert."
     )
 
 
