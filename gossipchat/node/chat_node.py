@@ -48,7 +48,7 @@ from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
 from gossipchat.node.team.enrollment import Enrollment
-from gossipchat.node.team.host import Host
+from gossipchat.node.team.host import Host, session_creators
 from gossipchat.node.team.host_requests import HostRequests
 from gossipchat.node.team.hosting import Hosting
 from gossipchat.node.team.invites import InviteManager
@@ -217,6 +217,7 @@ class ChatNode:
         self.revocations = Revocations(
             StoredRevocationFeed(member, storage), self._reactor
         )
+        self._follow_devices()
         member.warning_sources.append(self.revocations.warnings)
         if stored.is_restored and member.keyring and member.team_device is None:
             log.warn(RESTORED_KEYRING)
@@ -441,7 +442,13 @@ class ChatNode:
         self.member.peer.chat.people.recall(records)
         return result
 
+    def _follow_devices(self) -> None:
+        roster = self.member.peer.chat.people.roster
+        if roster is not None:
+            self.revocations.follow_devices(session_creators(roster))
+
     def _person_changed(self, change: PersonChanged) -> None:
+        self._follow_devices()
         person = change.person.id
         if not Access(person, self.people, self.room_service).is_active:
             self._views.pop(person, None)

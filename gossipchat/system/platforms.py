@@ -354,19 +354,22 @@ MAX_SOCKET_PATH_BYTES = 107 if sys.platform == "linux" else 103
 MAX_WATCHED_SOCKETS = {"darwin": 1024, "win32": 512}.get(sys.platform)
 """Capacity of ``select`` on the systems where Twisted uses it, and otherwise None."""
 
+_WANTED_DESCRIPTORS = 8192
+
 
 def raise_descriptor_limit() -> None:
     """
-    Let this process open as many descriptors as the reactor can watch.
+    Let this process open as many descriptors as its connection limits allow.
 
     macOS starts processes with a limit of 256, which anonymous clients could use up
-    without exceeding the node's own limits.
+    without exceeding the node's own limits. Linux has 1,024, which is too few for a
+    server's phones and members.
     """
-    if sys.platform == "darwin" and MAX_WATCHED_SOCKETS is not None:
+    if sys.platform != "win32":
         import resource
 
         soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-        wanted = min(MAX_WATCHED_SOCKETS, hard_limit)
+        wanted = min(MAX_WATCHED_SOCKETS or _WANTED_DESCRIPTORS, hard_limit)
         if soft_limit < wanted:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard_limit))
 

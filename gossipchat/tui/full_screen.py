@@ -193,6 +193,9 @@ class FullScreenSession(ChatSession):
         room = self._private_rooms.by_name.get(self.current.id)
         person = self.people.by_id.get(self.current.person or PersonId(""))
         note = format_availability(self._as_displayed(person)) if person else ""
+        if person is not None and person.host is not None:
+            hosting = f"{person.host} can read this"
+            note = f"{note}; {hosting}" if note else hosting
         label, *rest = title_bar(self.current, len(room.members) if room else 0, note)
         settings = self.people.me.do_not_disturb if self.people.me else None
         if settings is not None and settings.is_on:

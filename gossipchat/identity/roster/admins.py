@@ -35,10 +35,12 @@ def admins_of(roster: TeamRoster) -> Admins:
     """
     admins: dict[bytes | None, Appointment] = {}
     hosted: dict[PersonId, list[AuthorKey]] = {}
-    current = ((person, device) for device, person in roster.devices.items())
-    for person, device in sorted([*current, *roster.former_devices]):
-        if device in roster.hosts:
-            hosted.setdefault(person, []).append(device)
+    # A host can have a key listed for someone else too, so only these proofs count.
+    proofs = [proof for entry in roster.people.values() for proof in entry.devices]
+    proofs += [former.proof for former in roster.former_devices.values()]
+    for proof in sorted(proofs, key=lambda proof: proof.device):
+        if proof.host is not None:
+            hosted.setdefault(proof.person, []).append(proof.device)
     for person in sorted(roster.in_force):
         cutoffs = None
         for id, grant in _history_of(person, roster):

@@ -67,6 +67,11 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
     is_server: bool = False
     """Whether this is a server instead of a person. Its handle is then its name."""
 
+    @property
+    def has_only_hosted_devices(self) -> bool:
+        """Whether the person has a hosted device, and no computer."""
+        return bool(self.devices) and all(proof.host for proof in self.devices)
+
 
 class VoidReason(Enum):
     """Why a roster statement did not take effect."""

@@ -250,7 +250,7 @@ class PeopleService:
             if shown is None or self.local_account(shown.id) is None:
                 return self.create(PersonKind.BOT, handle)
             person = shown
-        if person.kind not in (PersonKind.OWNER, PersonKind.BOT):
+        if person.id != self.owner and person.kind is not PersonKind.BOT:
             raise HandleTakenError(
                 f"the nick {handle} belongs to another user of this node; choose a"
                 " different one"

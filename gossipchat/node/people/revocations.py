@@ -57,7 +57,7 @@ class Issuer(Protocol):
         """
         Return the IDs of the credentials that have not been revoked.
 
-        Each maps to the ID of the credential with which it was created, or to None.
+        Each maps to the ID of the credential or device that created it, or to None.
         """
 
     def discard(self, ids: Set[str]) -> None:
@@ -121,6 +121,7 @@ class Revocations:
         self._feed = feed
         self._reactor = reactor
         self._issuers: list[Issuer] = []
+        self._devices: Set[str] = frozenset()
         self._unpublished: set[str] = set()
         self._unwritten: set[Issuer] = set()
         self.is_restored = feed.is_restored
@@ -148,7 +149,7 @@ class Revocations:
         """
         self._issuers.append(issuer)
         loaded = issuer.credentials()
-        known = self._credentials().keys() | {None}
+        known = {None, *self._credentials(), *self._devices}
         outdated = {id for id, creator in loaded.items() if creator not in known}
         if loaded:
             outdated |= self._feed.find_revoked(loaded)
@@ -202,6 +203,18 @@ class Revocations:
         self._discard(ids)
         self.try_to_flush()
 
+    def follow_devices(self, ids: Set[str]) -> None:
+        """
+        Set the team's devices that can be creators, and end what any others created.
+
+        Call this before adding an issuer too. The roster is the durable record of a
+        device's removal, so nothing is written to the feed.
+        """
+        removed = self._devices - ids
+        self._devices = ids
+        if removed:
+            self.learn(removed)
+
     def save(self, issuer: Issuer, *, revoking: Collection[str] = ()) -> Deferred[None]:
         """
         Write an issuer's file after a change in memory. See ``flush``.
@@ -247,7 +260,9 @@ class Revocations:
 
     def require_creator(self, creator: str | None) -> None:
         """Raise ``RefusedError`` if a session has ended while its request waited."""
-        if creator is not None and creator not in self._credentials():
+        if creator is None or creator in self._devices:
+            return
+        if creator not in self._credentials():
             raise RefusedError("this session has been signed out")
 
     def warnings(self) -> list[str]:

@@ -332,6 +332,7 @@ class Enrollment:
         if admission_mode_of(node) is not AdmissionMode.TEAM:
             raise RefusedError("this node is not in a team")
         self._require_not_needed_as_owner()
+        self._require_not_needed_as_host()
         with self._exclusively():
             needs_removal = not self._is_dispensable()
             if needs_removal and self._chat and self._chat.team_admin:
@@ -425,6 +426,16 @@ class Enrollment:
                 " hand it over first with `gossipchat team owner NICK"
                 " --recovery-key FILE`"
             )
+
+    def _require_not_needed_as_host(self) -> None:
+        for person in self._node.team.roster.people.values():
+            if {proof.host for proof in person.devices} == {self._node.key}:
+                nick = suggest_handle(person.handle)
+                raise RefusedError(
+                    f"this node hosts the only device of {nick}, who would be removed"
+                    " with it and lose their private messages; have them link a"
+                    " computer first, or have an admin remove them"
+                )
 
     # --- The new files ----------------------------------------------------------------
 

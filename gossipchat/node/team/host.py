@@ -228,7 +228,8 @@ class Host:
         else:
             self.allow_admin_sign_in(person)
         node = self._node
-        secret = node.accounts.create_sign_in_link(person, creator=asker.session)
+        creator = self._creator_of_link(asker, person)
+        secret = node.accounts.create_sign_in_link(person, creator=creator)
         fingerprint = "" if node.web_access is None else node.web_access.fingerprint
         return HostedLink(f"{url}#{secret}", fingerprint, has_history())
 
@@ -288,6 +289,17 @@ class Host:
         if person != asker.person and asker.device != self._member.key:
             asker.require_admin("do this for someone else")
 
+    def _creator_of_link(self, asker: Asker, person: PersonId) -> str | None:
+        """Return the session or the device that a new link's sessions end with."""
+        if asker.device == self._member.key:
+            return asker.session
+        record = self._people.record(person)
+        is_first = record is not None and record.statement.admin_sign_ins == 1
+        if person != asker.person and is_first:
+            # The person arrives through this link, and stays when the admin leaves.
+            return None
+        return asker.device.hex()
+
     async def _create(self, person: PersonId | None) -> HostedKeys:
         if person is not None:
             # The sessions of an earlier device must not work with this one.
@@ -324,6 +336,21 @@ async def wait_briefly(reactor: Any, condition: Callable[[], bool]) -> bool:
     return condition()
 
 
+def session_creators(roster: TeamRoster) -> set[str]:
+    """
+    Return the IDs of the devices whose sign-in links and sessions on a host are valid.
+
+    Someone who has lost their last computer needs their phone in order to link another,
+    so the sessions of their former devices last until they have done that.
+    """
+    former = (
+        device
+        for person, device in roster.former_devices
+        if person in roster.people and roster.people[person].has_only_hosted_devices
+    )
+    return {device.hex() for device in (*roster.devices, *former)}
+
+
 def require_phone_only(roster: TeamRoster, person: Person) -> None:
     """Raise ``RefusedError`` unless an admin may issue a sign-in link for a person."""
     if person.id not in roster.people:
@@ -340,6 +367,14 @@ def _is_phone_only(roster: TeamRoster, person: PersonId) -> bool:
     entry = roster.people.get(person)
     if entry is None or len(entry.devices) != 1 or entry.devices[0].host is None:
         return False
-    # Every later device is endorsed by an earlier one.
-    has_had_others = any(owner == person for owner, _ in roster.former_devices)
-    return not entry.devices[0].endorsements and not has_had_others
+    if any(owner == person for owner, _ in roster.former_devices):
+        return False
+    # An admin can drop a device without recording it as a former one, but cannot take
+    # back the statement that linked it. Every later device has an endorsement.
+    statements = (each.body for each in roster.retained.values())
+    return not any(
+        proof.endorsements
+        for body in statements
+        if body.person == person
+        for proof in body.devices
+    )

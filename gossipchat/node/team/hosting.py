@@ -154,8 +154,15 @@ class Hosting:
     @deferred
     async def sign_out(self, person: PersonId) -> None:
         """End a person's sessions on all of their hosts."""
+        problems = []
         for host in self._require_hosts(person):
-            await self._requests.ask(host, SignOut(person=person))
+            # One unreachable host must not leave a lost phone signed in on another.
+            try:
+                await self._requests.ask(host, SignOut(person=person))
+            except RefusedError as exc:
+                problems.append(str(exc))
+        if problems:
+            raise RefusedError("; ".join(problems))
 
     # --- For admins -------------------------------------------------------------------
 

@@ -151,6 +151,12 @@ def describe_consequences(
         )
     elif own and subject in after:
         yield f"{nick} stays in the team, but loses {_join(own)}."
+        remaining = (key for key, person in devices_after.items() if person == subject)
+        if all(key in roster.hosts for key in remaining):
+            yield (
+                f"Their phones stay signed in, so that {nick} can link a new computer."
+                " A thief may have signed in too, so have them check their sessions."
+            )
     elif own:
         noun = "device" if len(own) == 1 else "devices"
         yield f"{nick} is removed from the team, along with their {noun} {_join(own)}."

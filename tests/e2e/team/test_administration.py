@@ -164,6 +164,8 @@ def test_remove_since_undoes_what_a_former_admin_did_after_that_time(lab: Lab) -
     team.invite("erin", by="bert")
     anna, bert = lab.start_team(team, "anna", "bert")
     bert.request("add_account", account="wren")
+    leaving = bert.run_in_process("team", "leave", "--yes")
+    assert "hosts the only device of wren" in " ".join(leaving.stderr.split())
     bert.say("good morning")
     lab.wait_for_texts([anna], "good morning")
     since = datetime.now(UTC).isoformat()

@@ -1,6 +1,7 @@
 """Hosted devices on real nodes: phones that work while a laptop is off."""
 
 import json
+import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -173,6 +174,36 @@ def test_hosted_people_sign_in_again_after_the_server_is_replaced(lab: Lab) -> N
         assert phone.nick == "wren"
         assert phone.texts("@anna") == []
     assert describe(anna, "wren")["has_changed_key"]
+
+
+def test_hosted_people_carry_on_after_an_old_backup_of_the_server_is_restored(
+    lab: Lab,
+) -> None:
+    """Wren writes after the backup, and Anna's device is created after it."""
+    (anna,) = lab.start_team(TeamBuilder.of("anna"))
+    hub = add_hub(anna, "hub")
+    run(anna, "account", "add", "wren", "--on", "hub")
+    assert hub.stop() == 0
+    backup = shutil.copytree(hub.data_dir, lab.home / "backup")
+    hub.restart()
+    wait_for_server(anna, hub)
+    run(anna, "phone", "--yes")
+    with open_link(link_for(anna, "wren")) as phone:
+        phone.request("say", room="@anna", text="before")
+    lab.wait_for(lambda: anna.texts("@wren") == ["before"])
+
+    assert hub.stop() == 0
+    shutil.rmtree(hub.data_dir)
+    backup.rename(hub.data_dir)
+    hub.restart()
+    wait_for_server(anna, hub)
+
+    with open_link(link_for(anna, "wren")) as phone:
+        lab.wait_for(lambda: phone.texts("@anna") == ["before"])
+        phone.request("say", room="@anna", text="after")
+    with open_link(run(anna, "phone")) as phone:
+        lab.wait_for(lambda: phone.texts("@wren") == ["before", "after"])
+    assert len(describe(anna, "anna")["devices"]) == 2
 
 
 @pytest.mark.promise("impostors")

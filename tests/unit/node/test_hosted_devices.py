@@ -1,15 +1,31 @@
 """Tests for the devices that a server hosts, with real replication and stores."""
 
 from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from gossipchat.chat.model.bodies import Say
-from gossipchat.errors import GossipChatError
+from gossipchat.errors import GossipChatError, HandleTakenError, RefusedError
+from gossipchat.identity.person import Person
+from gossipchat.identity.roster.admins import admins_of
 from gossipchat.identity.roster.changes import sign_device_list, sign_grant
 from gossipchat.identity.roster.evaluation import evaluate
-from gossipchat.identity.roster.statements import RosterStatement, TeamRank
+from gossipchat.identity.roster.statements import (
+    RosterStatement,
+    TeamRank,
+    endorse_device,
+    public_key_of,
+    sign_consent,
+)
+from gossipchat.node.people.accounts import SessionKind
+from gossipchat.node.team.host import CreateLink, require_phone_only
+from gossipchat.node.team.hosting import Hosting
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.unit.api.builders import InMemoryClient
@@ -27,6 +43,29 @@ def texts(team: InlineTeam, name: str, room: str) -> list[str]:
     """Return a conversation as a person sees it on the server."""
     client = InMemoryClient(team["hub"], person=team.builder.person(name))
     return [message["text"] for message in client.items_of("history", room=room)]
+
+
+def result(team: InlineTeam, pending: Deferred[Any]) -> Any:
+    results = outcome(pending)
+    for _ in range(10):
+        if not results:
+            team.run(0.5)
+    return results[0]
+
+
+def sign_in(team: InlineTeam, name: str, *, by: str) -> str:
+    """Have a device ask the server for a person's link, and return a browser token."""
+    hub = team["hub"]
+    request = CreateLink(person=team.builder.person(name))
+    url = result(team, team[by].host_requests.ask(hub.key, request)).url
+    link = hub.accounts.redeem_link(url.partition("#")[2])
+    assert link is not None
+    token = hub.accounts.create_browser_token(link.person, "", creator=link.creator)
+    return str(result(team, token))
+
+
+def works(team: InlineTeam, token: str) -> bool:
+    return team["hub"].accounts.check_token(token, SessionKind.BROWSER) is not None
 
 
 @pytest.mark.promise("admins")
@@ -137,3 +176,127 @@ def test_hosted_device_writes_on_after_its_host_restarts(builder: TeamBuilder) -
 
     assert texts(team, "bert", "@anna") == ["one", "two"]
     assert team["anna"].texts("@bert") == team["bert"].texts("@anna") == ["one", "two"]
+
+
+def test_hosted_device_of_an_admin_cannot_make_host_requests(
+    builder: TeamBuilder,
+) -> None:
+    """Whoever runs a second server uses the key that it holds for the owner."""
+    builder.add_server("spare")
+    builder.host("phone", on="spare", to="anna")
+    team = InlineTeam(builder)
+    wren = team.host("wren", on="hub")
+    builder.identities["phone"] = builder.hosted["phone"].signing_key
+    forger = team.start("phone")
+    team.connect("phone", "hub")
+
+    asked = forger.host_requests.ask(team["hub"].key, CreateLink(person=wren.id))
+
+    assert isinstance(result(team, asked), RefusedError)
+
+
+def test_signing_out_reaches_the_second_host_while_the_first_is_offline(
+    builder: TeamBuilder,
+) -> None:
+    builder.add_server("spare")
+    team = InlineTeam(builder)
+    team.host("first", on="spare", to="bert")
+    team.host("second", on="hub", to="bert")
+    token = sign_in(team, "bert", by="bert")
+    team.disconnect("spare")
+    bert = team["bert"]
+    admin: Any = SimpleNamespace(roster=bert.roster)
+    hosting = Hosting(bert.member, bert.people, bert.servers, bert.host_requests, admin)
+
+    refusal = result(team, hosting.sign_out(bert.people.owner))
+
+    assert "cannot be reached" in str(refusal)
+    assert not works(team, token)
+
+
+def test_hosted_key_stays_without_rank_if_someone_lists_it_as_a_computer(
+    builder: TeamBuilder,
+) -> None:
+    builder.host("phone", on="hub", to="anna")
+    builder.unlink("phone", by="anna")
+    builder.link("copy", to="bert", key=builder.hosted["phone"].signing_key)
+
+    assert admins_of(builder.roster)[None].hosted == (builder.device("phone"),)
+
+
+def test_host_cannot_use_a_hosted_persons_nick_as_a_bot(builder: TeamBuilder) -> None:
+    team = InlineTeam(builder)
+    team.host("phone", on="hub", to="bert")
+
+    with pytest.raises(HandleTakenError):
+        team["hub"].people.bot("bert")
+
+
+def test_sessions_end_with_the_computer_that_asked_for_their_link(
+    builder: TeamBuilder,
+) -> None:
+    builder.link("stolen", to="bert")
+    team = InlineTeam(builder)
+    team.host("phone", on="hub", to="bert")
+    berts = sign_in(team, "bert", by="bert")
+    thiefs = sign_in(team, "bert", by="stolen")
+
+    builder.unlink("stolen", by="bert", tips=team.tips_on("bert"))
+    team.announce("anna", "bert", "hub")
+    assert not works(team, thiefs)
+
+    # Bert has lost his last computer, and needs the phone to link another.
+    builder.remove_device("bert", by="anna", tips=team.tips_on("anna"))
+    team.announce("anna", "hub")
+    team["hub"].restart()
+    assert works(team, berts)
+    assert not works(team, thiefs)
+
+
+def test_removing_an_admin_ends_the_sessions_from_their_later_links(
+    builder: TeamBuilder,
+) -> None:
+    builder.set_role("bert", TeamRank.ADMIN)
+    team = InlineTeam(builder)
+    team.host("wren", on="hub")
+    wrens = sign_in(team, "wren", by="bert")
+    berts = sign_in(team, "wren", by="bert")
+
+    team.remove("bert")
+    team.announce("anna", "hub")
+
+    assert works(team, wrens)
+    assert not works(team, berts)
+
+
+def test_admin_cannot_hide_that_a_person_has_had_a_computer(
+    builder: TeamBuilder,
+) -> None:
+    """The admin drops Wren's computer without recording it as a former device."""
+    builder.host("wren", on="hub")
+    wren = builder.person("wren")
+    phone = builder.proofs["wren"]
+    key = Ed25519PrivateKey.generate()
+    laptop = endorse_device(
+        builder.team,
+        builder.hosted["wren"].signing_key,
+        phone,
+        public_key_of(key),
+        sign_consent(builder.team, key, X25519PrivateKey.generate(), wren),
+    )
+    admin_key = builder.identities["anna"]
+    for devices in ([laptop, phone], [phone]):
+        honest = sign_grant(
+            builder.roster,
+            admin_key,
+            signer=builder.person("anna"),
+            person=wren,
+            role=TeamRank.MEMBER,
+            keep=(),
+            devices=devices,
+        )
+        body = replace(honest.body, former=())
+        builder.statements.append(RosterStatement.sign(builder.team, admin_key, body))
+
+    with pytest.raises(RefusedError, match="has or had a computer"):
+        require_phone_only(builder.roster, Person(id=wren, handle="wren", nick="wren"))

@@ -12,7 +12,9 @@ from gossipchat.membership.events import Status
 from gossipchat.tui.drafts import MAX_HISTORY
 from gossipchat.tui.message_rows import MAX_LINES, TRUNCATED
 from gossipchat.tui.timeline import MAX_TIMELINE_ITEMS, PAGE_SIZE
+from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
+from tests.inline_team import InlineTeam
 from tests.unit.tui.screen_driver import ScreenDriver
 from tests.unit.tui.session_driver import stored_texts
 
@@ -755,3 +757,14 @@ def test_reconnect_does_not_count_unread_messages_twice() -> None:
     ui.node.receive_message("ops", "bob", "alice: meanwhile")
     ui.reconnect()
     assert ui.status_bar == "1 #lobby 2 #ops 2! Only you"
+
+
+def test_title_of_a_direct_conversation_names_the_other_persons_host() -> None:
+    builder = TeamBuilder.of("anna", "bert")
+    builder.add_server("hub")
+    builder.host("phone", on="hub", to="bert")
+    screen = ScreenDriver(InlineTeam(builder)["anna"])
+
+    screen.type("/query bert")
+
+    assert "the server hub can read this" in screen.title_bar

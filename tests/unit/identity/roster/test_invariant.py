@@ -135,7 +135,7 @@ def test_roster_matches_the_reference_implementation_in_10000_random_histories(
 
 PLANTED_BUGS = {
     "anyone is the root": ("if statement.signer in self.team.root_keys", ""),
-    "anyone can use a grant": ("statement.signer == grant.devices[0].device", "True"),
+    "anyone can use a grant": ("statement.signer == first.device", "True"),
     "keeping adds power": ("if grant.body.rank is rank]", "]"),
     "equal ranks remove": (
         "rank > self._role_of(person)",
