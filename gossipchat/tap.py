@@ -499,9 +499,9 @@ def _check_config(config: dict[str, Any], path: Path) -> dict[str, Any]:
 
 def _server_defaults() -> dict[str, Any]:
     # The import is deferred so that --help and usage errors are fast.
-    from gossipchat.net.addresses import is_ipv6_only
+    from gossipchat.net.addresses import has_dual_stack, is_ipv6_only
 
-    listen = "[::]" if is_ipv6_only() else ALL_INTERFACES
+    listen = "[::]" if has_dual_stack() or is_ipv6_only() else ALL_INTERFACES
     return {"listen": listen, "reachable": "yes", "irc": "none"}
 
 

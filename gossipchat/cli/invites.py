@@ -128,6 +128,9 @@ def accept_invite(
     """
     session = _connect_or_start(data_dir, node_options, stop_when_idle=stop_when_idle)
     with session as (client, started_node):
+        if started_node is not None and client.hello.person is not None:
+            # Without a user, the node would stop while a question is being answered.
+            client.request(schema.LoginRequest())
         preview = _follow(client, replace(request, preview=True))
         _tell(preview.text)
         if not assume_yes and sys.stdin.isatty():

@@ -63,12 +63,13 @@ def run(args: Sequence[str]) -> int:
 
 
 def _node_options(args: Sequence[str]) -> list[str] | None:
-    """Return the node's options if a command line runs one in the foreground."""
+    """Return the node's options if a command line does nothing but run one."""
     match args:
         case ["node", *options]:
             return options
         case ["server", "run", *options] if "--help" not in options:
-            return ["--server", *options]
+            # On a terminal, the full command may have to ask a question first.
+            return None if sys.stdin.isatty() else ["--server", *options]
     return None
 
 

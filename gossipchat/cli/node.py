@@ -1,6 +1,7 @@
 """``gossipchat node``, which is equivalent to ``twistd -n --pidfile= gossipchat``."""
 
 from collections.abc import Sequence
+from typing import Any
 
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.system.platforms import IS_WINDOWS
@@ -18,13 +19,27 @@ def run_node(args: Sequence[str]) -> None:
         RefusedError: The options are valid, but a configuration file is not.
         SystemExit: The node could not start, and has reported why.
     """
-    # Every command imports this module, but only this one needs Twisted.
+    # Every command imports this module, but only those that run a node need Twisted.
+    from twisted.scripts.twistd import runApp
+
+    runApp(_parse_options(args))
+
+
+def authority_awaiting_consent(args: Sequence[str]) -> str | None:
+    """
+    Return a server's ACME directory, if its terms are neither accepted nor declined.
+
+    Invalid options raise the same errors as in ``run_node``.
+    """
+    settings = _parse_options(args).subOptions.settings
+    is_undecided = settings.wants_certificate and not settings.accept_terms
+    return settings.acme_directory if is_undecided else None
+
+
+def _parse_options(args: Sequence[str]) -> Any:
     from twisted.application.service import ServiceMaker
     from twisted.python import usage
-    from twisted.scripts.twistd import (  # type: ignore[attr-defined]
-        ServerOptions,
-        runApp,
-    )
+    from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 
     plugin = ServiceMaker(
         "gossipchat", "gossipchat.tap", "Run a gossipchat node.", "gossipchat"
@@ -50,4 +65,4 @@ def run_node(args: Sequence[str]) -> None:
         if isinstance(exc, RefusedError):
             raise RefusedError(str(exc)) from None
         raise UsageError(f"{exc}; see `gossipchat node --help`") from None
-    runApp(options)
+    return options

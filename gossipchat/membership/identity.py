@@ -36,6 +36,12 @@ ROUTE_TAG = "gc-route"
 RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG, ROUTE_TAG)
 """The tags that gossipchat sets itself and that users cannot change."""
 
+STORE_TAG = "gc-store"
+"""The tag that a server has, with the value ``failing``, while it stores nothing."""
+
+IPV6_TAG = "gc-ipv6"
+"""The tag in which a server that advertises IPv4 gives its IPv6 address and port."""
+
 MAX_NAME_BYTES = 128
 VERSION_PREFIX = "1."
 DOMAIN = b"gossipchat identity 1\0"

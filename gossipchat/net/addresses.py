@@ -235,6 +235,14 @@ def is_ipv6_only() -> bool:
     return {ip.version for ip in ips if not ip.is_link_local} == {6}
 
 
+def has_dual_stack() -> bool:
+    """Return whether IPv6 is on, and a socket on ``::`` accepts IPv4 by default."""
+    with suppress(OSError), udp_socket(ANY_ADDRESS.host) as probe:
+        refuses_ipv4 = probe.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
+        return not refuses_ipv4 and is_local_address("::1")
+    return False
+
+
 def _running_interfaces() -> Iterator[NetworkInterface]:
     """
     Yield every address that is ready for use on a running interface.
@@ -359,7 +367,13 @@ def resolve_local_addresses(
         UsageError: Other members could never connect to the address.
     """
     bound = resolve_blocking(*listen)[0]
-    requested = None if advertise is None else resolve_blocking(*advertise)[0]
+    requested = None
+    if advertise is not None:
+        candidates = resolve_blocking(*advertise)
+        # If a name has both IP versions, more members can reach the IPv4 address.
+        if ":" not in bound.host or bound.host == ANY_ADDRESS.host:
+            candidates = tuple(sorted(candidates, key=lambda each: ":" in each.host))
+        requested = candidates[0]
     if not is_local_address(bound.host):
         raise not_local_error(bound.host)
     # Fail early if there is no address to advertise.

@@ -64,6 +64,7 @@ node's clock can be wrong in either direction."""
 
 _NAT64 = IPv6Network("64:ff9b::/96")
 _GONE = (404, 410)
+_TRY_LATER = (408, 429)
 _PEM_CERTIFICATE = re.compile(rb"(?s)-+BEGIN CERTIFICATE-+.+?-+END CERTIFICATE-+")
 
 
@@ -71,7 +72,11 @@ class PushError(RefusedError):
     """The push service has not accepted a message. A later attempt may succeed."""
 
 
-class SubscriptionGoneError(PushError):
+class PushRejectedError(PushError):
+    """The push service has rejected a message, and would do so again."""
+
+
+class SubscriptionGoneError(PushRejectedError):
     """The subscription has expired, or the browser has canceled it."""
 
 
@@ -303,7 +308,9 @@ def _check_status(host: str, status: int, body: bytes) -> None:
     if not 200 <= status < 300:
         words = body[:MAX_QUOTED_BYTES].decode(errors="replace").split()
         quoted = f": {escape_invisible(' '.join(words))}" if words else ""
-        raise PushError(
+        is_temporary = status >= 500 or status in _TRY_LATER
+        error_type = PushError if is_temporary else PushRejectedError
+        raise error_type(
             f"the push service {host} answered with status {status}{quoted}"
         )
 

@@ -229,7 +229,7 @@ class PushSubscriptions:
         subscription = subscriber.subscription
         notifications = self._view(subscription.person).notifications
         recipient = notifications.add_recipient(
-            partial(self._send, subscription.session),
+            partial(self._notify, subscription.session),
             shows_private_text=subscription.shows_private_text,
             handled=handled,
             on_progress=partial(self._save_timer.schedule, SAVE_DELAY),
@@ -247,6 +247,15 @@ class PushSubscriptions:
     def _save_progress(self) -> None:
         # The status reports a failure, and the write is repeated.
         self._revocations.save(self).addErrback(lambda failure: None)
+
+    @deferred
+    async def _notify(self, session: str, notification: NotificationInfo) -> None:
+        """Send a notification, and fail only if it is worth sending again."""
+        await self._load_client()
+        from gossipchat.net.web_push import PushRejectedError
+
+        with suppress(PushRejectedError):
+            await self._send(session, notification)
 
     @deferred
     async def _send(self, session: str, notification: NotificationInfo) -> None:
@@ -281,8 +290,8 @@ class PushSubscriptions:
         if subscription.session not in self._errors:
             # The error may quote the endpoint, which is a secret.
             log.warn(
-                "cannot send notifications to session {session} through {host}, and"
-                " will keep trying; that browser's preferences show the reason",
+                "cannot send notifications to session {session} through {host};"
+                " that browser's preferences show the reason",
                 session=subscription.session,
                 host=urlsplit(subscription.endpoint).hostname,
             )

@@ -108,6 +108,7 @@ def _server_info(caller: Caller, server: Server) -> schema.ServerInfo:
         address=server.address,
         web_url=server.web_url,
         warnings=server.warnings if is_admin else (),
+        is_local=server.is_local,
     )
 
 

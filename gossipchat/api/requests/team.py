@@ -65,6 +65,8 @@ class ServerInfo(Result, frozen=True, kw_only=True):
     """The public address of its web UI, if it has one."""
     warnings: tuple[str, ...]
     """The problems that it reports. Only admins see them."""
+    is_local: bool = False
+    """Whether it advertises a private address, which other networks cannot reach."""
 
 
 class TeamInfo(Result, frozen=True, kw_only=True):

@@ -161,7 +161,11 @@ def irc(session: NodeSession, new_password: bool, label: str) -> None:
     lines = list(map(escape_controls, settings.text.split("\n")))
     if not settings.password:
         lines += ["", "To create a password, run `gossipchat irc --new-password`."]
-    session.print_result(settings, "\n".join(lines))
+    if session.as_json:
+        session.print_result(settings, None)
+    else:
+        # The commands must not be wrapped, because they are pasted into a client.
+        click.echo("\n".join(lines))
 
 
 def _is_interactive(session: NodeSession) -> bool:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+
 import click
 
 from gossipchat.api import schema
@@ -14,11 +16,18 @@ from gossipchat.cli.parameters import clean_text, past_time
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_table
 
+CERTIFICATE_OFFER = """\
+Phones need a certificate, which this server can get and renew by itself if its TCP
+ports 80 and 443 are open. It remembers your answer. To change that later, start it with
+--accept-terms or --no-certificate."""
+
+LETS_ENCRYPT_TERMS = "Let's Encrypt (https://letsencrypt.org/repository/)"
+
 
 @command(
     SERVER,
     "run",
-    example="gossipchat server run --domain chat.example.com --accept-terms",
+    example="gossipchat server run --domain chat.example.com",
     cls=NodeOptionsCommand,
 )
 @node_options_argument
@@ -31,7 +40,8 @@ def run_server(node_options: tuple[str, ...]) -> None:
     direct messages or private rooms. Open port 7946 for TCP and UDP in its firewall.
 
     For phones, the server gets a certificate from Let's Encrypt and renews it, if you
-    pass --accept-terms and open TCP ports 80 and 443.
+    open TCP ports 80 and 443 and agree to its terms. The command asks about those on a
+    terminal. Elsewhere, pass --accept-terms.
 
     Until it has joined a team, the server prints a code that works once. An admin
     pastes it into `gossipchat server add`, or into "Add a server" in the web UI.
@@ -41,7 +51,10 @@ def run_server(node_options: tuple[str, ...]) -> None:
     """
     from gossipchat.cli.node import run_node
 
-    run_node(["--server", *node_options])
+    options = ["--server", *node_options]
+    if sys.stdin.isatty():
+        options += _ask_about_certificate(options)
+    run_node(options)
 
 
 @command(SERVER, "add", example="gossipchat server add")
@@ -51,8 +64,9 @@ def add_server(session: NodeSession) -> None:
     Add a server with the code that it printed.
 
     The code is read from standard input. This node connects to the server, so it can be
-    behind NAT. From then on, new invite codes work from anywhere. Only the owner and
-    admins can add a server, and only on their primary device.
+    behind NAT. If the server has a public address, new invite codes then work from
+    anywhere. Only the owner and admins can add a server, and only on their primary
+    device.
     """
     request = schema.AddServerRequest(code=read_code("Server code"))
     server = session.client.request(request)
@@ -61,6 +75,12 @@ def add_server(session: NodeSession) -> None:
         text = (
             f"Added the server {server.name}, but it has not come online. Check its"
             " log, and then run `gossipchat join` with its address."
+        )
+    elif server.is_local:
+        text = (
+            f"Added the server {server.name}. Its address is private, so invite codes"
+            " work only on its network. If it also has a public address, restart it"
+            " with --advertise and that address."
         )
     session.print_result(server, escape_controls(text))
 
@@ -97,6 +117,21 @@ def remove_server(
     """
     request = schema.RemoveRequest(user=name, server=True, since=since)
     confirm_and_remove(session, request, f"the server {name}", yes=yes)
+
+
+def _ask_about_certificate(options: list[str]) -> list[str]:
+    """Ask about the authority's terms if necessary, and return further options."""
+    from gossipchat.cli.node import authority_awaiting_consent
+
+    authority = authority_awaiting_consent(options)
+    if authority is None:
+        return []
+    if ".api.letsencrypt.org/" in authority:
+        authority = LETS_ENCRYPT_TERMS
+    click.echo(CERTIFICATE_OFFER, err=True)
+    question = f"Do you agree to the terms of {authority}?"
+    has_agreed = click.confirm(question, default=None, err=True)
+    return ["--accept-terms" if has_agreed else "--no-certificate"]
 
 
 def _servers_table(servers: list[schema.ServerInfo]) -> list[str]:

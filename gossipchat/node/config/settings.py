@@ -370,9 +370,10 @@ class NodeSettings:
             " server run` does. A server remembers its command-line options.",
             details="It does not remember `--data`, `--rpc-addr`, secrets and options"
             " that can be repeated. To forget the others, delete `options.json` in the"
-            " data directory. The defaults change to `--listen 0.0.0.0:7946 --reachable"
-            " yes --irc none`, and the web UI is served on port 443, or on a free port"
-            " if that one cannot be used.",
+            " data directory. The defaults change to `--listen [::]:7946 --reachable"
+            " yes --irc none` (`0.0.0.0` if one socket cannot serve both IP versions),"
+            " and the web UI is served on port 443, or on a free port if that one"
+            " cannot be used.",
         ).as_metadata(),
     )
     domain: str | None = field(
@@ -393,7 +394,8 @@ class NodeSettings:
             "accept-terms",
             OptionGroup.SERVER,
             help="Agree to the certificate authority's terms of service. Without this,"
-            " the server requests no certificate.",
+            " `gossipchat server run` asks on a terminal, and otherwise requests no"
+            " certificate.",
         ).as_metadata(),
     )
     acme_directory: str = field(
@@ -740,9 +742,13 @@ def is_valid_unicode(text: str) -> bool:
 def is_loopback(host: str) -> bool:
     """Return whether a host is ``localhost`` or a loopback IP address."""
     try:
-        return ipaddress.ip_address(host).is_loopback
+        address = ipaddress.ip_address(host)
     except ValueError:
         return host == "localhost"
+    # A socket that accepts both IP versions reports an IPv4 peer as ::ffff:127.0.0.1.
+    if isinstance(address, ipaddress.IPv6Address) and address.ipv4_mapped:
+        return address.ipv4_mapped.is_loopback
+    return address.is_loopback
 
 
 def _check_option(option: NodeOption, value: Any) -> None:

@@ -49,13 +49,19 @@ class ChatService(MemberService):
                 seeds.keep_trying_any, node.servers.addresses_to_try
             )
             if member.key in member.team.roster.servers:
-                member.resources.add_job(node.servers.keep_announcing, self._public_url)
+                member.resources.add_job(
+                    node.servers.keep_announcing, self._public_url, self._can_store
+                )
         elif member.settings.server:
             self._new_server = NewServer(member, self._restart)
 
     def _public_url(self) -> str | None:
         access = self.node.web_access
         return self.node.web_url if access is not None and access.is_open else None
+
+    def _can_store(self) -> bool:
+        store = self._storage.store
+        return store.ok and not store.refusal
 
     def _start_services(self) -> None:
         self.node.start()

@@ -167,7 +167,7 @@ class MemberService(Service):
             plan = ListenPlan(address=Address(host, port), allow_other_port=True)
         if plan is not None:
             self._open_with_plan(plan)
-        elif is_team and host == ALL_INTERFACES and settings.advertise is None:
+        elif is_team and host in (ALL_INTERFACES, "::") and settings.advertise is None:
             # This is often a laptop, whose user expects to read and write offline.
             member.open(Address(host, port), advertise=None, allow_offline=True)
         else:

@@ -9,12 +9,14 @@ from twisted.logger import Logger
 
 from gossipchat.errors import AddressUnavailableError, UsageError
 from gossipchat.net.addresses import (
+    ANY_ADDRESS,
     choose_advertise_address,
+    is_ipv6_only,
     is_local_address,
     source_address_for,
 )
 from gossipchat.net.transport import Transport
-from gossipchat.node.config.settings import is_loopback
+from gossipchat.node.config.settings import ALL_INTERFACES, is_loopback
 from gossipchat.node.runtime.seeds import AdvertisedAddress
 from gossipchat.types import Address
 
@@ -31,6 +33,8 @@ class LocalAddress:
         allow_other_port: Whether to use a free port if the given one is taken.
         seed_ips: If the member listens on all interfaces, it prefers to advertise the
             local address that routes to one of these.
+        prefers_ipv4: Whether a member that listens on both IP versions advertises an
+            IPv6 address only if this host has no other.
 
     Attributes:
         bound: The address that the member listens on.
@@ -47,7 +51,9 @@ class LocalAddress:
         *,
         allow_other_port: bool,
         seed_ips: Sequence[str],
+        prefers_ipv4: bool,
     ) -> None:
+        self._prefers_ipv4 = prefers_ipv4
         self._seed_ips = seed_ips
         try:
             self.bound = transport.start(listen)
@@ -109,11 +115,18 @@ class LocalAddress:
             local_ip = self._route_to(seed_ip)
             if local_ip is not None and not is_loopback(local_ip):
                 return Address(local_ip, self.bound.port)
-        return choose_advertise_address(self.bound)
+        return choose_advertise_address(self._advertisable())
+
+    def _advertisable(self) -> Address:
+        """Return the bound address, narrowed to the IP version that is preferred."""
+        has_both_versions = self.bound.host == ANY_ADDRESS.host
+        if self._prefers_ipv4 and has_both_versions and not is_ipv6_only():
+            return Address(ALL_INTERFACES, self.bound.port)
+        return self.bound
 
     def _route_to(self, host: str) -> str | None:
         """Return the local IP that routes to a host, or None if none is usable."""
         # A seed's name may resolve to IPv6 as well, which an IPv4 socket cannot serve.
-        if ":" in host and ":" not in self.bound.host:
+        if ":" in host and ":" not in self._advertisable().host:
             return None
         return source_address_for(host)

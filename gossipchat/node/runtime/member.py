@@ -192,7 +192,12 @@ class RunningMember:
         stored = self._storage.open(self.transport)
         self.resources.on_close(self._storage.close)
         self._local = LocalAddress(
-            self.transport, listen, allow_other_port=allow_other_port, seed_ips=seed_ips
+            self.transport,
+            listen,
+            allow_other_port=allow_other_port,
+            seed_ips=seed_ips,
+            # Every laptop must reach a server, and many networks have only IPv4.
+            prefers_ipv4=self.settings.server,
         )
         self.resources.on_close(self.transport.stop)
         self._local.advertise(

@@ -41,11 +41,11 @@ from gossipchat.team.inviter import is_handle_taken
 from gossipchat.types import AuthorKey
 
 CONSENT = (
-    "So that your phone works while your computer is off, {host} will hold a device of"
-    " yours. Whoever runs {host} can then read, write and delete as you, including"
-    " your earlier direct messages and private rooms. The people you write to can see"
-    " that you are hosted. You can end this at any time, and {host} then keeps no key"
-    " of yours."
+    "So that your phone works while your computer is off, the server {host} will hold a"
+    " device of yours. Whoever runs it can then read, write and delete as you,"
+    " including your earlier direct messages and private rooms. The people you write to"
+    " can see that you are hosted. You can end this at any time, and the server then"
+    " keeps no key of yours."
 )
 
 

@@ -8,6 +8,7 @@ told why it no longer works.
 
 import os
 from collections.abc import Callable, Set
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
@@ -23,12 +24,14 @@ from gossipchat.errors import (
     NoTeamError,
     RefusedError,
     StoreError,
+    UsageError,
 )
 from gossipchat.identity.hosted import HostedKeys
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.identity.roster.statements import DeviceProof, RosterStatement
 from gossipchat.membership.events import Status
-from gossipchat.net.addresses import external_addresses
+from gossipchat.membership.identity import IPV6_TAG
+from gossipchat.net.addresses import canonical_ip, external_addresses
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.discovery import invite_keyring
 from gossipchat.node.async_utils import deferred
@@ -56,7 +59,7 @@ from gossipchat.team.join_messages import (
     JoinInquiry,
     JoinOffer,
 )
-from gossipchat.types import Address, AuthorKey
+from gossipchat.types import Address, AuthorKey, split_host_port
 from gossipchat.wire.frames import MAX_INVITE_REPLY_BYTES
 from gossipchat.wire.keyring import KeyRing
 
@@ -418,13 +421,24 @@ class InviteManager:
         # The advertised address is not enough, even on our own LAN. It may belong to a
         # VPN, or to a router that does not forward its public port for local hosts.
         local = external_addresses(member.bound)
-        candidates = [member.address, *public, *local, *others]
+        candidates = [member.address, *public, *local, *self._ipv6_servers(), *others]
         usable = [
             address
             for address in dict.fromkeys(candidates)
             if allows_loopback or not address.is_loopback
         ]
         return tuple(usable[:MAX_CODE_ADDRESSES])
+
+    def _ipv6_servers(self) -> list[Address]:
+        """Return where a host that has only IPv6 can reach the servers."""
+        addresses = []
+        for other in filter(self._member.is_server, self._member.members()):
+            if other.status is Status.ALIVE and IPV6_TAG in other.tags:
+                with suppress(UsageError):
+                    host, port = split_host_port(other.tags[IPV6_TAG])
+                    if ip := canonical_ip(host):
+                        addresses.append(Address(ip, port))
+        return addresses
 
     def _add(self, invite: IssuedInvite) -> None:
         """Add or replace an invite in memory, and forget the oldest closed ones."""

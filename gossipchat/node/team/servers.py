@@ -3,6 +3,8 @@ A team's servers, as every node sees them.
 
 The roster says which servers there are. Each server announces its addresses and its
 warnings in a *profile*, which is signed, replicated and stored like a person's name.
+A server that cannot write cannot publish a profile either, so it reports that problem
+in a tag, which is gossiped from memory.
 """
 
 from collections import Counter
@@ -20,6 +22,13 @@ from gossipchat.identity.statements import (
     MAX_SERVER_WARNINGS,
     ServerProfile,
 )
+from gossipchat.membership.events import Member
+from gossipchat.membership.identity import IPV6_TAG, STORE_TAG
+from gossipchat.net.addresses import (
+    ANY_ADDRESS,
+    DOCUMENTATION_ADDRESSES,
+    source_address_for,
+)
 from gossipchat.node.config.options import HostPort, parse_web_url
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.runtime.member import RunningMember
@@ -30,6 +39,11 @@ ANNOUNCE_INTERVAL = 2.0
 
 SUFFIX_DIGITS = 6
 """Number of ID digits that tell two servers with the same name apart."""
+
+STORE_WARNING = (
+    "it cannot store messages, probably because its disk is full; run `gossipchat"
+    " status` on it"
+)
 
 
 class Server(NamedTuple):
@@ -45,6 +59,8 @@ class Server(NamedTuple):
     web_url: str | None
     """The public address of its web UI, if it has one."""
     warnings: tuple[str, ...]
+    is_local: bool
+    """Whether it advertises a private address, which other networks cannot reach."""
 
 
 class Servers:
@@ -75,6 +91,10 @@ class Servers:
         for key, id in team.roster.servers.items():
             profile = profiles.get(id, ServerProfile())
             name = names[id]
+            member = self._member_with_key(key) if key in live else None
+            warnings = list(map(escape_invisible, profile.warnings))
+            if member is not None and STORE_TAG in member.tags:
+                warnings.insert(0, STORE_WARNING)
             server = Server(
                 id=id,
                 key=key,
@@ -82,7 +102,8 @@ class Servers:
                 is_online=key in live,
                 address=escape_invisible(profile.address),
                 web_url=_valid_url(profile.web_url),
-                warnings=tuple(map(escape_invisible, profile.warnings)),
+                warnings=tuple(warnings),
+                is_local=member is not None and _is_local(member.address),
             )
             servers.append(server)
         return sorted(servers, key=lambda server: server.name)
@@ -146,8 +167,10 @@ class Servers:
                 addresses.append(split_host_port(text))
         return addresses
 
-    async def keep_announcing(self, web_url: Callable[[], str | None]) -> None:
-        """As a server, publish the profile whenever it changes, until canceled."""
+    async def keep_announcing(
+        self, web_url: Callable[[], str | None], can_store: Callable[[], bool]
+    ) -> None:
+        """As a server, keep the profile and the tags up to date, until canceled."""
         member = self._member
         while True:
             host = member.settings.domain or member.address.host
@@ -159,7 +182,30 @@ class Servers:
             )
             if not self._people.is_local_device_removed:
                 self._people.announce(profile)
+            await self._set_tag(STORE_TAG, None if can_store() else "failing")
+            await self._set_tag(IPV6_TAG, self._further_ipv6_address())
             await deferLater(member.reactor, ANNOUNCE_INTERVAL)
+
+    async def _set_tag(self, name: str, value: str | None) -> None:
+        if value != self._member.tags.get(name):
+            tags = {} if value is None else {name: value}
+            with suppress(UsageError):  # The operator's own tags have left no room.
+                await self._member.set_tags(tags, drop=[name])
+
+    def _further_ipv6_address(self) -> str | None:
+        bound = self._member.bound
+        if bound.host != ANY_ADDRESS.host or ":" in self._member.address.host:
+            return None
+        host = source_address_for(DOCUMENTATION_ADDRESSES[6])
+        return None if host is None else str(Address(host, bound.port))
+
+    def _member_with_key(self, key: AuthorKey) -> Member | None:
+        name = self._member.peer.name_of(key)
+        return None if name is None else self._member.member_named(name)
+
+
+def _is_local(address: Address) -> bool:
+    return address.is_private or address.is_loopback
 
 
 def _with_suffix(name: str, id: PersonId) -> str:

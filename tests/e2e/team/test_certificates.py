@@ -1,11 +1,14 @@
 """Tests of a server's certificate, with Pebble as the certificate authority."""
 
-import socket
+import json
 import ssl
 import stat
-from contextlib import suppress
+from contextlib import closing, suppress
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
 
 import pytest
+import websocket
 
 from testbed.lab import NodeProcess
 from testbed.lab.invites import found_team
@@ -14,6 +17,8 @@ from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.pebble import Pebble
 from testbed.lab.processes import skewed_clock_prefix
 from testbed.lab.servers import DOMAIN, add_server, start_server
+from testbed.lab.terminal import PtyProcess
+from testbed.lab.webhooks import add_webhook
 from testbed.network.namespaces import connect_in
 from testbed.network.packet_filter import nft
 
@@ -42,9 +47,22 @@ def served_certificate(lab: NamespaceLab, pebble: Pebble, name: str) -> bytes | 
         return client.getpeercert(binary_form=True)
 
 
-def gets_the_page(client: socket.socket) -> bool:
-    client.sendall(f"GET / HTTP/1.1\r\nHost: {DOMAIN}\r\n\r\n".encode())
-    return client.recv(4096).startswith(b"HTTP/1.1 200")
+def sign_in(client: ssl.SSLSocket, laptop: NodeProcess) -> websocket.WebSocket:
+    """Turn a connection to the hub into a session of the laptop's person."""
+    link = laptop.run_in_process("phone", "--yes").stdout.splitlines()[-1]
+    phone = websocket.create_connection(f"wss://{DOMAIN}/socket", socket=client)
+    phone.send(json.dumps({"link": urlsplit(link).fragment}))
+    assert "token" in json.loads(phone.recv())
+    assert json.loads(phone.recv())["nick"] == laptop.name
+    return phone
+
+
+def post_alert(client: ssl.SSLSocket, url: str, text: str) -> int:
+    assert url.startswith(f"https://{DOMAIN}/")
+    with closing(HTTPConnection(DOMAIN)) as http:
+        http.sock = client
+        http.request("POST", urlsplit(url).path, json.dumps({"text": text}))
+        return http.getresponse().status
 
 
 def wait_for_warning(node: NodeProcess, words: str) -> str:
@@ -68,11 +86,17 @@ def test_certificate_is_renewed_under_a_client_and_admins_are_warned_when_it_can
     add_server(anna, hub)
 
     with connect_securely(wired, pebble, DOMAIN) as client:
-        first = client.getpeercert(binary_form=True)
+        phone = sign_in(client, anna)
+        first = served_certificate(wired, pebble, DOMAIN)
         wired.wait_for(
             lambda: served_certificate(wired, pebble, DOMAIN) != first, "a renewal"
         )
-        assert gets_the_page(client)
+        say = {"v": 1, "id": 1, "do": "say", "room": "lobby", "text": "renewed"}
+        phone.send(json.dumps(say))
+        assert "ok" in json.loads(phone.recv())
+    url = add_webhook(anna, "#lobby", "--on=hub")
+    assert post_alert(connect_securely(wired, pebble, DOMAIN), url, "alert") == 200
+    wired.wait_for(lambda: anna.texts() == ["renewed", "alert"], "anna has both")
     assert anna.stream("servers")[0]["web_url"] == f"https://{DOMAIN}/"
 
     pebble.stop()
@@ -115,6 +139,23 @@ def test_server_without_a_domain_reports_a_closed_port_and_orders_once_when_it_o
         lambda: pebble.count_requests("POST /order-plz") == orders, "no new order", 2
     )
     assert served_certificate(wired, pebble, address) == first
+
+
+def test_server_on_a_terminal_asks_about_the_terms_once(wired: NamespaceLab) -> None:
+    pebble = Pebble(wired)
+    pebble.trust_from("hub")
+    run = (*wired.command_prefix("hub"), "gossipchat", "server", "run", "--data=hub")
+    authority = [option for option in pebble.options if option != "--accept-terms"]
+
+    with closing(PtyProcess(wired, *run, *authority)) as terminal:
+        terminal.wait_for("Do you agree to the terms")
+        terminal.type("y")
+        terminal.wait_for("got a certificate")
+        terminal.process.terminate()
+        terminal.wait_for_exit()
+
+    with closing(PtyProcess(wired, *run)) as terminal:
+        terminal.wait_for("gossipchat up")
 
 
 def test_server_explains_each_reason_why_it_cannot_get_a_certificate(

@@ -33,6 +33,7 @@ from gossipchat.wire.frames import (
     take_frame,
 )
 from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
+from testbed.lab.disks import fill, small_disk
 from testbed.lab.invites import found_team
 from testbed.lab.nat import NatLab
 from testbed.lab.remote_team import deliver, wait_for_message
@@ -218,6 +219,32 @@ def test_server_does_not_remember_options_with_which_it_cannot_start(lab: Lab) -
     assert failed.returncode == 1
     assert "--web tcp:99999" in failed.stderr
     assert not (data_dir / "options.json").exists()
+
+
+def test_admin_is_told_of_a_servers_private_address_and_of_its_full_disk(
+    lab: Lab,
+) -> None:
+    anna = found_team(lab, "anna", *lab.no_rate_limit())
+
+    def is_warned() -> bool:
+        return "hub reports: it cannot store" in str(anna.status()["warnings"])
+
+    def overflows() -> bool:
+        anna.say("x" * 4000)
+        return not hub.status()["store"]["ok"]
+
+    with small_disk(lab.home / "hub", "64m"):
+        hub = start_server(lab, "hub")
+        added = paste_server_code(anna, hub.code())
+        assert "Its address is private" in added.stdout
+        wait_for_server(anna, hub)
+        assert not is_warned()
+
+        filler = fill(hub.data_dir)
+        lab.wait_for(overflows)
+        lab.wait_for(is_warned, "anna is warned")
+        filler.unlink()
+        lab.wait_for(lambda: not is_warned(), "the warning has ended")
 
 
 def send_large_forged_approval(code: JoinCode) -> ServerResponse:

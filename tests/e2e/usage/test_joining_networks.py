@@ -4,9 +4,11 @@ import pytest
 
 from testbed.lab import NodeProcess
 from testbed.lab.invites import found_team, invite, start_alone
+from testbed.lab.lab import CONNECT_TIMEOUT
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.servers import add_server, start_server
 from testbed.network.interfaces import HOST_INTERFACE, ip
+from testbed.network.namespaces import connect_in
 from testbed.network.packet_filter import nft
 
 pytestmark = pytest.mark.processes
@@ -50,6 +52,24 @@ def test_hosts_with_only_ipv6_form_a_team_and_an_ipv4_host_is_told_why_it_cannot
     add_server(anna, start_server(wired, "hub"))
     problem = first_problem(start_alone(wired, "cleo"), anna.request("invite")["code"])
     assert problem.startswith("The code has only IPv6 addresses")
+
+
+def test_server_with_both_ip_versions_serves_hosts_that_have_only_one(
+    wired: NamespaceLab,
+) -> None:
+    on_hub = ("-n", wired.namespace_of("hub"))
+    ip(*on_hub, "address", "add", "2001:db8:5::3/64", "nodad", "dev", HOST_INTERFACE)
+    ip(*on_hub, "-6", "route", "add", "default", "dev", HOST_INTERFACE)
+    set_address(wired, "bert", "2001:db8:5::2/64", "nodad")
+    anna = found_team(wired, "anna")
+    hub = start_server(wired, "hub", "--no-certificate")
+    add_server(anna, hub)
+
+    assert hub.address == f"{wired.host_of('hub')}:7946"
+    for name, host in (("anna", wired.host_of("hub")), ("bert", "2001:db8:5::3")):
+        connect_in(wired.namespace_of(name), 443, CONNECT_TIMEOUT, host).close()
+    wired.wait_for(lambda: "gc-ipv6" in str(anna.member("hub")))
+    assert_can_chat(anna, invite(anna, "bert"))
 
 
 def test_colleague_on_the_lan_joins_while_a_vpn_has_the_default_route_of_the_inviter(

@@ -84,6 +84,22 @@ def test_bad_subscriptions_are_refused_and_failures_are_explained(
     assert phone.endpoint.rpartition("/")[2] not in anna.log.read_text()
 
 
+def test_notification_that_is_rejected_for_good_is_not_sent_again(
+    lab: Lab, service: PushService
+) -> None:
+    anna = lab.start("anna", *WEB_UI_OPTIONS, "--nick=anna", *service.trust("anna"))
+    phone = service.subscribe(anna)
+
+    service.status = 403
+    anna.request("say", room="lobby", text="@anna first", nick="one")
+    lab.wait_for(lambda: "status 403" in phone.request("push")["ok"]["error"])
+    service.status = None
+    anna.request("say", room="lobby", text="@anna second", nick="two")
+
+    (notification,) = lab.wait_for(lambda: phone.notifications)
+    assert (notification["body"], notification["count"]) == ("@anna second", 1)
+
+
 @pytest.mark.promise("sessions")
 def test_notification_survives_an_outage_and_a_crash_but_not_its_session(
     lab: Lab, service: PushService

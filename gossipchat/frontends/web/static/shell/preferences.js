@@ -91,7 +91,7 @@ function NotificationSettings() {
     <div class="stack">
       <div><${Button} icon="bell" aria-busy=${isBusy} onClick=${() => run(test)}>${isBusy ? "Sending…" : "Send a test notification"}<//></div>
       <${ErrorMessage} text=${error || pushProblem.value || failure || null} />
-      <p class="small dim" role="status">${outcome || "Use the bell in a room to choose which messages notify you."}</p>
+      <p class="small dim" role="status">${outcome || "Choose which messages notify you in the menu next to a room’s name."}</p>
     </div>
   </fieldset>`;
 }

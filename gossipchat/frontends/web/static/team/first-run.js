@@ -71,12 +71,12 @@ export function SignInPage({ refusal }) {
     ${refusal === "invalid_link" && html`<p>It is mistyped, has expired or has already been used.</p>`}
     <${CodeForm} />
     <p>
-      On the computer that runs gossipchat, run <code>gossipchat web</code> to sign in there,
-      or <code>gossipchat web --link</code> to get a link for this browser.
-    </p>
-    <p>
       On a phone, get a code under <b>People → Sign in on a phone</b> where you are signed in. If you
       have only a phone, ask whoever added you for a new link.
+    </p>
+    <p>
+      On the computer that runs gossipchat, run <code>gossipchat web</code> to sign in there,
+      or <code>gossipchat web --link</code> to get a link for this browser.
     </p>
   <//>`;
 }

@@ -14,15 +14,21 @@ import { removeServer } from "./roster-changes.js";
 
 /** @import { ServerInfo } from "../api/schema.js" */
 
+/** @param {ServerInfo} server */
+function describeReach({ online, is_local }) {
+  if (!online) return "It isn’t online yet.";
+  if (is_local) return "Its address is private, so invite codes work only on its network.";
+  return "New invite codes work from anywhere.";
+}
+
 /** @param {{onClose: () => void}} props */
 export function AddServerDialog({ onClose }) {
   const [code, setCode] = useState("");
   const { onSubmit, error, isBusy } = useAction();
 
   async function add() {
-    const { name, online } = await request("add_server", { code });
-    const outcome = online ? "New invite codes work from anywhere." : "It isn’t online yet.";
-    showToast(`Added the server ${safeName(name)}. ${outcome}`);
+    const server = await request("add_server", { code });
+    showToast(`Added the server ${safeName(server.name)}. ${describeReach(server)}`);
     onClose();
   }
 
@@ -30,7 +36,8 @@ export function AddServerDialog({ onClose }) {
     <form class="dialog-body stack" onSubmit=${onSubmit(add)}>
       <p>
         A server lets people join from anywhere, and holds messages and files while computers are
-        off. On a host with a public address, open port 7946 for TCP and UDP, and run:
+        off. On a host with a public address, open port 7946 for TCP and UDP (for phones, also TCP
+        ports 80 and 443), and run:
       </p>
       <p class="secret">gossipchat server run</p>
       <${TextField}
