@@ -6,6 +6,9 @@ from msgspec.structs import replace
 from gossipchat.memory import MemoryUsage
 from gossipchat.types import NodeName, Result
 
+FIRST_CONTACT_SECONDS = 10.0
+"""Time that a node gets to find the other members, before their absence is reported."""
+
 
 class StoreStatus(Result, frozen=True, kw_only=True):
     """The health and size of the node's database."""
@@ -134,6 +137,11 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     """Counters since the node started, such as ``batches.accepted``."""
     team: TeamStatus | None = None
     """None outside a team. Nodes that are in contact have the same fingerprints."""
+
+    @property
+    def is_starting(self) -> bool:
+        """Whether the node may not have had time to find the members that are up."""
+        return self.uptime_s < FIRST_CONTACT_SECONDS
 
     def assessed(self) -> "NodeStatus":
         """Return a copy with ``healthy``, ``refusals`` and ``links`` worked out."""

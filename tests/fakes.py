@@ -245,7 +245,7 @@ class FakeMember(InlineMember):
             store=StoreStatus(bytes=4096),
             memory={usage.name: MemoryStatus.of(usage) for usage in memory},
             warnings=self._node.warnings,
-            uptime_s=1.5,
+            uptime_s=self._node.uptime_s,
             is_leaving=self.is_leaving,
         )
         return succeed(status.assessed())
@@ -318,6 +318,7 @@ class FakeNode(InlineNode):
             person=team.person(name) if team else None,
         )
         self.wall_ms = 1_700_000_000_000
+        self.uptime_s = 1.5
         self._cluster: dict[str, FakeNode] = {name: self}
         """This node and those that ``remote`` has connected to it. They share this."""
         self._published: list[Batch] = []

@@ -272,6 +272,7 @@ class ChatNode:
             wall_ms=wall_ms,
             local_key=member.key,
             node_of=self.people.node_of,
+            hosted_devices=self.people.hosted_devices,
             last_n=stored.last_n,
         )
         member.watch_members(self.partitions.handle_member)

@@ -70,10 +70,10 @@ class NetworkSummary:
         is_team: bool,
     ) -> None:
         # Accounts, bots and guests list the device of the person who hosts them.
+        self._owners = [each for each in people if each.kind is schema.PersonKind.OWNER]
         roster = {
             device.id: Device(name=device.name or device.id, owner=person, member=None)
-            for person in people
-            if person.kind is schema.PersonKind.OWNER
+            for person in self._owners
             for device in person.devices
             if device.host is None
         }
@@ -92,7 +92,10 @@ class NetworkSummary:
             devices[key] = Device(name=member.name, owner=owner, member=member)
         self.devices = [each for key, each in devices.items() if key not in server_ids]
         self.servers = [each for key, each in devices.items() if key in server_ids]
-        self.partitioned = _find_partitioned(self.members)
+        self._connected = {key for key, each in devices.items() if each.is_connected}
+        self.partitioned = _find_partitioned(
+            each.member for each in devices.values() if each.member is not None
+        )
 
     @property
     def members(self) -> list[schema.MemberInfo]:
@@ -134,9 +137,10 @@ class NetworkSummary:
             return None
         lost = {member.name for member in self.partitioned}
         connected = {
-            device.owner.id
-            for device in self.devices
-            if device.owner is not None and device.is_connected
+            person.id
+            for person in self._owners
+            for device in person.devices
+            if (device.host or device.id) in self._connected
         }
         # Name the device if its owner can still be reached on another one.
         names = {
@@ -144,6 +148,15 @@ class NetworkSummary:
             for name, owner, _ in self.devices
             if name in lost
         }
+        # This adds the people who are hosted on a lost server or computer.
+        names.update(
+            person.nick
+            for person in self._owners
+            if self.is_partitioned(person) and person.id not in connected
+        )
+        names.update(
+            f"the server {name}" for name, _, _ in self.servers if name in lost
+        )
         time = format_time(self.partitioned[0].since)
         return (
             f"Lost contact with {list_names(sorted(names))} at {time}. They'll catch up"

@@ -121,13 +121,15 @@ def _this_node(caller: Caller) -> _Host:
 
 
 async def _ask_all(caller: Caller) -> tuple[dict[_Host, WebhookList], list[str]]:
-    """Return each host's webhooks, and a warning for each host that did not answer."""
+    """Return each host's webhooks, and warnings about the hosts that are missing."""
     hosts = [_this_node(caller)]
-    if caller.person.role in (Role.OWNER, Role.ADMIN):
-        servers = caller.node.servers.all()
-        hosts += [_Host(each.key, each.name, each.web_url) for each in servers]
-    lists = {}
+    servers = [each for each in caller.node.servers.all() if each.key != hosts[0].key]
     warnings = []
+    if caller.person.role in (Role.OWNER, Role.ADMIN):
+        hosts += [_Host(each.key, each.name, each.web_url) for each in servers]
+    elif servers:
+        warnings.append("Only admins can list or remove the webhooks on a server.")
+    lists = {}
     for host in hosts:
         try:
             lists[host] = await caller.node.host_requests.ask(host.key, ListWebhooks())

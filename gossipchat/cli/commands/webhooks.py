@@ -72,7 +72,7 @@ def list_webhooks(session: NodeSession) -> None:
         for webhook in listing.webhooks:
             print_json(webhook)
         return
-    for line in _table(listing.webhooks):
+    for line in _table(listing):
         print_wrapped(line)
 
 
@@ -85,9 +85,11 @@ def remove_webhook(session: NodeSession, webhook: str) -> None:
     session.print_result(result, "Removed.")
 
 
-def _table(webhooks: tuple[schema.WebhookInfo, ...]) -> list[str]:
-    if not webhooks:
-        return ["No webhooks."]
+def _table(listing: schema.WebhookListing) -> list[str]:
+    if not listing.webhooks:
+        # Other people's computers are never asked, and a warning means a server wasn't.
+        where = "this node" if listing.warnings else "this node or on a server"
+        return [f"No webhooks on {where}."]
     rows = [
         (
             each.id,
@@ -97,6 +99,6 @@ def _table(webhooks: tuple[schema.WebhookInfo, ...]) -> list[str]:
             f"{format_time(each.created)} by {each.created_by}",
             each.problem or "ok",
         )
-        for each in webhooks
+        for each in listing.webhooks
     ]
     return format_table(("ID", "ROOM", "NICK", "ON", "ADDED", "STATUS"), rows)

@@ -1,6 +1,7 @@
 """The Twisted service that runs a node with chat."""
 
 from gossipchat.identity.person import PersonKind
+from gossipchat.node.async_utils import CoalescedCall
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.daemon.service import MemberService
@@ -9,6 +10,9 @@ from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.team.enrollment import OwnerServices
 from gossipchat.node.team.new_server import NewServer
 from gossipchat.node.team.services import TeamServices
+
+CODE_REPEAT_DELAY = 3.0
+"""Seconds for which log lines may follow a server's code before it is shown again."""
 
 
 class ChatService(MemberService):
@@ -67,17 +71,42 @@ class ChatService(MemberService):
         self.node.start()
         self.node.enrollment.restore_owner_name()
 
+    def _web_url_to_show(self) -> str:
+        # Nobody opens a browser on a server, so its loopback address is of no use.
+        public_url = self._public_url() if self.member.settings.server else None
+        return public_url or super()._web_url_to_show()
+
     def _show_next_step(self) -> None:
         node = self.node
         if self._new_server is not None:
-            for line in self._new_server.instructions():
-                self._process.show(line)
+            self._show_server_code(self._new_server)
         elif node.people.get(node.people.owner).kind is PersonKind.SERVER:
             return
         elif node.web_url is not None and self._process.prints_to_terminal:
             secret = node.accounts.create_sign_in_link(node.people.owner)
             link = f"{self.member.frontends['web']}#{secret}"
             self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")
+
+    def _show_server_code(self, server: NewServer) -> None:
+        """Print the code. On a terminal, repeat it whenever log lines have followed."""
+        member = self.member
+
+        def show() -> None:
+            if member.is_leaving or server.has_joined:
+                return
+            self._process.show_on_terminal("")
+            for line in server.instructions():
+                self._process.show(line)
+            self._process.show_on_terminal("")
+
+        show()
+        if self._process.prints_to_terminal and not self._process.is_daemon:
+            repeat = CoalescedCall(member.reactor, show)
+            unsubscribe = member.log.watch(
+                member.log.level,
+                lambda _: repeat.schedule(CODE_REPEAT_DELAY),
+            )
+            member.resources.on_close(unsubscribe, repeat.cancel)
 
     async def _finish_writing(self) -> None:
         self.node.revocations.try_to_flush()

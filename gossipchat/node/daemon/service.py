@@ -348,7 +348,7 @@ class MemberService(Service):
         self._start_services()
         endpoints = (
             f"api={member.settings.socket} irc={member.frontends['irc']}"
-            f" web={member.frontends['web']}"
+            f" web={self._web_url_to_show()}"
         )
         self._process.ready(f"{member.name} {member.address}", endpoints)
         self._show_next_step()
@@ -357,6 +357,9 @@ class MemberService(Service):
 
     def _start_services(self) -> None:
         self.member.start()
+
+    def _web_url_to_show(self) -> str:
+        return self.member.frontends["web"]
 
     def _show_next_step(self) -> None:
         """Print a link to the web UI or a new server's code, if the node has one."""

@@ -13,7 +13,7 @@ separately, so a partition that goes unnoticed here loses nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
 from msgspec import Struct
@@ -93,6 +93,8 @@ class PartitionLog:
         path: The file.
         wall_ms: The node's wall clock.
         local_key: This device's key.
+        node_of: Returns the node that runs a device.
+        hosted_devices: Returns each hosted device with all devices of its person.
         last_n: The highest arrival number in the database. A partition beyond it
             belongs to a database that has since been replaced.
 
@@ -109,6 +111,7 @@ class PartitionLog:
         wall_ms: Callable[[], int],
         local_key: AuthorKey,
         node_of: Callable[[AuthorKey], AuthorKey],
+        hosted_devices: Callable[[], Mapping[AuthorKey, Iterable[AuthorKey]]],
         last_n: int,
     ) -> None:
         saved: list[Partition] = read_json(path, list[Partition]) or []
@@ -117,6 +120,7 @@ class PartitionLog:
         self.wall_ms = wall_ms
         self._local_key = local_key
         self._node_of = node_of
+        self._hosted_devices = hosted_devices
         self._file = DelayedFile(reactor, path, lambda: self.recent)
         self._heartbeat = CoalescedCall(reactor, self.start)
         self._heartbeat_ms: int | None = None
@@ -168,7 +172,7 @@ class PartitionLog:
             partition = self._add_devices(partition, absence, message.n, now_ms)
         side = partition.other_side
         until_ms = max(side.until_ms, absence.back_ms or now_ms)
-        # A hosted device is not a member, so only its messages show that it was absent.
+        # A hosted device counts if it was used, even if its person has one on our side.
         devices = tuple(sorted({*side.devices, device.hex()}))
         side = replace(side, devices=devices, last_n=message.n, until_ms=until_ms)
         self._grown_ms = now_ms
@@ -235,14 +239,29 @@ class PartitionLog:
             side = OtherSide(devices=(), first_n=n, last_n=n, until_ms=back_ms)
             id = max([now_ms, *(each.id + 1 for each in self.recent)])
             partition = Partition(id=id, since_ms=absence.lost_ms, other_side=side)
+        # Someone whose phone was cut off may have been at a computer on this side.
+        hosted = [
+            device.hex()
+            for device, all_devices in self._hosted_devices().items()
+            if self._node_of(device).hex() in lost_together
+            and not any(self._stayed(each, absence.lost_ms) for each in all_devices)
+        ]
         side = partition.other_side
         first_n = min(each.first_n or n for each in lost_together.values())
         side = replace(
             side,
-            devices=tuple(sorted({*side.devices, *lost_together})),
+            devices=tuple(sorted({*side.devices, *lost_together, *hosted})),
             first_n=min(side.first_n, first_n),
         )
         return replace(partition, other_side=side)
+
+    def _stayed(self, device: AuthorKey, since_ms: int) -> bool:
+        """Return whether a device has been reachable ever since a time."""
+        node = self._node_of(device)
+        absence = self._absences.get(node)
+        if absence is None or absence.back_ms is None:
+            return node == self._local_key
+        return absence.back_ms <= since_ms
 
     def _put(self, partition: Partition) -> None:
         by_id = {each.id: each for each in [*self.recent, partition]}

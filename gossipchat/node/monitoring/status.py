@@ -586,4 +586,5 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.reachable,
         status.relayed,
         status.relays,
+        status.is_starting,
     )

@@ -148,6 +148,17 @@ class PeopleService:
         """Return the node that runs or ran a device: its host, or the device itself."""
         return self._people.node_of(device)
 
+    def hosted_devices(self) -> dict[AuthorKey, tuple[AuthorKey, ...]]:
+        """Return the team's hosted devices, each with all devices of its person."""
+        roster = self._people.roster
+        if roster is None:
+            return {}
+        return {
+            device: self.devices_of(person)
+            for device, person in roster.devices.items()
+            if device in roster.hosts
+        }
+
     def uses_this_node(self, id: PersonId) -> bool:
         """Return whether this node is or hosts one of a person's devices."""
         return self._chat.handovers.local_key in map(self.node_of, self.devices_of(id))

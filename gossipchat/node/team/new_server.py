@@ -57,6 +57,9 @@ class NewServer:
     Args:
         member: The open member, which is not in a team.
         restart: Restarts the node.
+
+    Attributes:
+        has_joined: Whether the code has been used.
     """
 
     def __init__(self, member: RunningMember, restart: Restart) -> None:
@@ -66,7 +69,7 @@ class NewServer:
         self._secret = os.urandom(SECRET_BYTES)
         self._encryption_key = read_encryption_key(member.settings.data)
         self._limiter = RequestLimiter(STRANGER_RATE, MEMBER_RATE)
-        self._has_joined = False
+        self.has_joined = False
         self._net.on_invite_query = self._handle_query
         self._net.max_invite_query_bytes = MAX_FRAME_BYTES
 
@@ -100,7 +103,7 @@ class NewServer:
             message = request.decrypt_as_server(self._secret, self._member.key)
         except DecodeError:
             return JoinDenial(reason=DenialReason.UNKNOWN)
-        if self._has_joined:
+        if self.has_joined:
             return JoinDenial(reason=DenialReason.USED)
         if message.offer.person is not None:
             return JoinDenial(reason=DenialReason.INVALID)
@@ -123,7 +126,7 @@ class NewServer:
             )
         except DecodeError:
             return JoinDenial(reason=DenialReason.INVALID)
-        if self._has_joined:  # Another team was faster during the verification.
+        if self.has_joined:  # Another team was faster during the verification.
             return JoinDenial(reason=DenialReason.USED)
         try:
             # The server starts over with an empty database. It keeps its key, so it can
@@ -135,7 +138,7 @@ class NewServer:
         except StoreError as exc:
             log.error("cannot join the team: {error}", error=str(exc))
             return JoinDenial(reason=DenialReason.UNAVAILABLE)
-        self._has_joined = True
+        self.has_joined = True
         log.info("joined the team {name!r}; restarting", name=message.offer.team_name)
         self._restart(is_alone=False)
         return ServerJoined()

@@ -150,7 +150,12 @@ def test_server_on_a_terminal_asks_about_the_terms_once(wired: NamespaceLab) -> 
     with closing(PtyProcess(wired, *run, *authority)) as terminal:
         terminal.wait_for("Do you agree to the terms")
         terminal.type("y")
+        terminal.wait_for(f"web=https://{wired.host_of('hub')}/")
         terminal.wait_for("got a certificate")
+        wired.wait_for(
+            lambda: "gossipchat:" in terminal.text.partition("got a certificate")[2],
+            "the code is repeated below the log",
+        )
         terminal.process.terminate()
         terminal.wait_for_exit()
 

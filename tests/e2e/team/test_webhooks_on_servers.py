@@ -22,6 +22,9 @@ def test_webhooks_on_a_server_outlast_the_laptop_but_not_their_removal(
 
     refused = bert.run_in_process("webhook", "add", "#ops", "--nick=x", "--on=hub")
     assert refused.returncode != 0 and "admins" in refused.stderr
+    listing = bert.run_in_process("webhook", "list")
+    assert listing.stdout == "No webhooks on this node.\n"
+    assert "Only admins can list" in listing.stderr
     anna.request("role", user="bert", role="admin")
     anna.request("create_room", room="board", private=True)
     private = add_webhook(anna, "&board", "--on=hub")

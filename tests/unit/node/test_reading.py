@@ -5,6 +5,8 @@ from collections.abc import Iterator
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
+from gossipchat.chat.model.alerts import Alert
+from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.errors import RefusedError
 from gossipchat.node.messaging.partition_notices import MIN_SHOWN_MS, PartitionNotice
@@ -218,6 +220,34 @@ def test_partition_gives_one_notice_with_exactly_what_the_other_side_wrote(
     result_of(laptop.owner.partitions.dismiss(notice.id))
     assert notices(laptop) == []
     assert "the call has moved" in unread(laptop)
+
+
+def test_notice_has_a_lost_servers_alerts_and_names_those_who_have_only_it(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    team.team.add_server("hub")
+    team.team.host("wren", on="hub")
+    for name in ("anna", "bert", "cara"):
+        team.team.host(f"{name}-phone", on="hub", to=name)
+    team.spread_roster()
+    hub = Device(team.team, "hub")
+    team.all.append(hub)
+    laptop.set_reachable(hub, is_reachable=True)
+    laptop.set_reachable(team.all[2], is_reachable=False)  # Cara goes home.
+    laptop.settle(60)
+
+    laptop.set_reachable(hub, is_reachable=False)
+    bot = hub.view(hub.people.bot("alerts").id)
+    result_of(bot.send(LOBBY, Notice(text="disk full", alert=Alert())))
+    laptop.settle(180)
+    laptop.set_reachable(hub, is_reachable=True)
+    laptop.pull(hub)
+
+    (notice,) = notices(laptop)
+    assert notice.text == "alerts, cara and wren were unreachable for 3 minutes."
+    page = result_of(laptop.owner.partitions.messages(notice.id, LOBBY, None, 50))
+    assert [message.text for message in page] == ["disk full"]
 
 
 def test_notice_stays_until_its_messages_have_been_read_on_any_device(

@@ -1,9 +1,14 @@
 """Tests for how the terminal reports the state of the network and the team."""
 
+from types import SimpleNamespace
+from typing import Any, cast
+
 from msgspec.structs import replace
 
 from gossipchat.membership.events import Status
-from gossipchat.status import StatusWarning
+from gossipchat.node.team.servers import Server
+from gossipchat.status import FIRST_CONTACT_SECONDS, StatusWarning
+from gossipchat.types import AuthorKey
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
@@ -108,3 +113,68 @@ def test_removal_of_a_colleague_is_not_reported_as_going_offline() -> None:
     team.announce("anna")
 
     assert chat.refresh() == ["-- bert is no longer in the team."]
+
+
+def node_with_server(team: TeamBuilder, name: str) -> FakeNode:
+    """Return a node with the server ``hub``. A fake node has no team layer."""
+    node: Any = FakeNode(name, nick=None, team=team)
+    hub = Server(
+        id=team.person("hub"),
+        key=team.device("hub"),
+        name="hub",
+        is_online=False,
+        address="",
+        web_url=None,
+        warnings=(),
+        is_local=False,
+    )
+    node.servers = SimpleNamespace(all=lambda: [hub])
+    node.member.is_server = lambda member: member.key == hub.key
+    node.team_admin = SimpleNamespace(
+        roster=team.roster,
+        stored_recovery_key=lambda: None,
+        void_changes=list,
+        leaving=list,
+        watch=lambda watcher: lambda: None,
+    )
+    return cast(FakeNode, node)
+
+
+def report_members(node: FakeNode, status: Status, **keys: AuthorKey) -> None:
+    for name, key in keys.items():
+        node.update_member(replace(node.make_member(name, status), key=key))
+
+
+def test_server_is_not_reported_offline_until_the_node_has_had_time_to_find_it() -> (
+    None
+):
+    team = TeamBuilder.of("anna", "bert")
+    team.add_server("hub")
+    node = node_with_server(team, "bert")
+    ui = SessionDriver(node)
+    assert "No server" not in str(ui.first_output)
+
+    node.uptime_s = FIRST_CONTACT_SECONDS
+    report_members(node, Status.ALIVE, anna=team.device("anna"))
+    assert "No server is online (hub)" in str(ui.refresh())
+
+    # The session has no members until the node has listed them again.
+    report_members(node, Status.ALIVE, hub=team.device("hub"))
+    ui.refresh()
+    ui.disconnect()
+    ui.reconnect()
+    assert "No server" not in str(ui.session.take_output() + ui.refresh())
+
+
+def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> None:
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    team.add_server("hub")
+    team.host("wren", on="hub")
+    team.host("bert-phone", on="hub", to="bert")
+    node = node_with_server(team, "anna")
+    report_members(node, Status.ALIVE, bert=team.device("bert"))
+    report_members(node, Status.DEAD, cleo=team.device("cleo"), hub=team.device("hub"))
+
+    banner = str(SessionDriver(node).session.network.describe_partition())
+
+    assert banner.startswith("Lost contact with cleo, the server hub, wren at ")

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { listDevices } from "./network/devices.js";
+import { listDevices, listUnreachableHosted } from "./network/devices.js";
 import { suggestNick } from "./team/names.js";
 
 const isoTime = (seconds) => new Date(seconds * 1000).toISOString();
@@ -55,6 +55,22 @@ test("a server is listed after the people's devices, even if it has not been see
     devices.map(({ name, isServer, state }) => `${name} ${Boolean(isServer)} ${state}`),
     ["laptop false online", "hub true online", "spare true offline"],
   );
+});
+
+test("a hosted person is unreachable with their host, unless another device is online", () => {
+  const people = [person("zoe", ["laptop"]), person("bert", ["desk"]), person("wren", [])];
+  for (const { nick, devices } of people) devices.push({ id: `${nick}'s phone`, host: "hub" });
+  const devices = listDevices({
+    members: [alive("laptop"), dead("desk", 100), dead("hub", 100)],
+    people,
+    servers: [{ name: "hub", device: "hub" }],
+    localId: "laptop",
+    isTeam: true,
+  });
+
+  const hosted = listUnreachableHosted(people, new Map(devices.map((each) => [each.key, each])));
+
+  assert.deepEqual(hosted, people.slice(1));
 });
 
 test("a team lists exactly its roster's devices, each under the person who runs it", () => {

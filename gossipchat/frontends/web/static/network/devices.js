@@ -89,6 +89,20 @@ export function listDevices({ members, people, servers = [], localId, isTeam }) 
   return [...devices.values()].sort(compareDevices);
 }
 
+/**
+ * List the people who are hosted behind a partition, and have no device on this side of it.
+ *
+ * @param {PersonInfo[]} people
+ * @param {Map<string, Device>} devices The devices by their keys.
+ */
+export function listUnreachableHosted(people, devices) {
+  return people.filter((person) => {
+    const nodes = person.devices.map(({ id, host }) => devices.get(host ?? id));
+    if (person.is_removed || nodes.some((node) => node && isConnected(node))) return false;
+    return person.devices.some(({ host }) => host && devices.get(host)?.state === "unreachable");
+  });
+}
+
 /** @param {Device} device */
 export function isConnected({ state }) {
   return state === "online" || state === "slow";

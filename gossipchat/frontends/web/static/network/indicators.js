@@ -49,7 +49,8 @@ export function PartitionBanner() {
   const current = partition.value;
   if (!current || current.since === dismissedPartition.value) return null;
   if (connectionState.value !== "open") return null;
-  const names = formatNames([...new Set(current.devices.map(describeLost))]);
+  const hosted = current.hosted.map(({ nick }) => safeName(nick));
+  const names = formatNames([...new Set([...hosted, ...current.devices.map(describeLost)])]);
   const time = formatTime(current.since);
   const dismiss = () => {
     dismissedPartition.value = current.since;

@@ -6,7 +6,7 @@ import { people } from "../state/people.js";
 import { isTeam, team } from "../state/team.js";
 import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
-import { isConnected, listDevices } from "./devices.js";
+import { isConnected, listDevices, listUnreachableHosted } from "./devices.js";
 
 /** @import { DeviceInfo, MemberInfo, PersonInfo, NodeStatus } from "../api/schema.js" */
 /** @import { Presence } from "../ui/avatar.js" */
@@ -35,12 +35,13 @@ export const devicesById = computed(
 
 export const connectedCount = computed(() => devices.value.filter(isConnected).length);
 
-/** The devices behind a partition and the time at which it began, or null. */
+/** The devices and hosted people behind a partition, and the time at which it began, or null. */
 export const partition = computed(() => {
   const lost = devices.value.filter(({ state }) => state === "unreachable");
   if (lost.length === 0) return null;
   const times = lost.map(({ member }) => Date.parse(member?.since ?? ""));
-  return { devices: lost, since: Math.min(...times) };
+  const hosted = listUnreachableHosted(people.values(), devicesById.value);
+  return { devices: lost, hosted, since: Math.min(...times) };
 });
 
 /**
