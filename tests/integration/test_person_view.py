@@ -311,6 +311,7 @@ Call = Callable[[], object]
 
 TAKE_NO_DATA_FROM_THE_NODE = {
     "name_of",
+    "shown_as",
     "can_read",
     "can_see",
     "limit_quote",

@@ -146,13 +146,21 @@ def test_line_after_a_quote_is_not_attributed_to_the_person_quoted() -> None:
             "¯\\_(ツ)_/¯",
             "def _f(self, type_):",
         ),
-        *("_fields_ = []", "a=`date`", "for f in `ls`; do", "`this' or `that'"),
+        *("_fields_ = []", "a=`date`", "`this' or `that'"),
         *("Title\n~~~~~\ntext", "$ echo `id` _a_\n- b\n> c", "1c1\n< a\n---\n> b"),
         "a.c:1: error\n  return a * b;\n         ~~^~~",
     ],
 )
 def test_text_that_only_resembles_markdown_is_unchanged(text: str) -> None:
     assert parse_markup(text, {}) is None
+
+
+def test_command_substitution_that_looks_like_inline_code_keeps_its_backticks() -> None:
+    assert parse_markup("for f in `ls`; do", {}) == (
+        Text(text="for f in `"),
+        Code(text="ls"),
+        Text(text="`; do"),
+    )
 
 
 @pytest.mark.parametrize(
