@@ -48,7 +48,7 @@ write_typed_history(
 """
 
 RC1_GENERATOR = "211644df:tests/e2e/harness/history.py"
-"""The Git object of a generator for 1.0.0rc1's formats. That version has none itself."""
+"""The Git object of a generator for the formats of 1.0.0rc1, which has none."""
 
 
 def write_history(version: System, data_dir: Path, messages: int) -> None:
