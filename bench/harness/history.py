@@ -77,7 +77,7 @@ def write_team(
     command = [version.executable("python"), "-c", WRITE_TEAM_SCRIPT]
     command += map(str, (member_dir, newcomer_dir, people, messages, per_day, end_ms))
     with TemporaryDirectory() as modules:
-        if not (version.checkout / "testbed").is_dir():
+        if version.checkout and not (version.checkout / "testbed").is_dir():
             generator = subprocess.check_output(
                 ["git", "show", RC1_GENERATOR], cwd=REPOSITORY_ROOT
             )
