@@ -679,9 +679,10 @@ class Chat:
         new_messages: list[ChatMessage] = []
         new_broadcasts: list[events.Broadcast] = []
         for index, stored in enumerate(map(self._with_current_feed, write.batches)):
-            # A removal may have been invalidated while the batch was being written.
-            self._has_due_messages |= any(each.is_withheld for each in stored.messages)
             messages = incoming.messages_of(stored, next_n, write.arrived_ms)
+            # A removal may have been invalidated while the batch was being written.
+            has_withheld_messages = len(messages) < len(stored.messages)
+            self._has_due_messages |= has_withheld_messages
             if done.erased:
                 messages = blank_erased(messages, done.erased)
             next_n += stored.batch.count

@@ -10,6 +10,8 @@ Source: Lamport, "Time, Clocks, and the Ordering of Events in a Distributed Syst
 The *displayed time* is the sender's wall time, unless that is implausible.
 """
 
+from collections.abc import Iterable
+
 from gossipchat.log.entry import MAX_ORDER_KEY
 
 COUNTER_BITS = 16
@@ -75,6 +77,13 @@ class OrderClock:
         if self.value < key <= self.ceiling:
             self.value = key
 
+    def adopt_all(self, keys: Iterable[int]) -> None:
+        """Adopt the highest of some keys that is not above the ceiling."""
+        ceiling = self.ceiling
+        for key in keys:
+            if self.value < key <= ceiling:
+                self.value = key
+
     def tick(self, above: int = 0) -> int:
         """
         Return the key for a new entry.
@@ -105,9 +114,9 @@ def displayed_time(claimed_ms: int, arrived_ms: int, *, is_new: bool = False) ->
         is_new: Whether the entry is known to have just been written. Otherwise an early
             time is plausible, because the entry may have been delayed.
     """
-    if claimed_ms != clamp_to_plausible(claimed_ms):
+    if not MIN_PLAUSIBLE_WALL_MS <= claimed_ms <= MAX_PLAUSIBLE_WALL_MS:
         return clamp_to_plausible(arrived_ms)
-    if arrived_ms != clamp_to_plausible(arrived_ms):
+    if not MIN_PLAUSIBLE_WALL_MS <= arrived_ms <= MAX_PLAUSIBLE_WALL_MS:
         return claimed_ms  # It is our own clock that is wrong.
     is_ahead = claimed_ms > arrived_ms + MAX_TIME_ERROR_MS
     is_behind = is_new and claimed_ms < arrived_ms - MAX_TIME_ERROR_MS

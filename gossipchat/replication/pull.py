@@ -75,7 +75,8 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
         fresh = neighbor.haves.pop(feed_id)
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
         for waiting in (neighbor.unannounced, neighbor.deferred):
-            ranges = ranges.minus(waiting.get(feed_id, NO_RANGES))
+            if feed_id in waiting:
+                ranges = ranges.minus(waiting[feed_id])
         has_floor = inventory[feed_id].floor and not inventory.is_restricted(
             feed_id.author
         )

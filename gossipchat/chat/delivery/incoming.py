@@ -25,7 +25,7 @@ from gossipchat.chat.core.shared_items import (
     read_room_keys,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import MarkedUp, alert_of, attachment_of
+from gossipchat.chat.model.bodies import MarkedUp, Notice, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
@@ -308,13 +308,13 @@ def receive_batch(
 
     Any keys of private rooms in the batch are added to ``rooms``.
     """
-    for entry in batch.entries():
-        state.clock.adopt(entry.order_key)
+    order_keys = [entry.order_key for entry in batch.entries()]
+    state.clock.adopt_all(order_keys)
     return IncomingBatch(
         batch=batch,
         is_live=is_live,
         records=rooms.receive(records_in(batch)),
-        first_order_key=batch.entries()[0].order_key,
+        first_order_key=order_keys[0],
     )
 
 
@@ -364,10 +364,12 @@ def _markup_microseconds(message: ChatMessage) -> int:
     body = message.body
     if not isinstance(body, MarkedUp):
         return 0
-    cost = 0 if attachment_of(body) is None else ATTACHMENT_MICROSECONDS
-    if alert := alert_of(body):
-        cost += MARK_MICROSECONDS * len(alert.marks)
-        cost += alert.value_bytes // PLAIN_CHARACTERS_PER_MICROSECOND
+    cost = 0
+    if isinstance(body, Say) and body.attachment is not None:
+        cost += ATTACHMENT_MICROSECONDS
+    elif isinstance(body, Notice) and body.alert is not None:
+        cost += MARK_MICROSECONDS * len(body.alert.marks)
+        cost += body.alert.value_bytes // PLAIN_CHARACTERS_PER_MICROSECOND
     if not may_have_markup(body.text, body.mentions):
         return cost + len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
     return (
