@@ -44,8 +44,12 @@ MAX_READING_WAIT = 300.0
 """Maximum seconds to wait for the person to stop reading elsewhere. A window that was
 left open in a busy room never stops."""
 
+STORM_SIZE = 10
+"""Number of messages that make a bot's series a storm, whose rest is silent. Each of a
+few alerts may be about a different fault."""
+
 STORM_GAP = 60.0
-"""Seconds of silence that end a bot's storm of messages."""
+"""Seconds of silence that end a bot's series of messages."""
 
 MAX_STORM_DURATION = 900.0
 """Seconds after which a storm that is still going on causes another notification."""
@@ -161,16 +165,26 @@ _BotInConversation = tuple[PersonId, Conversation]
 
 
 @dataclass(kw_only=True)
-class _Storm:
-    """The messages with which a bot follows up one that has caused a notification."""
+class _Series:
+    """A bot's messages in a conversation, from one that has caused a notification."""
 
     notified_at: float
     last_message_at: float
-    last_n: int
+    size: int = 0
+    """The number of messages. Counting stops once they are a storm."""
+    silent_until: int = 0
+    """The arrival number of the storm's last message."""
+
+    @property
+    def is_storm(self) -> bool:
+        return self.size >= STORM_SIZE
+
+    def has_ended(self, now: float) -> bool:
+        return now - self.last_message_at >= STORM_GAP
 
     def is_over(self, now: float) -> bool:
-        is_quiet = now - self.last_message_at >= STORM_GAP
-        return is_quiet or now - self.notified_at >= MAX_STORM_DURATION
+        """Return whether the next message needs a notification, even in a storm."""
+        return self.has_ended(now) or now - self.notified_at >= MAX_STORM_DURATION
 
 
 class Notifier:
@@ -203,8 +217,8 @@ class Notifier:
         self._waiting_since = 0.0
         self._read_at = -inf
         self._retry_delay = MIN_RETRY_DELAY
-        self._storms: dict[_BotInConversation, _Storm] = {}
-        self._bots_in_delivery: list[_BotInConversation] = []
+        self._series: dict[_BotInConversation, _Series] = {}
+        self._bots_in_delivery: Counter[_BotInConversation] = Counter()
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """Handle an event at a monotonic time in seconds."""
@@ -222,10 +236,8 @@ class Notifier:
             case UnreadFound():
                 return self._handle_unread(event, now)
             case Delivered():
-                for bot in self._bots_in_delivery:
-                    self._storms[bot] = _Storm(
-                        notified_at=now, last_message_at=now, last_n=self._newest
-                    )
+                for bot, count in self._bots_in_delivery.items():
+                    self._record_notification(bot, count, now)
                 return self._finish(now)
             case Failed():
                 delay = self._retry_delay
@@ -239,11 +251,12 @@ class Notifier:
         if self.handled is None:
             self.handled = message.n - 1
         if self._may_deserve_notification(event):
-            storm = self._storms.get((message.sender, message.conversation))
-            if storm is None or storm.is_over(now):
+            series = self._series.get((message.sender, message.conversation))
+            if series is not None and not series.has_ended(now):
+                series.last_message_at = now
+            if series is None or not series.is_storm or series.is_over(now):
                 return self._mark_changed(message.conversation, now)
-            storm.last_message_at = now
-            storm.last_n = message.n
+            series.silent_until = message.n
         if not self._changed:
             self.handled = message.n
         return []
@@ -299,20 +312,39 @@ class Notifier:
             if _deserves_notification(info, message)
             and not self._is_part_of_storm(info, message)
         ]
+        self._silence_new_storms(_count_by_bot(due), now)
+        due = [pair for pair in due if not self._is_part_of_storm(*pair)]
         if not due or event.do_not_disturb:
             return self._finish(now)
-        self._bots_in_delivery = [
-            (message.sender, info.conversation)
-            for info, message in due
-            if message.is_from_bot
-        ]
+        self._bots_in_delivery = _count_by_bot(due)
         return [
             SendNotification(_describe(due, shows_private_text=self.shows_private_text))
         ]
 
     def _is_part_of_storm(self, info: ConversationInfo, message: UnreadMessage) -> bool:
-        storm = self._storms.get((message.sender, info.conversation))
-        return storm is not None and message.n <= storm.last_n
+        series = self._series.get((message.sender, info.conversation))
+        return series is not None and message.n <= series.silent_until
+
+    def _silence_new_storms(
+        self, counts: Counter[_BotInConversation], now: float
+    ) -> None:
+        """Silence the messages that make a storm of a series that has notified."""
+        for bot, count in counts.items():
+            series = self._series.get(bot)
+            if series and not series.is_over(now) and series.size + count >= STORM_SIZE:
+                series.size += count
+                series.silent_until = self._newest
+
+    def _record_notification(
+        self, bot: _BotInConversation, count: int, now: float
+    ) -> None:
+        earlier = self._series.get(bot)
+        series = _Series(notified_at=now, last_message_at=now, size=count)
+        if earlier is not None and not earlier.has_ended(now):
+            series.size += earlier.size
+        if series.is_storm:
+            series.silent_until = self._newest
+        self._series[bot] = series
 
     def _finish(self, now: float) -> list[Effect]:
         """Move past the examined messages, and go on to any that have arrived since."""
@@ -323,10 +355,10 @@ class Notifier:
             if n > self._examined
         }
         self.handled = self._examined if self._changed else self._newest
-        self._storms = {
-            bot: storm
-            for bot, storm in self._storms.items()
-            if storm.last_n > self.handled or not storm.is_over(now)
+        self._series = {
+            bot: series
+            for bot, series in self._series.items()
+            if series.silent_until > self.handled or not series.has_ended(now)
         }
         if not self._changed:
             return [SaveProgress()]
@@ -338,6 +370,16 @@ def _deserves_notification(info: ConversationInfo, message: UnreadMessage) -> bo
     if info.is_muted or info.is_archived or info.notify is NotifyLevel.NONE:
         return False
     return message.is_for_person or (info.notify is NotifyLevel.ALL and info.is_joined)
+
+
+def _count_by_bot(
+    due: Iterable[tuple[ConversationInfo, UnreadMessage]],
+) -> Counter[_BotInConversation]:
+    return Counter(
+        (message.sender, info.conversation)
+        for info, message in due
+        if message.is_from_bot
+    )
 
 
 def _describe(

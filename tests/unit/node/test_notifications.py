@@ -224,10 +224,38 @@ def test_storm_from_a_bot_causes_one_notification_and_silences_nobody_else(
     assert phone.after() == [("monitor in #ops", "another alert")]
 
 
+def test_each_alert_notifies_until_there_are_enough_for_a_storm(
+    node: FakeNode, api: InMemoryClient
+) -> None:
+    """A warning must not silence the outage that follows it 40 seconds later."""
+    phone = Phone(node)
+    texts = [f"@here fault {number}" for number in range(2 * notifier.STORM_SIZE)]
+    received = []
+    for text in texts:
+        api.call("say", room="#ops", text=text, nick="monitor")
+        received += phone.after(40)
+    assert [body for _, body in received] == texts[: notifier.STORM_SIZE - 1]
+
+
+def test_storm_that_goes_on_notifies_once_per_interval(
+    node: FakeNode, api: InMemoryClient
+) -> None:
+    phone = Phone(node)
+    for _ in range(notifier.STORM_SIZE):
+        api.call("say", room="#ops", text="@here down", nick="monitor")
+    received = []
+    for _ in range(int(2.5 * notifier.MAX_STORM_DURATION / 40)):
+        received += phone.after(40)
+        api.call("say", room="#ops", text="@here still down", nick="monitor")
+    assert len(received) == 3
+
+
 def test_bot_messages_that_notify_nobody_do_not_prolong_a_storm(
     node: FakeNode, api: InMemoryClient
 ) -> None:
     phone = Phone(node)
+    for _ in range(notifier.STORM_SIZE):
+        api.call("say", room="#ops", text="@here down", nick="monitor")
     received = []
     for text in ("@here down", "fyi", "fyi", "fyi", "@here down again"):
         api.call("say", room="#ops", text=text, nick="monitor")
