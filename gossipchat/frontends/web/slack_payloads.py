@@ -153,17 +153,20 @@ def _parse_json(text: str) -> JsonObject:
 def _write_payload(writer: AlertWriter, payload: JsonObject) -> None:
     _write_blocks(writer, payload)
     # As in Slack, the text is only a fallback if there are blocks.
-    if not writer.length and payload.get("mrkdwn") is False:
-        writer.write(unescape(_string(payload, "text")))
-    elif not writer.length:
-        writer.write_mrkdwn(_string(payload, "text"))
+    if not writer.length or _has_unknown_block(payload):
+        writer.end_line()
+        if payload.get("mrkdwn") is False:
+            writer.write(unescape(_string(payload, "text")))
+        else:
+            writer.write_mrkdwn(_string(payload, "text"))
     for attachment in _objects(payload, "attachments"):
         writer.end_line()
         writer.write_mrkdwn(_string(attachment, "pretext"))
         with writer.block(MarkStyle.CARD, _severity_of(_string(attachment, "color"))):
             start = writer.length
             _write_attachment(writer, attachment)
-            if writer.length == start:
+            if writer.length == start or _has_unknown_block(attachment):
+                writer.end_line()
                 writer.write_mrkdwn(_string(attachment, "fallback"))
 
 
@@ -223,6 +226,11 @@ def _write_blocks(writer: AlertWriter, parent: JsonObject) -> None:
     for block in _objects(parent, "blocks"):
         writer.end_line()
         _BLOCK_WRITERS.get(_string(block, "type"), _write_unknown)(writer, block)
+
+
+def _has_unknown_block(parent: JsonObject) -> bool:
+    blocks = _objects(parent, "blocks")
+    return any(_string(block, "type") not in _BLOCK_WRITERS for block in blocks)
 
 
 def _write_header(writer: AlertWriter, block: JsonObject) -> None:

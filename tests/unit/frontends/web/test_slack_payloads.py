@@ -109,7 +109,7 @@ def test_attachment_becomes_a_card_and_unused_fields_are_ignored() -> None:
     assert empty_body(body) == Notice(text="")
 
 
-def test_blocks_replace_the_text_and_an_unknown_block_leaves_a_note() -> None:
+def test_blocks_replace_the_text() -> None:
     def plain(text: str) -> object:
         return {"type": "plain_text", "text": text}
 
@@ -125,7 +125,6 @@ def test_blocks_replace_the_text_and_an_unknown_block_leaves_a_note() -> None:
             "elements": [{"type": "rich_text_list", "elements": [item]}],
         },
         {"type": "context", "elements": [plain("a"), {"type": "image"}, plain("b")]},
-        {"type": "video"},
     ]
 
     assert spans_of(alert(text="fallback", blocks=blocks)) == (
@@ -133,8 +132,16 @@ def test_blocks_replace_the_text_and_an_unknown_block_leaves_a_note() -> None:
         tree.Field((bold("Env: "), Text("prod"))),
         *(link("graph"), Text("\n"), link("Open"), Text("\n• "), bold("one")),
         tree.Footnote((Text("a · b"),)),
-        tree.Footnote((Text("(A block of type 'video' cannot be shown.)"),)),
     )
+
+
+def test_unknown_block_leaves_a_note_and_the_fallback_text() -> None:
+    blocks = [{"type": "table"}]
+    note = "(A block of type 'table' cannot be shown.)"
+    attachment = {"blocks": blocks, "fallback": "db down"}
+
+    assert alert(text="db down", blocks=blocks).text == f"{note}\ndb down"
+    assert alert(attachments=[attachment]).text == f"{note}\ndb down"
 
 
 @pytest.mark.parametrize(
