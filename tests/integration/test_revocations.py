@@ -178,14 +178,25 @@ def edit_roster(edit: RosterEdit, node: ChatNode) -> Awaitable[object]:
     return node.team_admin.edit(edit, keep=())
 
 
-async def team_member(test: "RevocationTests", node: ChatNode) -> Grant:
-    carl = test.team.person("carl")
+async def team_member(name: str, test: "RevocationTests", node: ChatNode) -> Grant:
+    person = test.team.person(name)
 
     async def is_member(node: ChatNode) -> bool:
-        return carl in node.member.team.roster.people
+        return person in node.member.team.roster.people
 
-    removal = RosterEdit(person=carl, is_removal=True)
+    removal = RosterEdit(person=person, is_removal=True)
     return Grant(is_member, partial(edit_roster, removal))
+
+
+async def hosted_person(_: object, node: ChatNode) -> Grant:
+    assert node.hosting is not None
+    ida = await node.hosting.add_person("ida", "", None)
+
+    async def is_hosted(node: ChatNode) -> bool:
+        return node.people.hosted_device(ida.id) is not None
+
+    removal = RosterEdit(person=ida.id, is_removal=True)
+    return Grant(is_hosted, partial(edit_roster, removal))
 
 
 async def device(name: str, test: "RevocationTests", node: ChatNode) -> Grant:
@@ -262,8 +273,11 @@ KINDS = {
     "password of a session": Kind(password_of_a_session, {DATABASE, CREDENTIALS}),
     "invite of a session": Kind(invite_of_a_session, {DATABASE, CREDENTIALS, INVITES}),
     "webhook": Kind(webhook, {DATABASE, WEBHOOKS}),
-    "team member": Kind(team_member, {ROSTER}),
+    "team member": Kind(partial(team_member, "carl"), {ROSTER}),
+    "server": Kind(partial(team_member, "hub"), {ROSTER}),
+    "hosted person": Kind(hosted_person, {ROSTER}),
     "own device": Kind(partial(device, "anna-laptop"), {ROSTER}),
+    "own hosted device": Kind(partial(device, "anna-phone"), {ROSTER}),
     "someone else's device": Kind(partial(device, "gina-laptop"), {ROSTER}),
     "admin": Kind(admin, {ROSTER}),
     "operator of a public room": Kind(public_operator, {DATABASE}),
@@ -291,6 +305,9 @@ class RevocationTests(NodeTestCase):
         )
         for name in ("anna", "gina"):
             self.team.link(f"{name}-laptop", to=name)
+        self.team.add_server("hub")
+        self.team.add_server("relay")
+        self.team.host("anna-phone", on="relay", to="anna")
         self.data = self.make_directory()
         self.team.install("anna", self.data)
         self.service = await self.start_service("anna", data_dir=self.data)
