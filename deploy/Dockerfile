@@ -2,7 +2,8 @@
 # and compose.yaml for a shared-key cluster of three.
 #
 #   docker build -t gossipchat -f deploy/Dockerfile .
-#   docker run -d -v chat:/data --network host gossipchat
+#   docker run -d -v chat:/data -p 7946:7946 -p 7946:7946/udp -p 80:80 -p 443:443 \
+#       gossipchat server run --advertise DOMAIN --domain DOMAIN --accept-terms
 
 FROM docker.io/library/python:3.13-slim AS build
 COPY . /src
