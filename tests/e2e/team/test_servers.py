@@ -192,7 +192,7 @@ def test_bad_server_codes_are_explained_and_change_nothing(lab: Lab) -> None:
 
     with server.restarting():
         added = paste_server_code(anna, code)
-    assert added.stdout.startswith("Added the server hub. New invite codes"), added
+    assert added.stdout.startswith("Added the server hub. Its address is"), added
     assert_refused(anna, code, "already been used")
     assert_refused(zoe, code, "no longer valid")
 
