@@ -72,6 +72,16 @@ FORGET_SKIPPABLE = "UPDATE bookmarks SET skippable = NULL, generation = generati
 _IN_FEED = "author = :author AND bookmark = :bookmark AND thread = :thread"
 _IN_FEED += " AND epoch = :epoch"
 
+_AUTHORS = """
+    WITH RECURSIVE authors (prefix) AS (
+        SELECT min(author) FROM read_ranges UNION ALL
+        SELECT (SELECT min(author) FROM read_ranges WHERE author > prefix)
+        FROM authors WHERE prefix IS NOT NULL
+    ) SELECT prefix FROM authors
+"""
+"""A query that skips from author to author in ``read_ranges``. The table's key starts
+with the author, so this finds one person's ranges without reading everyone's."""
+
 
 class BookmarkKey(NamedTuple):
     """Identifies one person's state in one conversation."""
@@ -266,16 +276,7 @@ def set_following(
         columns,
     )
     if changed.rowcount:
-        database.execute(
-            "UPDATE bookmarks SET skippable = ?, generation = generation + 1"
-            " WHERE id = ?",
-            (
-                msgpack.encode(
-                    replace(read_bookmark(database, key).skippable, threads=())
-                ),
-                columns["bookmark"],
-            ),
-        )
+        _examine_again(database, key, following.thread)
 
 
 def last_following_key(
@@ -395,6 +396,20 @@ def _bookmark_row(database: sqlite3.Connection, key: BookmarkKey) -> int:
     return row
 
 
+def _examine_again(database: sqlite3.Connection, key: BookmarkKey, thread: int) -> None:
+    """Remove the thread with a given key from what the next unread count can skip."""
+    bookmark = read_bookmark(database, key)
+    ranges = Ranges(bookmark.skippable.threads)
+    rows = database.execute("SELECT changed FROM threads WHERE key = ?", (thread,))
+    for (changed,) in rows:
+        ranges = ranges.minus(span(changed, changed))
+    skippable = replace(bookmark.skippable, threads=tuple(ranges))
+    database.execute(
+        "UPDATE bookmarks SET skippable = ?, generation = generation + 1 WHERE id = ?",
+        (msgpack.encode(skippable), bookmark.id),
+    )
+
+
 def _devices_of(database: sqlite3.Connection, person: PersonId) -> frozenset[AuthorKey]:
     query = "SELECT devices FROM readers WHERE person = ?"
     return unpack_devices(fetch_value(database, query, person) or b"")
@@ -406,8 +421,8 @@ def _forget(database: sqlite3.Connection, condition: str, *parameters: str) -> N
     ).fetchall()
     for person in people:
         database.execute(
-            "DELETE FROM read_ranges"
-            " WHERE bookmark IN (SELECT id FROM bookmarks WHERE person = ?)",
+            f"DELETE FROM read_ranges WHERE author IN ({_AUTHORS})"
+            " AND bookmark IN (SELECT id FROM bookmarks WHERE person = ?)",
             person,
         )
         database.execute("DELETE FROM follows WHERE person = ?", person)

@@ -59,6 +59,14 @@ IS_FOLLOWED = f"""coalesce(
 """An SQL condition on ``threads`` for those that ``:person`` follows. Someone who has
 unfollowed a thread follows it again once they write or are mentioned in it."""
 
+_RECENT = f"SELECT id FROM threads ORDER BY newest DESC LIMIT {MAX_EXAMINED_THREADS}"
+
+_MAY_BE_FOLLOWED = f"""
+    SELECT thread FROM followers WHERE {_IS_FOLLOWER}
+    UNION SELECT id FROM follows CROSS JOIN threads ON key = thread
+    WHERE person = :person
+"""
+
 _SELECT_THREADS = """
     SELECT threads.id, name, author, epoch, seq, order_key FROM threads
     CROSS JOIN conversations ON conversations.id = conversation
@@ -170,15 +178,21 @@ def recent_threads(reader: Reader, readable: Readable, limit: int) -> list[Threa
     to them.
     """
     is_readable, parameters = conversations_in(readable)
-    where = f"""
-        ({IS_FOLLOWED} OR threads.id IN (
-            SELECT id FROM (
-                SELECT id FROM threads ORDER BY newest DESC LIMIT {MAX_EXAMINED_THREADS}
-            ) WHERE NOT EXISTS (SELECT 1 FROM first_messages WHERE thread = id)
-        )) AND {is_readable} ORDER BY newest DESC LIMIT :limit
-    """
-    parameters.update(person=readable.person, limit=limit)
-    return list(select_threads(reader, readable, where, parameters))
+    lacks_first = "NOT EXISTS (SELECT 1 FROM first_messages WHERE thread = threads.id)"
+    found: list[Thread] = []
+    # Looking further back by activity would examine every thread for a person who
+    # follows few, so the older threads are found through the person.
+    for condition in (
+        f"threads.id IN ({_RECENT}) AND ({IS_FOLLOWED} OR {lacks_first})",
+        f"threads.id IN ({_MAY_BE_FOLLOWED} EXCEPT SELECT * FROM ({_RECENT}))"
+        f" AND {IS_FOLLOWED}",
+    ):
+        where = f"{condition} AND {is_readable} ORDER BY +newest DESC LIMIT :limit"
+        parameters.update(person=readable.person, limit=limit - len(found))
+        found += select_threads(reader, readable, where, parameters)
+        if len(found) >= limit:
+            break
+    return found
 
 
 def select_threads(

@@ -1,21 +1,38 @@
 """Tests that routine operations do no more work in a long history than a short one."""
 
 import re
+import sqlite3
 from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import pytest
 
+from gossipchat.chat.core.shared_items import Following, ReadRange
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.search_query import parse_query
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_SEQ, Entry
-from gossipchat.store.database import get_mark
+from gossipchat.store.database import SCHEMA, fetch_value, get_mark
+from gossipchat.store.read_sets import (
+    BookmarkKey,
+    add_ranges,
+    forget_guests,
+    set_following,
+)
 from gossipchat.store.reader import Readable, Reader, Scope
 from gossipchat.store.search import search
-from gossipchat.store.unread import UnreadQuery, count_unread, recent_mentions
+from gossipchat.store.threads import MAX_EXAMINED_THREADS, recent_threads, thread_key
+from gossipchat.store.unread import (
+    Survey,
+    UnreadQuery,
+    count_unread,
+    recent_mentions,
+    with_bookmark,
+)
 from gossipchat.types import Reference, RoomName
 from tests.unit.store.builders import (
     ANN_ID,
@@ -24,17 +41,21 @@ from tests.unit.store.builders import (
     LOBBY,
     WALL,
     BlockingStore,
+    call_and_wait,
     make_author,
     make_entry,
     open_store,
     wait_until,
 )
+from tests.unit.store.reading import IN_LOBBY, key_of
+from tests.unit.store.reading import count as count_and_remember
 from tests.unit.store.test_erasure import Sender
 
 MESSAGES_PER_SHARD = 500
 SHORT_SHARDS = 2
 LONG_SHARDS = 8
 PAGE = 20
+THREADS_PER_BATCH = 100
 
 MESSAGE_INTERVAL_MS = 3_600_000
 OLDEST_ID = make_author().feed.entry(1)
@@ -224,3 +245,78 @@ def test_deleting_a_message_reads_no_more_of_a_longer_history(
 
     short, long = map(bytes_to_delete, histories)
     assert long < 1.3 * short
+
+
+def write_threads(store: BlockingStore, count: int) -> None:
+    """Write threads in which only Ann takes part."""
+    for _ in range(0, count, THREADS_PER_BATCH):
+        entries = []
+        for offset in range(0, 2 * THREADS_PER_BATCH, 2):
+            seq = store.ann.next_seq + offset
+            reply = Say(text="a", thread=Reference(store.ann.feed.entry(seq), seq))
+            entries.append(make_entry(order_key=seq))
+            entries.append(make_entry(body=reply, order_key=seq + 1))
+        store.put(store.ann.compose(entries))
+
+
+def follow(store: BlockingStore, seq: int) -> None:
+    """Make Bob follow the thread that starts at one of Ann's messages."""
+    key = thread_key(Reference(store.ann.feed.entry(seq), seq))
+    following = Following(thread=key, is_followed=True, order_key=1)
+    change = partial(set_following, key=key_of(IN_LOBBY), following=following)
+    call_and_wait(store.raw.write, change)
+
+
+def test_listing_and_following_threads_does_not_examine_other_peoples(
+    tmp_path: Path,
+) -> None:
+    def list_threads(reader: Reader) -> list[int]:
+        threads = recent_threads(reader, EVERYTHING, PAGE)
+        return [thread.first.id.seq for thread in threads]
+
+    def count_replies(reader: Reader) -> object:
+        query = with_bookmark(reader, IN_LOBBY, key_of(IN_LOBBY))
+        return Survey(reader, query).unread_threads(PAGE)
+
+    def work_after_more_threads(store: BlockingStore) -> tuple[int, int]:
+        write_threads(store, MAX_EXAMINED_THREADS + THREADS_PER_BATCH)
+        count_and_remember(store)
+        follow(store, store.ann.next_seq - 2)
+        return count_steps(store, list_threads), count_steps(store, count_replies)
+
+    with open_store(tmp_path / "store") as store:
+        follow(store, 1)
+        short_list, short_count = work_after_more_threads(store)
+        middle = store.ann.next_seq - 2
+        long_list, long_count = work_after_more_threads(store)
+
+        assert store.read(list_threads) == [store.ann.next_seq - 2, middle, 1]
+    assert long_list < 1.2 * short_list
+    assert long_count < 1.6 * short_count  # Bob follows three threads instead of two.
+
+
+def test_forgetting_a_guest_does_not_examine_what_others_have_read() -> None:
+    database = sqlite3.connect(":memory:")
+    database.executescript(SCHEMA)
+    guest = BookmarkKey(CARL_ID, LOBBY.id, is_guest=True)
+    steps: list[None] = []
+
+    def read(key: BookmarkKey, threads: int) -> None:
+        ranges = [
+            ReadRange(thread, author, epoch=1, first=1, last=1, order_key=1)
+            for thread in range(threads)
+            for author in (b"ann", b"bob")
+        ]
+        add_ranges(database, key, ranges)
+
+    def work_after(threads: int) -> int:
+        read(key_of(IN_LOBBY), threads)
+        read(guest, 1)
+        steps.clear()
+        forget_guests(database)
+        assert fetch_value(database, "SELECT count(*) FROM read_ranges") == 2 * threads
+        return len(steps)
+
+    database.set_progress_handler(lambda: steps.append(None), 10)
+    with closing(database):
+        assert work_after(10) > 0.8 * work_after(300)
