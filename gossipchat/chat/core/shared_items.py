@@ -75,12 +75,13 @@ PREFERENCES = (ItemKind.CHOICE, ItemKind.READ_POSITION)
 
 MAX_ITEMS = {
     ItemKind.DELETION_SECRET: 1024,
-    ItemKind.COMPLETION: 64,
+    ItemKind.COMPLETION: 1024,
 }
-"""The number of items of each kind that a node retains. The
-least recently changed item is evicted. Message keys are only on disk, and are deleted
-with the batch that carried them. Choices are saved outside the database, and pages are
-merged into the person's read sets."""
+"""The number of items of each kind that a node retains. The least recently changed item
+is evicted. Linking a device adds one of each, and removing it adds a secret for each of
+the person's other devices. Message keys are only on disk, and are deleted with the
+batch that carried them. Choices are saved outside the database, and pages are merged
+into the person's read sets."""
 
 
 class SharedItem(Struct, frozen=True, array_like=True):

@@ -115,6 +115,7 @@ class Handovers:
         self._append = append
         self._has_sent_room_keys = has_sent_room_keys
         self.local_key = device.key
+        self._is_first_device = self.person == person_id(self.local_key, OWNER)
         self.other_devices = self._find_other_devices()
         """The person's other current devices. A removed device has none."""
         self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
@@ -149,8 +150,8 @@ class Handovers:
 
         This is always true of the person's first device.
         """
-        is_first_device = self.person == person_id(self.local_key, OWNER)
-        return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
+        completions = self._held[ItemKind.COMPLETION]
+        return self._is_first_device or self.local_key in completions
 
     @property
     def order_key(self) -> int:
@@ -183,7 +184,8 @@ class Handovers:
             return
         yield self.current_deletion_secret(sender)
         if sender == self.person:
-            yield from self._own_secrets(self._generation() + SPARE_GENERATIONS)
+            for generation in range(self._generation() + SPARE_GENERATIONS + 1):
+                yield self._own_secret(generation).value
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
         """
@@ -207,14 +209,23 @@ class Handovers:
         return generation
 
     def _holders_of_secret(self, generation: int) -> frozenset[AuthorKey]:
-        secret = self.device.author.deletion_secret(OWNER, generation)
-        name = deletion_secret_item(self.local_key, secret).name
+        name = self._own_secret(generation).name
         held = self._held[ItemKind.DELETION_SECRET].get(name)
         return frozenset() if held is None else held.holders - {self.local_key}
 
-    def _own_secrets(self, last_generation: int) -> Iterator[bytes]:
-        for generation in range(last_generation + 1):
-            yield self.device.author.deletion_secret(OWNER, generation)
+    def _own_secret(self, generation: int) -> SharedItem:
+        secret = self.device.author.deletion_secret(OWNER, generation)
+        return deletion_secret_item(self.local_key, secret)
+
+    def _first_generation(self, current: int) -> int:
+        """Return the generation of the oldest secret that this device may have used."""
+        if self._is_first_device:
+            return 0
+        # A linked device shares a secret as soon as it starts. If each one also shared
+        # those from before its time, their number would grow quadratically.
+        held = self._held[ItemKind.DELETION_SECRET]
+        shared = (n for n in range(current) if self._own_secret(n).name in held)
+        return next(shared, current)
 
     # --- Sharing ----------------------------------------------------------------------
 
@@ -233,10 +244,11 @@ class Handovers:
         return self.advance()
 
     def _share_own_secrets(self) -> None:
-        self._shared_generation = self._generation()
+        current = self._generation()
+        self._shared_generation = current
         if self.other_devices:
-            for secret in self._own_secrets(self._shared_generation):
-                self._queue(deletion_secret_item(self.local_key, secret))
+            for generation in range(self._first_generation(current), current + 1):
+                self._queue(self._own_secret(generation))
 
     def handle_roster_changed(self) -> list[Effect]:
         """

@@ -461,6 +461,25 @@ def test_deletion_secret_is_not_reused_after_a_device_removal_is_undone(
     assert lost.entry(message).is_erased
 
 
+def test_linked_device_shares_only_the_deletion_secrets_of_its_own_time(
+    team: Devices,
+) -> None:
+    """Otherwise, their number would grow with the square of the replaced devices."""
+    laptop = team.laptop
+    for name in ("first", "second"):
+        team.unlink(team.link(name))
+    phone = team.link("phone")
+    before = phone.say(LOBBY, "before")
+    team.unlink(team.link("third"))
+    after = phone.say(LOBBY, "after")
+    laptop.pull(phone)
+
+    assert len(keys_known_to(laptop, phone, before)) == 2
+    for message in (before, after):
+        result_of(laptop.owner.delete(message))
+        assert laptop.entry(message).is_erased
+
+
 # --- Conversation state ---------------------------------------------------------------
 
 
