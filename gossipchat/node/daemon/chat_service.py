@@ -54,7 +54,10 @@ class ChatService(MemberService):
             )
             if member.key in member.team.roster.servers:
                 member.resources.add_job(
-                    node.servers.keep_announcing, self._public_url, self._can_store
+                    node.servers.keep_announcing,
+                    self._public_url,
+                    self._can_store,
+                    node.storage.capacity_warnings,
                 )
         elif member.settings.server:
             self._new_server = NewServer(member, self._restart)

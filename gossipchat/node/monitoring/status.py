@@ -54,7 +54,7 @@ MAX_CONTRIBUTOR_CHARACTERS = 64
 """Length at which a name is truncated in a warning about memory."""
 
 LIMIT_WARNING_FRACTION = 0.8
-"""The part of ``max_feeds``, or of its own allowance, at which a node warns."""
+"""The part of a limit at which ``limit_warnings`` announces it."""
 
 MAX_NAMED_AUTHORS = 5
 """Maximum number of people who are named in one warning about refused messages."""
@@ -230,8 +230,10 @@ def _list_names(names: set[str]) -> str:
     return f"{listed} and others" if len(names) > MAX_NAMED_AUTHORS else listed
 
 
-def limit_warnings(*, feed_limit_used: float, own_allowance_used: float) -> list[str]:
-    """Return a warning for each of replication's limits that is close."""
+def limit_warnings(
+    *, feed_limit_used: float, own_allowance_used: float, room_limit_used: float
+) -> list[str]:
+    """Return a warning for each limit that fills up over the years, and is close."""
     warnings = []
     if feed_limit_used >= LIMIT_WARNING_FRACTION:
         warnings.append(
@@ -241,7 +243,13 @@ def limit_warnings(*, feed_limit_used: float, own_allowance_used: float) -> list
     if own_allowance_used >= LIMIT_WARNING_FRACTION:
         warnings.append(
             "you have used most of your allowance, beyond which other nodes pause your"
-            " messages; send less, or raise replication.allowance_bytes on every node"
+            " messages; this node's bots and webhooks count toward it. Send less, or"
+            " raise replication.allowance_bytes on every node"
+        )
+    if room_limit_used >= LIMIT_WARNING_FRACTION:
+        warnings.append(
+            "this node is close to its limit on private rooms and groups, beyond which"
+            " it ignores invitations to new ones; use the existing ones where you can"
         )
     return warnings
 

@@ -181,8 +181,7 @@ class ChatStorage:
             ),
             warnings=(
                 *self._relay_warnings(),
-                *self._storage_warnings(),
-                *file_warnings(files),
+                *self.capacity_warnings(),
                 *self._peer.chat.people.warnings(),
             ),
             refusals=tuple(self._refusals()),
@@ -218,6 +217,25 @@ class ChatStorage:
     def write(self, change: Callable[[sqlite3.Connection], T]) -> Deferred[T]:
         """Run a small change to the database in the store's writer thread."""
         return call_in_worker(self._reactor, self.store.write, change)
+
+    def capacity_warnings(self) -> list[str]:
+        """Return a warning for each limit on stored data that is close."""
+        replication = self._peer.replication
+        rooms = self._peer.chat.private_rooms.memory
+        removed = self._refused_authors(is_admitted=False)
+        return [
+            *retention_warnings(
+                is_nearly_full=self.store.is_nearly_full,
+                excess_bytes=self.store.excess_bytes,
+            ),
+            *limit_warnings(
+                feed_limit_used=replication.feed_limit_used,
+                own_allowance_used=replication.own_allowance_used,
+                room_limit_used=rooms.used / rooms.limit,
+            ),
+            *removed_author_warnings(removed, self._name_author),
+            *file_warnings(self.file_usage()),
+        ]
 
     async def settled(self) -> None:
         """Wait briefly for the messages that are being sent to reach the disk."""
@@ -295,19 +313,6 @@ class ChatStorage:
         if relays and all(relay and KIND_TAG in relay.tags for relay in relays):
             return [RELAY_WITHOUT_CHAT_WARNING]
         return []
-
-    def _storage_warnings(self) -> list[str]:
-        replication = self._peer.replication
-        warnings = retention_warnings(
-            is_nearly_full=self.store.is_nearly_full,
-            excess_bytes=self.store.excess_bytes,
-        ) + limit_warnings(
-            feed_limit_used=replication.feed_limit_used,
-            own_allowance_used=replication.own_allowance_used,
-        )
-        return warnings + removed_author_warnings(
-            self._refused_authors(is_admitted=False), self._name_author
-        )
 
     def _refusals(self) -> Iterator[str]:
         """Describe every reason why the node refuses to store or show messages."""

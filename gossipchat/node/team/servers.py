@@ -168,13 +168,17 @@ class Servers:
         return addresses
 
     async def keep_announcing(
-        self, web_url: Callable[[], str | None], can_store: Callable[[], bool]
+        self,
+        web_url: Callable[[], str | None],
+        can_store: Callable[[], bool],
+        capacity_warnings: Callable[[], list[str]],
     ) -> None:
         """As a server, keep the profile and the tags up to date, until canceled."""
         member = self._member
         while True:
             host = member.settings.domain or member.address.host
-            warnings = [text for source in member.warning_sources for text in source()]
+            sources = [capacity_warnings, *member.warning_sources]
+            warnings = [text for source in sources for text in source()]
             profile = ServerProfile(
                 address=str(Address(host, member.address.port)),
                 web_url=web_url() or "",

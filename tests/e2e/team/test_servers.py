@@ -247,6 +247,18 @@ def test_admin_is_told_of_a_servers_private_address_and_of_its_full_disk(
         lab.wait_for(lambda: not is_warned(), "the warning has ended")
 
 
+def test_admin_is_warned_before_a_server_has_used_up_its_allowance(lab: Lab) -> None:
+    anna = found_team(lab, "anna")
+    # The server's first feed costs more than four fifths of this.
+    config = lab.config_option("replication.allowance_bytes = 600_000")
+    add_server(
+        anna, start_server(lab, "hub", "--no-certificate", "--web=none", *config)
+    )
+
+    warning = "hub reports: you have used most of your allowance"
+    lab.wait_for(lambda: warning in str(anna.status()["warnings"]), "anna is warned")
+
+
 def send_large_forged_approval(code: JoinCode) -> ServerResponse:
     """Return a server's response to as much evidence as an old team can have."""
     offer = JoinOffer(

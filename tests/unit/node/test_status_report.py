@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from gossipchat.membership.events import Status
+from gossipchat.memory import MemoryCap
 from gossipchat.node.runtime.health import Health
 from gossipchat.node.storage.chat_storage import FEEDS_PER_TURN
 from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
@@ -27,6 +28,7 @@ def peer(node: FakeNode) -> Any:
     """Replace the node's state machines with stubs, which report that all is well."""
     peer: Any = node.peer
     peer.chat = MagicMock()
+    peer.chat.private_rooms.memory = MemoryCap("private_rooms", limit=100)
     peer.membership = MagicMock()
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
     peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
@@ -134,19 +136,21 @@ def test_node_is_unhealthy_with_a_corrupt_database_that_can_still_be_written(
     assert not status.healthy
 
 
-def test_status_warns_before_the_limit_on_feeds_or_the_own_allowance_is_reached(
+def test_status_warns_before_the_limits_on_feeds_allowance_and_rooms_are_reached(
     peer: Any,
     node: FakeNode,
 ) -> None:
     replication = peer.replication
     replication.feed_limit_used = 0.9
     replication.own_allowance_used = 0.9
+    peer.chat.private_rooms.memory.charge("inviter", 90)
 
     (status,) = request_status(node)
 
-    feeds, allowance, *_ = (warning.text for warning in status.warnings)
+    feeds, allowance, rooms, *_ = (warning.text for warning in status.warnings)
     assert "close to replication.max_feeds" in feeds
     assert "most of your allowance" in allowance
+    assert "limit on private rooms" in rooms
     assert not status.refusals
 
 
