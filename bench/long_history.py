@@ -13,7 +13,6 @@ Examples:
 
 import re
 import sqlite3
-import time
 from argparse import Namespace
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -23,7 +22,7 @@ from typing import Any
 
 from bench.harness import options
 from bench.harness.connections import request_from_node
-from bench.harness.history import write_team
+from bench.harness.history import add_histories_option, write_team
 from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
@@ -47,7 +46,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print the table and save the results."""
     args = _parse_args(argv)
     results = {
-        version.name: measure(version, args.messages)
+        version.name: measure(version, args.messages, args.histories)
         for version in options.selected_systems(args)
     }
     labels = next(iter(results.values()))
@@ -60,7 +59,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     print(report, end="")
 
 
-def measure(version: System, messages: int) -> Results:
+def measure(version: System, messages: int, histories: Path | None) -> Results:
     """Generate a history, and then restart its node, search and delete a message."""
     results: Results = {}
     with open_lab() as lab:
@@ -72,7 +71,7 @@ def measure(version: System, messages: int) -> Results:
             people=PEOPLE,
             messages=messages,
             per_day=MESSAGES_PER_DAY,
-            end_ms=int(time.time() * 1000),
+            cache=histories,
         )
         node.launch()
         node.wait_for_api(TIMEOUT)
@@ -157,6 +156,7 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         default=20_000,
         help="number of messages in the history (default: %(default)s)",
     )
+    add_histories_option(parser)
     options.add_systems(parser, [])
     return options.parse(parser, argv)
 

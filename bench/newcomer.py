@@ -24,7 +24,7 @@ from itertools import pairwise
 
 from bench.harness import options
 from bench.harness.connections import request_from_node
-from bench.harness.history import write_team
+from bench.harness.history import add_histories_option, write_team
 from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
@@ -75,15 +75,14 @@ def measure(version: System, args: Namespace) -> Result:
     with open_lab() as lab:
         sender = Member(lab, "sender", version, is_in_team=True)
         newcomer = Member(lab, "newcomer", version, is_in_team=True)
-        end_ms = int(time.time() * 1000)
-        write_team(
+        end_ms = write_team(
             version,
             sender.data_dir,
             newcomer.data_dir,
             people=args.people,
             messages=args.messages,
             per_day=_messages_per_day(args),
-            end_ms=end_ms,
+            cache=args.histories,
         )
         sender.launch()
         sender.wait_for_api(MAX_START_SECONDS)
@@ -205,6 +204,7 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         metavar="SECONDS",
         help="how long to wait for each newcomer (default: %(default)g)",
     )
+    add_histories_option(parser)
     options.add_systems(parser, [])
     return options.parse(parser, argv)
 

@@ -1,7 +1,10 @@
 """Fill a data directory with a generated history, for any version of gossipchat."""
 
 import os
+import shutil
 import subprocess
+import time
+from argparse import ArgumentParser
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -58,6 +61,17 @@ def write_history(version: System, data_dir: Path, messages: int) -> None:
     subprocess.run(command, cwd=version.checkout, check=True)
 
 
+def add_histories_option(parser: ArgumentParser) -> None:
+    """Add ``--histories``, whose value is the ``cache`` for ``write_team``."""
+    parser.add_argument(
+        "--histories",
+        type=Path,
+        metavar="DIRECTORY",
+        help="keep generated histories here, and reuse those of earlier runs; empty the"
+        " directory after changing the storage format",
+    )
+
+
 def write_team(
     version: System,
     member_dir: Path,
@@ -66,14 +80,44 @@ def write_team(
     people: int,
     messages: int,
     per_day: int,
-    end_ms: int,
-) -> None:
+    cache: Path | None,
+) -> int:
     """
     Write the data directories of a team's member, who has its history, and a newcomer.
 
     Every person has two devices, and every message is signed on its own. All versions
-    get the same messages, each in its own format.
+    get the same messages, each in its own format. If there is a ``cache``, a team is
+    generated in it only once, and then copied.
+
+    Returns:
+        The time of the last message, in milliseconds since the Unix epoch.
     """
+    if cache is None:
+        return _generate(version, member_dir, newcomer_dir, people, messages, per_day)
+    team = cache.absolute() / f"{version.name} {people} {messages} {per_day}"
+    # This file is written last, so an interrupted run leaves nothing that is reused.
+    end_file = team / "end_ms"
+    if not end_file.exists():
+        shutil.rmtree(team, ignore_errors=True)
+        team.mkdir(parents=True)
+        end_ms = _generate(
+            version, team / "member", team / "newcomer", people, messages, per_day
+        )
+        end_file.write_text(str(end_ms), encoding="ascii")
+    shutil.copytree(team / "member", member_dir, dirs_exist_ok=True)
+    shutil.copytree(team / "newcomer", newcomer_dir, dirs_exist_ok=True)
+    return int(end_file.read_text(encoding="ascii"))
+
+
+def _generate(
+    version: System,
+    member_dir: Path,
+    newcomer_dir: Path,
+    people: int,
+    messages: int,
+    per_day: int,
+) -> int:
+    end_ms = int(time.time() * 1000)
     command = [version.executable("python"), "-c", WRITE_TEAM_SCRIPT]
     command += map(str, (member_dir, newcomer_dir, people, messages, per_day, end_ms))
     with TemporaryDirectory() as modules:
@@ -84,3 +128,4 @@ def write_team(
             Path(modules, "rc1_history.py").write_bytes(generator)
         environment = {**os.environ, "PYTHONPATH": modules}
         subprocess.run(command, cwd=version.checkout, env=environment, check=True)
+    return end_ms
