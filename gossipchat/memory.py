@@ -221,9 +221,12 @@ class MemoryCap(Generic[Key]):
 
     def grow(self, key: Key, growth: int) -> None:
         """Change the size of an item, and release it if its size is then zero."""
-        self.charge(key, self.size_of(key) + growth)
-        if not self._sizes[key]:
-            self.release(key)
+        self.used += growth
+        size = self._sizes.get(key, 0) + growth
+        if size:
+            self._sizes[key] = size
+        else:
+            self._sizes.pop(key, None)
 
     def release(self, key: Key) -> None:
         """Stop counting an item. An item that is not charged is ignored."""

@@ -557,9 +557,9 @@ class Chat:
 
     def _reread(self) -> list[Effect]:
         """Ask the store to save the checks of private rooms and decrypt messages."""
-        # The first part of a half-decoded batch may predate its sender's removal. A
-        # reread that started before the batch is written would miss it.
-        if self._decoder.is_mid_batch or self._state.is_scheduled(self._reread):
+        # An entry may have been decoded before its sender's removal. A reread that
+        # started before the entry is written would miss it.
+        if self._decoder.has_decoded_entries or self._state.is_scheduled(self._reread):
             return []
         is_idle = self._local_feed.is_idle and self._room_sharing.is_idle
         request = self.private_rooms.next_reread(is_idle=is_idle)
@@ -625,7 +625,7 @@ class Chat:
 
     def _settled_rooms(self) -> dict[RoomName, bytes] | None:
         rooms = self.private_rooms
-        if rooms.is_checking or self._decoder.is_mid_batch:
+        if rooms.is_checking or self._decoder.has_decoded_entries:
             return None
         return {name: summary.id for name, summary in rooms.by_name.items()}
 
@@ -683,26 +683,22 @@ class Chat:
             # A removal may have been invalidated while the batch was being written.
             has_withheld_messages = len(messages) < len(stored.messages)
             self._has_due_messages |= has_withheld_messages
-            if done.erased:
-                messages = blank_erased(messages, done.erased)
             next_n += stored.batch.count
             if index in done.already_stored:
                 continue
-            if not write.is_local:
-                messages = [each for each in messages if not is_action(each)]
-            if done.held:
-                messages = [each for each in messages if each.n not in done.held]
-            if done.late:
-                messages = [
-                    replace(each, late=each.n in done.late) for each in messages
-                ]
             new_messages += messages
-            new_broadcasts += incoming.broadcasts_of(stored)
+            if stored.broadcasts:
+                new_broadcasts += incoming.broadcasts_of(stored)
 
-        result: list[Effect] = [Deliver(tuple(new_messages))]
+        shown = [
+            replace(message, late=True) if message.n in done.late else message
+            for message in blank_erased(new_messages, done.erased)
+            if message.n not in done.held and (write.is_local or not is_action(message))
+        ]
+        result: list[Effect] = [Deliver(tuple(shown))]
         if new_broadcasts:
             result.append(events.DeliverBroadcasts(tuple(new_broadcasts)))
-        return result + self._apply_kicks(new_messages)
+        return result + self._apply_kicks(shown)
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
         write = self._pending_writes.pop(failure.number, None)

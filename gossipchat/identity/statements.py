@@ -100,6 +100,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
         """
         if self.number != other.number:
             return self.number > other.number
+        if self == other:
+            return False  # Devices repeat their statement every hour.
         return sha256(self.encode()).digest() < sha256(other.encode()).digest()
 
 

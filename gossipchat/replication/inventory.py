@@ -756,8 +756,9 @@ class BatchCache:
         self.batches[batch.encoded] = cached
         insort(self._by_feed.setdefault(batch.feed, []), cached, key=_by_first)
         if batch.feed.epoch not in REGISTERS:
-            self.pending[batch.encoded] = batch.footprint
-            self._pending.grow(batch.feed.author, batch.footprint)
+            footprint = batch.footprint
+            self.pending[batch.encoded] = footprint
+            self._pending.grow(batch.feed.author, footprint)
         return cached
 
     def mark_persisted(self, encoded: bytes) -> None:

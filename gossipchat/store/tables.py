@@ -38,7 +38,6 @@ from gossipchat.errors import StoreError
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.feed import is_permanent
-from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import discarding, private_data
@@ -93,7 +92,7 @@ MAX_BYTES_PER_STEP = 256 * 1024
 FEED_CACHE_SIZE = 8192
 CONVERSATION_CACHE_SIZE = 2048
 
-_ROWS_PER_INSERT = (64, 32, 16, 8, 4, 2, 1)
+_ROWS_PER_INSERT = (128, 64, 32, 16, 8, 4, 2, 1)
 """The numbers of rows that one INSERT statement can have. Each statement releases the
 GIL, and reacquiring it takes milliseconds when the reactor is busy, so rows are
 inserted in bulk. Using only a few sizes keeps all of the statements in the statement
@@ -223,7 +222,7 @@ class LogTables:
         first_n = self.next_n
         rows_by_table: dict[str, list[Row]] = defaultdict(list)
         # Rows are inserted at the end, so duplicates within the request need tracking.
-        added: dict[FeedId, Ranges] = defaultdict(Ranges)
+        added: dict[FeedId, set[int]] = defaultdict(set)
         already_stored: list[int] = []
         arrivals: list[_Arrival] = []
         charges: dict[AuthorKey, Charge] = defaultdict(Charge)
@@ -231,19 +230,20 @@ class LogTables:
         has_new_keys = False
         batches = self.eraser.before_write(request.batches)
         overlapping_feeds = self._overlapping_feeds(batches)
+        kept_since = self.retention.kept_since(request.arrived_ms)
 
         for position, stored in enumerate(batches):
             batch = stored.batch
             feed = self._feed_row(batch.feed, batch.signed.epoch)
-            is_repeated = added[batch.feed].within(batch.first, batch.last)
+            seqs = range(batch.first, batch.last + 1)
+            is_repeated = not added[batch.feed].isdisjoint(seqs)
             may_be_stored = batch.feed in overlapping_feeds
             if is_repeated or (
                 may_be_stored and self._overwrite_if_stored(feed, batch)
             ):
                 already_stored.append(position)
             else:
-                batch_range = span(batch.first, batch.last)
-                added[batch.feed] = added[batch.feed].union(batch_range)
+                added[batch.feed].update(seqs)
                 cost = charges[batch.feed.author].add(stored)
                 self._record_new_batch(feed, stored, request, cost)
                 new_batches.append(NewBatch(stored, self.next_n))
@@ -251,7 +251,7 @@ class LogTables:
                     stored, self.next_n, request.arrived_ms, is_local=request.is_local
                 )
                 for table, row in self._rows_for_batch(
-                    feed, stored, cost, request.arrived_ms
+                    feed, stored, cost, request.arrived_ms, kept_since
                 ):
                     rows_by_table[table].append(row)
                 offset = self.next_n - batch.first
@@ -396,7 +396,12 @@ class LogTables:
             self.written_bytes += len(record.body) + WAL_BYTES_PER_ROW
 
     def _rows_for_batch(
-        self, feed: _FeedRow, stored: StoredBatch, cost: int, arrived_ms: int
+        self,
+        feed: _FeedRow,
+        stored: StoredBatch,
+        cost: int,
+        arrived_ms: int,
+        kept_since: int,
     ) -> Iterator[tuple[str, Row]]:
         """Yield the table names and rows for a batch and its withheld messages."""
         batch = stored.batch
@@ -410,7 +415,7 @@ class LogTables:
             to_signed(last_entry.order_key),
             cost,
             arrived_ms,
-            self.retention.kept_since(arrived_ms),
+            kept_since,
             batch.encoded,
         )
         yield "runs", batch_row

@@ -48,6 +48,10 @@ MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
 The time is estimated, not measured, so that a simulation can be replayed."""
 
+TURNS_PER_WRITE = 8
+"""Number of reactor turns for which decoded batches are collected while more are
+queued. Each write has a fixed cost of dozens of SQL statements."""
+
 BATCH_MICROSECONDS = 20
 """Estimated CPU time for a batch, in addition to its entries."""
 
@@ -128,6 +132,8 @@ class BatchDecoder:
         self._state = state
         self._rooms = rooms
         self._queue: deque[_PartialBatch] = deque()
+        self._decoded: list[StoredBatch] = []
+        self._turns = 0
         self._microseconds_left = 0
 
     @property
@@ -136,16 +142,21 @@ class BatchDecoder:
         return not self._queue
 
     @property
-    def is_mid_batch(self) -> bool:
-        """Whether some of a batch's entries have been decoded, but not all of them."""
+    def has_decoded_entries(self) -> bool:
+        """Whether any entries have been decoded that ``step`` has yet to return."""
+        return bool(self._decoded) or self._is_mid_batch
+
+    @property
+    def _is_mid_batch(self) -> bool:
         if not self._queue:
             return False
         current = self._queue[0]
         return current.next_seq > current.incoming.batch.first
 
     def waiting(self) -> list[Batch]:
-        """Return the batches that have yet to be decoded completely."""
-        return [queued.incoming.batch for queued in self._queue]
+        """Return the batches that ``step`` has yet to return."""
+        decoded = [stored.batch for stored in self._decoded]
+        return decoded + [queued.incoming.batch for queued in self._queue]
 
     def add(self, arrivals: Iterable[IncomingBatch]) -> None:
         """Queue batches that have arrived together, so that few messages are late."""
@@ -154,15 +165,16 @@ class BatchDecoder:
 
     def step(self) -> tuple[list[StoredBatch], list[HandlingFailed]]:
         """
-        Decode for one reactor turn, and return the finished batches and any failures.
+        Decode for one reactor turn, and return the batches to write and any failures.
 
-        A turn that resumes a partly decoded batch does not start another one. Even
-        under constant load, there are therefore regular moments when no batch is partly
-        decoded, which ``Chat._reread`` waits for.
+        A write is due when the queue is empty, or after ``TURNS_PER_WRITE`` turns. From
+        then on, decoding stops at the end of the current batch. Even under constant
+        load, there are therefore regular moments without decoded entries, which
+        ``Chat._reread`` waits for.
         """
         self._microseconds_left = MICROSECONDS_PER_TURN
-        is_resuming = self.is_mid_batch
-        finished = []
+        self._turns += 1
+        is_write_due = self._turns >= TURNS_PER_WRITE
         failures = []
         while self._queue and self._microseconds_left > 0:
             current = self._queue.popleft()
@@ -173,12 +185,19 @@ class BatchDecoder:
                 continue
             if current.is_complete:
                 self._microseconds_left -= BATCH_MICROSECONDS
-                finished.append(current.finish())
+                self._decoded.append(current.finish())
             else:
                 self._queue.appendleft(current)
-            if is_resuming:
+            if is_write_due:
                 break
-        return finished, failures
+
+        if self._queue and not is_write_due:
+            return [], failures
+        if not self._is_mid_batch:
+            self._turns = 0
+        decoded = self._decoded
+        self._decoded = []
+        return decoded, failures
 
     def _advance(self, current: _PartialBatch) -> None:
         batch = current.incoming.batch
@@ -343,11 +362,12 @@ def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
     """Return a batch's messages, with new IDs if its feed has forked meanwhile."""
     feed = stored.batch.feed
     is_branch = feed != stored.batch.signed
-    if not stored.messages or (not is_branch and stored.messages[0].id.feed == feed):
-        return stored.messages
+    messages = stored.messages
+    if not messages or (not is_branch and messages[0].id.epoch == feed.epoch):
+        return messages
     return [
         replace(message, id=feed.entry(message.id.seq), fork=is_branch)
-        for message in stored.messages
+        for message in messages
     ]
 
 

@@ -171,9 +171,8 @@ class LinkedDevices:
         result = self._open_messages()
         for handovers, own in self._by_device(write.batches):
             result += handovers.handle_persisted(own, is_local=write.is_local)
-        for stored in write.batches:
-            result += self.handle_messages(stored.messages)
-        return result
+        messages = [message for stored in write.batches for message in stored.messages]
+        return result + self.handle_messages(messages)
 
     def handle_write_failed(self) -> list[Effect]:
         """Schedule another attempt for the handovers that a failed write discarded."""

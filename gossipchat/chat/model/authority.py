@@ -34,6 +34,7 @@ from gossipchat.chat.model.bodies import (
     ModeChanges,
     Restrictable,
     Trait,
+    Written,
 )
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -236,6 +237,8 @@ class Judge:
 
 def is_action(message: ChatMessage) -> bool:
     """Return whether a message is an action, which has no effect until it is judged."""
+    if isinstance(message.body, Written):
+        return False
     if isinstance(message.body, Invitation | Kick):
         # In a private room, these only announce a change to its members.
         return isinstance(message.conversation, PublicRoom)

@@ -175,6 +175,30 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
     assert [message.text for message in ann.messages] == [text] * 100 + ["other"]
 
 
+def test_backlog_is_written_in_groups_while_it_is_being_decoded() -> None:
+    """Small writes are expensive, but messages must not wait for the whole backlog."""
+    ann = ChatHarness()
+    bob = Author(BOB, 1)
+    texts = [f"**{number}**" for number in range(600)]
+
+    ann.receive(*(bob.compose([lobby_entry(Say(text=text))]) for text in texts))
+    ann.finish_turns()
+
+    assert 2 <= len(of_type(events.Persist, ann.effects)) <= 10
+    assert [message.text for message in ann.messages] == texts
+
+
+def test_no_receipt_covers_a_decoded_batch_that_waits_for_its_write() -> None:
+    ann = ChatHarness()
+    bob = Author(BOB, 1)
+    ann.receive(*(bob.compose([lobby_entry(Say(text="**a**"))]) for _ in range(100)))
+
+    query = DatagramMessage(bob.feed.author, ReceiptQueryDatagram(bob.feed, 1, 1))
+    (receipt,) = of_type(SendDatagram, ann.feed(query))
+
+    assert receipt.datagram == ReceiptDatagram(bob.feed, 0, 0, b"")
+
+
 def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
     ann = ChatHarness()
     body = msgpack.encode({"topic": "t", "payload": b"hi"})
