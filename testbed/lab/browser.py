@@ -69,8 +69,13 @@ CHROMIUM_ARGUMENTS = (
 
 SKIP_WELCOME = """
     document.querySelector(".skip-welcome")?.click();
-    return document.querySelector(".app .profile-card") !== null;
+    if (!document.querySelector(".app .profile-card")) return false;
+    const main = document.querySelector("[src$='/main.js']").src;
+    return import(new URL("lazy.js", main)).then(({ parts }) => parts.peek() !== null);
 """
+
+SCRIPT_TIMEOUT = 120
+"""Seconds for which a script, such as axe-core, may run on a busy host."""
 
 DISABLE_SERVICE_WORKERS = "delete Navigator.prototype.serviceWorker"
 
@@ -119,6 +124,7 @@ class Browser:
         # shared the session of all the test workers would be starved.
         service = Service(DRIVER, popen_kw={"start_new_session": True})
         self.driver = webdriver.Chrome(options, service)
+        self.driver.set_script_timeout(SCRIPT_TIMEOUT)
         # A page that is loaded again does not get the focus until it is clicked.
         focus = {"enabled": True}
         self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)
@@ -162,7 +168,12 @@ class Browser:
             self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
-        """Wait for the chat view, skipping the welcome page that a lone node shows."""
+        """
+        Wait for the chat view, skipping the welcome page that a lone node shows.
+
+        This includes the parts that load in the background. Until then, a dialog would
+        open too late for the keys that a test sends to it.
+        """
         self.wait_for(lambda: self.driver.execute_script(SKIP_WELCOME), "the chat")
 
     @property
@@ -202,18 +213,19 @@ class Browser:
         return self.texts(".message .message-text")
 
     def click(self, selector: str) -> None:
-        """Click the first element that matches a CSS selector."""
-        self.driver.find_element(By.CSS_SELECTOR, selector).click()
+        """Wait for the first element that matches a CSS selector, and click it."""
+        self._click(By.CSS_SELECTOR, selector)
 
     def click_button(self, label: str) -> None:
         """Wait for the first button with this text, and click it."""
-        path = f"//button[normalize-space()='{label}']"
+        self._click(By.XPATH, f"//button[normalize-space()='{label}']")
 
+    def _click(self, by: str, locator: str) -> None:
         def click() -> bool:
-            self.driver.find_element(By.XPATH, path).click()
+            self.driver.find_element(by, locator).click()
             return True
 
-        self.wait_for(click, f"{label!r} can be clicked")
+        self.wait_for(click, f"{locator} can be clicked")
 
     def wait_for_text(self, words: str, selector: str = "body") -> None:
         """

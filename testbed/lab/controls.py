@@ -90,12 +90,16 @@ def fill(ui: Browser, label: str, text: str) -> None:
 
 def close_dialogs(ui: Browser) -> None:
     """Close the open dialogs, from the top down."""
-    for remaining in reversed(range(len(ui.texts("dialog")))):
-        click(ui, "Close")
-        ui.wait_for(
-            lambda count=remaining: len(ui.texts("dialog")) == count,  # type: ignore[misc]
-            "the dialog is closed",
-        )
+
+    def close_topmost() -> bool:
+        # Counting would not do, because a dialog may be about to close by itself.
+        if ui.texts("dialog") and (
+            button := ui.driver.execute_script(FIND_CONTROL, "Close")
+        ):
+            button.click()
+        return not ui.texts("dialog")
+
+    ui.wait_for(close_topmost, "the dialogs are closed")
 
 
 def text_of(ui: Browser, selector: str) -> str:

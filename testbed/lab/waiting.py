@@ -17,7 +17,7 @@ POLL_INTERVAL = 0.15
 MAX_POLL_INTERVAL = 0.5
 """Polling backs off to this interval, because each check may start a process."""
 
-COMMAND_TIMEOUT = 60.0
+COMMAND_TIMEOUT = 120.0
 
 
 def wait_until(

@@ -202,6 +202,9 @@ class WindowsNode(NodeProcess):
         self._log_start = self.log.stat().st_size
         self.process = self.host.spawn(*self.command(), log=self.log)
 
+    def wait_until_up(self) -> None:
+        self.lab.wait_for(self.is_up, f"{self.name} is up", COMMAND_TIMEOUT)
+
     def connect(self) -> JsonClient:
         """Connect from Linux, with the handshake that a Windows client uses."""
         content = (self.data_dir / "api.json").read_bytes()

@@ -55,7 +55,7 @@ round_trips = [round_trip(b"trip%d" % number, 5.0) for number in range(5)]
 for number in range(100):
     sock.send(b"%d" % number)
 echoed = []
-sock.settimeout(1.0)
+sock.settimeout(10.0)
 try:
     while len(echoed) < 100:
         echoed.append(int(sock.recv(100)))

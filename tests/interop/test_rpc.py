@@ -18,6 +18,7 @@ from typing import Any
 import msgpack
 import pytest
 
+from gossipchat.wire.keyring import format_key
 from testbed.lab import Lab, MemberProcess, NodeProcess, loopback_host
 from testbed.lab.output import CommandResult
 from testbed.lab.serf import SerfAgent, random_key, wait_until_converged
@@ -186,7 +187,8 @@ def test_serf_keys_and_force_leave_work_the_same_on_a_node_and_an_agent(
     twins: Twins,
 ) -> None:
     same(twins, TwinCluster.join)
-    new_key = random_key()
+    # A random key could start with "gc", and be hidden like one of our tags.
+    new_key = format_key(bytes(range(32)))
 
     same_output(twins, "keys", f"-install={new_key}")
     assert new_key in same_output(twins, "keys", "-list")

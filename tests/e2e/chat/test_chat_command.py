@@ -20,7 +20,8 @@ def friend(lab: Lab) -> NodeProcess:
 def screen(lab: Lab, friend: NodeProcess) -> Iterator[PtyProcess]:
     """Run ``gossipchat chat`` as Mia, with a child node that joins Fay's node."""
     command = (
-        *("env", "GOSSIPCHAT_IDLE_TIMEOUT=1"),
+        # The node also exits if the terminal takes this long to connect to it.
+        *("env", "GOSSIPCHAT_IDLE_TIMEOUT=8"),
         *("gossipchat", "chat", "--data", str(lab.home / "me"), "--name", "me"),
         *("--nick", "mia", "--listen", f"{lab.host}:0", "--seed", friend.address),
         *NO_FRONTENDS,

@@ -121,6 +121,8 @@ def test_server_reads_only_what_a_person_who_agreed_takes_part_in(lab: Lab) -> N
             return {row["name"]: row["unread"] for row in rows}
 
         lab.wait_for(lambda: (unread()["@anna"], unread()["&plans"]) == (0, 1))
+        # Anna encrypts only for the devices that she knows of.
+        lab.wait_for(lambda: describe(anna, "bert").get("host") == "the server hub")
         bert.kill()
         anna.say("while your laptop is off", "@bert")
         lab.wait_for(lambda: len(phone.texts("@anna")) == 2)
@@ -158,8 +160,8 @@ def test_hosted_people_sign_in_again_after_the_server_is_replaced(lab: Lab) -> N
     with open_link(link_for(anna, "wren")) as phone:
         phone.request("say", room="@anna", text="hello")
     lab.wait_for(lambda: anna.texts("@wren") == ["hello"])
+    lab.wait_for(lambda: describe(anna, "wren").get("name") == "Wren Lin")
     lost = describe(anna, "wren")
-    assert lost["name"] == "Wren Lin"
 
     hub.destroy()
     review = anna.request("remove", user="hub", server=True, preview=True)
@@ -173,7 +175,7 @@ def test_hosted_people_sign_in_again_after_the_server_is_replaced(lab: Lab) -> N
     with open_link(link_for(anna, "wren")) as phone:
         assert phone.nick == "wren"
         assert phone.texts("@anna") == []
-    assert describe(anna, "wren")["has_changed_key"]
+    lab.wait_for(lambda: describe(anna, "wren").get("has_changed_key"))
 
 
 def test_hosted_people_carry_on_after_an_old_backup_of_the_server_is_restored(

@@ -79,10 +79,13 @@ def test_team_behind_nat_adds_a_server_and_survives_its_loss(internet: NatLab) -
     wait_for_message([cleo], in_the_office)
     wait_for_message([anna, bert], at_home)
     wait_for_server(cleo, second)
-    assert [row["name"] for row in cleo.run_json("server", "list")] == ["hub2"]
+    internet.wait_for(
+        lambda: [row["name"] for row in cleo.run_json("server", "list")] == ["hub2"]
+    )
 
     # For a replacement without a domain, she needs its address.
     second.destroy()
+    anna.wait_for_status("hub2", "dead")
     third = start_server(internet, "hub3", "--name=hub2")
     add_server(anna, third)
     ambiguous = anna.run_in_process("server", "remove", "hub2").stderr
@@ -127,7 +130,7 @@ def restore_and_start_without_options(server: ServerProcess) -> None:
     server.start()
     assert server.status()["name"] == "hub"
     assert server.status()["frontends"]["web"].endswith(":443/")
-    assert server.stream("servers") == before
+    server.lab.wait_for(lambda: server.stream("servers") == before)
     assert "gossipchat:" not in server.output()
 
 
@@ -149,13 +152,14 @@ def exchange_without_meeting(
         lambda: anna.request("fetch_file", target=file_id)["copies"] == 1,
         "the server has the file",
     )
+    lab.wait_for(lambda: "hub" in anna.request("receipt", target=file_id)["have"])
     receipt = anna.request("receipt", target=file_id)
     assert (sorted(receipt["have"]), receipt["of"]) == (["anna", "hub"], 3)
     anna.stop()
 
     cleo.start()
     wait_for_message([cleo], file_id)
-    assert cleo.texts("@anna") == ["just between us"]
+    lab.wait_for(lambda: cleo.texts("@anna") == ["just between us"])
     download = lab.home / "download.bin"
     cleo.run_json("download", file_id, "--output", str(download))
     assert download.read_bytes() == contents

@@ -18,7 +18,7 @@ def test_webhooks_on_a_server_outlast_the_laptop_but_not_their_removal(
     bert = invite(anna, "bert", "--nick", "bert")
     hub = start_server(lab, "hub", "--no-certificate", "--web=tcp:0")
     add_server(anna, hub)
-    lab.wait_for(lambda: bert.stream("servers"), "bert knows the server")
+    wait_for_server(bert, hub)
 
     refused = bert.run_in_process("webhook", "add", "#ops", "--nick=x", "--on=hub")
     assert refused.returncode != 0 and "admins" in refused.stderr

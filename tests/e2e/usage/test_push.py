@@ -1,5 +1,6 @@
 """Real nodes send Web Push messages to a stand-in that checks their signatures."""
 
+import json
 import shutil
 from collections.abc import Iterator
 
@@ -113,11 +114,19 @@ def test_notification_survives_an_outage_and_a_crash_but_not_its_session(
 
     service.status = 503
     bert.say("the password is swordfish", "@anna")
-    lab.wait_for(lambda: "status 503" in phone.request("push")["ok"]["error"])
+    lab.wait_for_each(
+        [phone, stolen],
+        lambda each: "status 503" in each.request("push")["ok"]["error"],
+    )
     anna.kill()
     service.status = None
     anna.restart()
     lab.wait_for_each([phone, stolen], lambda each: bodies(each) == ["New message"])
+    # A node that stops before it has the service's answer repeats the notification.
+    n = anna.history("@bert")[-1]["n"]
+    lab.wait_for(
+        lambda: all(each["handled"] >= n for each in json.loads(saved.read_text()))
+    )
 
     anna.stop()
     backup = shutil.copytree(anna.data_dir, lab.home / "backup")

@@ -4,7 +4,7 @@ import re
 import threading
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
@@ -58,7 +58,8 @@ class OtherSite(BaseHTTPRequestHandler):
 @contextmanager
 def other_site() -> Iterator[str]:
     """Serve the blank page on another loopback port and yield its URL."""
-    with HTTPServer(("127.0.0.1", 0), OtherSite) as server:
+    # Chromium opens spare connections, which would block a server with one thread.
+    with ThreadingHTTPServer(("127.0.0.1", 0), OtherSite) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/"
         server.shutdown()
@@ -149,7 +150,9 @@ def test_web_command_signs_in_without_a_secret_on_the_command_line(lab: Lab) -> 
     assert result.returncode == 0
     (page,) = anna.data_dir.glob("*.html")
     assert page.stat().st_mode & 0o777 == 0o600
-    assert (lab.home / "opened").read_text() == page.as_uri()
+    opened = lab.home / "opened"
+    # The command does not wait long for the opener.
+    assert lab.wait_for(lambda: opened.exists() and opened.read_text()) == page.as_uri()
     with open_browsers(anna, sign_in=False) as (browser,):
         browser.driver.get(page.as_uri())
         browser.wait_until_loaded()

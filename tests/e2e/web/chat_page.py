@@ -48,6 +48,12 @@ def activate(ui: Browser, label: str, scope: str = "body") -> None:
     )
 
 
+def dismiss_toast(ui: Browser) -> None:
+    """Dismiss the toast, unless it has already expired."""
+    ui.driver.execute_script(_CLICK, ".toast", "Dismiss")
+    ui.wait_for(lambda: not ui.texts(".toast"), "the toast is gone")
+
+
 def open_conversation(ui: Browser, name: str) -> None:
     """Select a conversation in the sidebar, by its name without ``#`` or ``@``."""
     activate(ui, name, ".sidebar-lists")

@@ -74,5 +74,8 @@ def test_app_is_installable_opens_without_its_node_and_follows_an_upgrade(
         is_upgraded = "return window.isUpgraded"
         ui.wait_for(lambda: ui.driver.execute_script(is_upgraded), "the new version")
         ui.wait_for(lambda: draft(ui) == "half a thought", "the draft is back")
-        (replaced,) = cached_urls(ui)
-        assert set(replaced) & set(cached) == {url}
+        # The page can come from the node before the new worker has taken over.
+        ui.wait_for(
+            lambda: [set(each) & set(cached) for each in cached_urls(ui)] == [{url}],
+            "the cache is replaced",
+        )

@@ -16,6 +16,7 @@ from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import click, control
 from tests.e2e.web.chat_page import (
+    dismiss_toast,
     draft,
     focused_label,
     keys,
@@ -222,7 +223,7 @@ def send_corrupt_image(ui: Browser, ben: NodeProcess) -> None:
     ui.say("")
     ui.wait_for_text("the image is damaged", ".toast")
     ui.assert_accessible()
-    click(ui, "Dismiss")
+    dismiss_toast(ui)
     wait_for_files(
         ben,
         ("photo.jpg", "Like this"),

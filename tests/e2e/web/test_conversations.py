@@ -15,6 +15,7 @@ from testbed.team_builder import TeamBuilder
 from tests.e2e.web.chat_page import (
     activate,
     badges,
+    dismiss_toast,
     draft,
     fill,
     focused_label,
@@ -188,7 +189,13 @@ def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) 
 def test_composer_autocompletes_people_rooms_and_commands(scene: Scene) -> None:
     ui, anna, ben, room = scene
     ben.say("hi", "release")
-    ui.node.lab.wait_for(lambda: anna.texts("release"), "Anna knows the room")
+
+    def is_room_suggested() -> bool:
+        fill(ui, "#rel")  # The suggestions change only when the text does.
+        return bool(ui.texts(".suggestions"))
+
+    ui.wait_for(is_room_suggested, "the page knows the room")
+    fill(ui, "")
 
     keys(ui, "ask @b")
     ui.wait_for_text("ben", ".suggestions [aria-selected=true]")
@@ -201,7 +208,7 @@ def test_composer_autocompletes_people_rooms_and_commands(scene: Scene) -> None:
     keys(ui, Keys.ENTER, "/topi", Keys.TAB, "plans", Keys.ENTER)
 
     ui.wait_for_text("plans", ".topic")
-    assert ui.texts(".mention") == ["@ben"]
+    ui.wait_for(lambda: ui.texts(".mention") == ["@ben"], "one mention")
     keys(ui, "thanks @ben", Keys.ENTER)
     ui.wait_for(
         lambda: anna.texts(room)[-1] == "thanks @ben", "a complete nick is sent"
@@ -251,7 +258,7 @@ def test_badges_and_the_list_of_mentions_follow_edits_and_deletions(
     ben.say("@anna three", "ops")
     ben.say("psst", "@anna")
     wait_for_badges(quiet="1", ops="@ 3", ben="1")
-    assert ui.driver.title == f"(4) #{room} · gossipchat"
+    ui.wait_for(lambda: ui.driver.title == f"(4) #{room} · gossipchat", "the title")
 
     activate(ui, "Mentions", ".sidebar")
     ui.wait_for_text("@anna one", ".excerpt")
@@ -417,7 +424,7 @@ def test_notifications_are_offered_after_a_mention_and_obey_per_room_settings(
     activate(ui, "Turn on")
     # This browser has no service worker, as with a self-signed certificate.
     ui.wait_for_text("only while this page is open", ".toast")
-    activate(ui, "Dismiss", ".toast")
+    dismiss_toast(ui)
 
     assert notified_after("chatter", "@anna look") == [f"ben in #{room}: @anna look"]
     choose("all", "All messages")

@@ -146,8 +146,8 @@ def test_dialogs_open_while_the_node_is_down_and_recover_from_a_failed_prefetch(
     devtools = ui.driver.execute_cdp_cmd
     devtools("Network.enable", {})
     devtools("Network.setBlockedURLs", {"urls": ["*/lazy-parts.js"]})
-    ui.open()
-    ui.composer.send_keys("a draft")
+    ui.driver.get(ui.url)
+    ui.type("textarea", "a draft")
     click(ui, "People")
     ui.wait_for_text("Part of this page didn’t load.", ".toast")
 
@@ -158,7 +158,7 @@ def test_dialogs_open_while_the_node_is_down_and_recover_from_a_failed_prefetch(
     ui.node.restart()
     ui.wait_for(lambda: ui.driver.execute_script("return !window.isOldPage"), "reload")
     ui.wait_for(lambda: ui.driver.execute_script(HAS_PREFETCHED), "the prefetch")
-    assert draft(ui) == "a draft"
+    ui.wait_for(lambda: draft(ui) == "a draft", "the draft is back")
     click(ui, "People", "Close")
 
     devtools("Network.clearBrowserCache", {})

@@ -104,7 +104,9 @@ def join_team(ui: Browser, inviter: Browser) -> None:
     ui.wait_for_text("Connected 2 of 2 devices", ".status-pill")
     ui.wait_for_text("港 Lab", ".team-menu")
     inviter.wait_for_text("The code has been used")
-    assert inviter.texts(":focus") == ["Create another code"]
+    inviter.wait_for(
+        lambda: inviter.texts(":focus") == ["Create another code"], "the focus moves"
+    )
     inviter.wait_for_text("Theo", ".person-row")
     # The banner that opened the dialog is gone, so the focus cannot return there.
     close_dialogs(inviter)

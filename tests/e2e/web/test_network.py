@@ -59,6 +59,7 @@ def test_partition_shows_one_banner_but_a_closed_laptop_is_only_shown_as_offline
 
         wired.partition(["anna", "desk"], ["bert", "cleo"])
         ui.wait_for_text("2 unreachable", ".status-pill")
+        ui.wait_for_text("Lost contact with bert and cleo at ", ".banner")
         (banner,) = ui.texts(".banner")
         assert banner.startswith("Lost contact with bert and cleo at ")
         ui.say("during")

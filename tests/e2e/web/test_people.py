@@ -262,7 +262,7 @@ def test_hosted_person_is_told_who_hosts_them_and_cannot_manage_the_team(
     close_dialogs(ui)
     click(ui, "People")
     ui.wait_for(lambda: not row_of(ui, "林 Wren"), "the account is gone")
-    assert not anna.stream("accounts")
+    lab.wait_for(lambda: not anna.stream("accounts"), "the node has removed it")
 
 
 def test_members_and_settings_of_private_and_public_rooms_can_be_managed(

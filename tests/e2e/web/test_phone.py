@@ -71,6 +71,8 @@ def test_person_whose_laptop_is_off_is_notified_and_replies_as_herself(
 
             tablet = Phone(service, team.server, phone_link(anna))
             lab.wait_for(lambda: "#ops" in str(tablet.request("mute")["ok"]))
+            # Cleo encrypts only for the devices that she knows of.
+            lab.wait_for(lambda: any(row.get("host") for row in cleo.stream("people")))
             anna.kill()
 
             # The mention comes first, so the direct message cannot overtake it.

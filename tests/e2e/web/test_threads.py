@@ -41,7 +41,7 @@ def test_thread_is_started_counted_found_and_survives_its_first_message(
         lab.wait_for(lambda: bert.history()[0].get("replies"), "Anna's reply")
         bert.run_json("reply", first, "at noon", "--thread")
         ui.wait_for_text("1 new", ".thread-summary")
-        assert badges(ui) == {"Threads": "1"}
+        ui.wait_for(lambda: badges(ui) == {"Threads": "1"}, "the badge")
         ui.assert_accessible()
         rows = bert.run_json("history", "--thread", first)
         assert [row.get("thread") for row in rows] == [None, first, first]

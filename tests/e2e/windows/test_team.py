@@ -11,7 +11,7 @@ from testbed.lab import NodeProcess
 from testbed.lab.browser import Browser, open_browsers
 from testbed.lab.irc import connect_as_owner
 from testbed.lab.namespaces import NamespaceLab
-from testbed.lab.wine import GOSSIPCHAT, WindowsHost, WindowsNode
+from testbed.lab.wine import COMMAND_TIMEOUT, GOSSIPCHAT, WindowsHost, WindowsNode
 from testbed.team_builder import TeamBuilder
 from tests.e2e.web.test_attachments import choose, wait_for_images
 
@@ -79,9 +79,10 @@ def send_photo_from_web_ui(ui: Browser, bert: NodeProcess) -> None:
     assert PLACE.encode() in photo()
     choose(ui, "photo.jpg", photo())
     ui.say("a photo")
+    message_id = wait_for_message(bert, "a photo")
     wait_for_images(ui, ".inline-image", [360, 720])
 
-    received = download_on_linux(bert, wait_for_message(bert, "a photo"))
+    received = download_on_linux(bert, message_id)
     assert received.startswith(b"\xff\xd8")
     assert PLACE.encode() not in received
 
@@ -175,6 +176,7 @@ def wait_for_message(node: NodeProcess, text: str) -> str:
     (message_id,) = node.lab.wait_for(
         lambda: [row["id"] for row in node.history() if row["text"] == text],
         f"{node.name} has {text!r}",
+        COMMAND_TIMEOUT,  # Sending it may start a process under Wine.
     )
     return str(message_id)
 
