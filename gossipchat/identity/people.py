@@ -158,6 +158,7 @@ class People:
         self._records: dict[PersonId, PersonRecord] = {}
         self._people: dict[PersonId, Person] = {}
         self._by_nick: dict[str, PersonId] = {}
+        self._by_signer: dict[AuthorKey, list[PersonId]] = {}
         self._local: dict[PersonId, AccountId] = {}
         self._hosted_keys: Mapping[PersonId, AuthorKey] = {}
         self._hosted_accounts: dict[PersonId, AccountId] = {}
@@ -532,7 +533,7 @@ class People:
         """
         Return the records of the people whose current name was published by a device.
         """
-        return [record for record in self._records.values() if record.device == device]
+        return [self._records[id] for id in self._by_signer.get(device, ())]
 
     def is_published_locally(self, record: PersonRecord) -> bool:
         """Return whether a person's name came from their device on this node."""
@@ -1187,6 +1188,7 @@ class People:
                 return
             self._unindex(previous)
         self._records[id] = record
+        self._by_signer.setdefault(record.device, []).append(id)
         for key in _index_keys(record):
             insort(self._known_as.setdefault(key, []), id)
         self._update_claim(record)
@@ -1258,6 +1260,9 @@ class People:
         self._refresh(self._claims.remove(id))
 
     def _unindex(self, record: PersonRecord) -> None:
+        self._by_signer[record.device].remove(record.id)
+        if not self._by_signer[record.device]:
+            del self._by_signer[record.device]
         for key in _index_keys(record):
             ids = self._known_as[key]
             del ids[bisect_left(ids, record.id)]

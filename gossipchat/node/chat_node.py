@@ -26,6 +26,7 @@ from gossipchat.effects import RosterChanged
 from gossipchat.errors import StoreError
 from gossipchat.files import events as files
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.attachments.file_links import FileLinks
@@ -136,6 +137,7 @@ class ChatNode:
         self._shared_preferences: dict[PersonId, SharedPreferences] = {}
         self._undos: dict[PersonId, PreferenceUndo] = {}
         self._views: dict[PersonId, PersonView] = {}
+        self._followed_roster: TeamRoster | None = None
         self._refreshes = RefreshScheduler(self._reactor, self._conversation_lists)
         self._open_services(new_file_worker)
 
@@ -445,7 +447,9 @@ class ChatNode:
 
     def _follow_devices(self) -> None:
         roster = self.member.peer.chat.people.roster
-        if roster is not None:
+        # One change to the roster can change hundreds of people.
+        if roster is not None and roster is not self._followed_roster:
+            self._followed_roster = roster
             self.revocations.follow_devices(session_creators(roster))
 
     def _person_changed(self, change: PersonChanged) -> None:

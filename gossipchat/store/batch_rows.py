@@ -7,6 +7,7 @@ corruption without verifying a signature.
 """
 
 import sqlite3
+from contextlib import suppress
 from typing import NamedTuple
 
 from gossipchat.errors import DecodeError
@@ -42,13 +43,21 @@ def parse_batch(row: BatchRow) -> Batch | None:
     """
     try:
         batch = Batch.parse(row.encoded)
-        if (batch.first, batch.last, batch.tip) == (row.first, row.last, row.tip):
+        if _matches(batch, row):
             verify_chained(batch, row.tip)
             return batch
         verify_batch(batch)
     except (DecodeError, TypeError):  # A corrupt row may claim that its batch is text.
         return None
     raise DecodeError("runs", (row.first, row.last), "the range and tip of its batch")
+
+
+def check_row(row: BatchRow) -> None:
+    """Raise what ``parse_batch`` would, without decoding the entries of a sound row."""
+    with suppress(DecodeError, TypeError):
+        if _matches(Batch.parse(row.encoded), row):
+            return
+    parse_batch(row)
 
 
 def describe_corruption(
@@ -64,3 +73,7 @@ def describe_corruption(
     prev = previous[1] if previous and previous[0] == row.first - 1 else GENESIS
     segment = Segment(first=row.first, last=row.last, prev=prev, tip=row.tip)
     return CorruptionFound(feed=feed, segment=segment)
+
+
+def _matches(batch: Batch, row: BatchRow) -> bool:
+    return (batch.first, batch.last, batch.tip) == (row.first, row.last, row.tip)

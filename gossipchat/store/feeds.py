@@ -7,9 +7,15 @@ from contextlib import suppress
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.feed import Feed, Root, Segment
-from gossipchat.store.batch_rows import SELECT_BATCHES, BatchRow, parse_batch
+from gossipchat.store.batch_rows import BatchRow, check_row
 from gossipchat.store.database import PREV_HASH, fetch_value, to_signed, to_unsigned
 from gossipchat.types import FeedId
+
+_SELECT_SEGMENT = f"""
+    SELECT (SELECT {PREV_HASH} FROM runs WHERE feed = ?1 AND first = ?2),
+        order_key, feed, first, last, tip, encoded
+    FROM runs WHERE feed = ?1 AND first <= ?3 ORDER BY first DESC LIMIT 1
+"""
 
 
 def read_feeds(
@@ -32,7 +38,11 @@ def read_feeds(
         first,
         prev,
     ) in rows:
-        segments = list(_read_segments(database, feed_row))
+        segments = []
+        last_order_key = 0
+        for ends in read_ranges(database, feed_row):
+            segment, last_order_key = _read_segment(database, feed_row, *ends)
+            segments.append(segment)
         if segments or floor:
             feed_id = FeedId(author, to_unsigned(epoch))
             signed_id = FeedId(author, to_unsigned(signed_epoch))
@@ -45,7 +55,7 @@ def read_feeds(
                 floor_tip=tip,
                 floor_order_key=to_unsigned(order_key),
                 root=root,
-                last_order_key=_read_last_order_key(database, feed_row),
+                last_order_key=last_order_key,
             )
 
 
@@ -86,30 +96,18 @@ def read_batch(database: sqlite3.Connection, n: int | None) -> Batch | None:
     return None
 
 
-def _read_last_order_key(database: sqlite3.Connection, feed_row: int) -> int:
-    query = "SELECT order_key FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
-    order_key = fetch_value(database, query, feed_row)
-    return 0 if order_key is None else to_unsigned(order_key)
-
-
-def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:
-    for first, last in read_ranges(database, feed_row):
-        prev = fetch_value(
-            database,
-            f"SELECT {PREV_HASH} FROM runs WHERE feed = ? AND first = ?",
-            feed_row,
-            first,
-        )
-        columns = database.execute(
-            f"{SELECT_BATCHES} WHERE feeds.id = ? AND first <= ?"
-            " ORDER BY first DESC LIMIT 1",
-            (feed_row, last),
-        ).fetchone()
-        last_batch = BatchRow._make(columns)
-        # This raises if the tip is corrupt, which would make the next batch look like
-        # a fork.
-        parse_batch(last_batch)
-        yield Segment(first=first, last=last, prev=prev, tip=last_batch.tip)
+def _read_segment(
+    database: sqlite3.Connection, feed_row: int, first: int, last: int
+) -> tuple[Segment, int]:
+    """Return a gapless part of a feed, and the order key of its last entry."""
+    prev, order_key, *columns = database.execute(
+        _SELECT_SEGMENT, (feed_row, first, last)
+    ).fetchone()
+    last_batch = BatchRow._make(columns)
+    # A corrupt tip would make the next batch look like a fork.
+    check_row(last_batch)
+    segment = Segment(first=first, last=last, prev=prev, tip=last_batch.tip)
+    return segment, to_unsigned(order_key)
 
 
 def read_ranges(

@@ -115,13 +115,15 @@ class RoomRecords(RoomSource):
         self, room: bytes, kind: str, grant: bytes, among: Collection[AuthorKey] | None
     ) -> list[AuthorKey]:
         """Return the devices that have made records under a grant, oldest first."""
-        query = f"SELECT creator FROM {_UNDER_GRANT}"
+        query = f"SELECT min(rowid), creator FROM {_UNDER_GRANT}"
         if among is not None:
             if not among:
                 return []  # SQLite cannot plan an empty list with a partial index.
             query += f" AND creator IN ({', '.join('?' * len(among))})"
-        query += " GROUP BY creator ORDER BY min(rowid)"
-        return [row[0] for row in self._query(query, room, kind, grant, *among or ())]
+        # Most results are empty, and ORDER BY would set up a sorter even for those.
+        query += " GROUP BY creator"
+        rows = self._query(query, room, kind, grant, *among or ())
+        return [creator for _, creator in sorted(rows)]
 
     def records(
         self, room: bytes, kind: str, grant: bytes, creator: AuthorKey
@@ -189,6 +191,12 @@ def read_rooms_checked(database: sqlite3.Connection) -> RoomsChecked:
     """Return how far chat had checked the rooms."""
     encoded = get_mark(database, "rooms")
     return msgpack.decode(encoded, type=RoomsChecked) if encoded else RoomsChecked()
+
+
+def has_unchecked_rooms(database: sqlite3.Connection, checked: RoomsChecked) -> bool:
+    """Return whether any room has changed since chat last checked it."""
+    query = "SELECT 1 FROM private_rooms WHERE changed > ? LIMIT 1"
+    return bool(fetch_value(database, query, checked.position))
 
 
 def read_room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:

@@ -33,6 +33,7 @@ from gossipchat.store.people import read_people
 from gossipchat.store.room_keys import has_due_messages
 from gossipchat.store.room_records import (
     RoomRecords,
+    has_unchecked_rooms,
     read_rooms_checked,
     read_summaries,
 )
@@ -87,6 +88,7 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
     feeds = {feed.id: feed for feed in read_feeds(database)}
+    rooms_checked = read_rooms_checked(database)
     return StoredState(
         feeds=feeds,
         local_end=read_local_end(database, feeds, wall_ms),
@@ -104,7 +106,8 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
         has_due_actions=has_due_actions(database),
         private_rooms=read_summaries(database),
         room_source=RoomRecords(database),
-        rooms_checked=read_rooms_checked(database),
+        rooms_checked=rooms_checked,
+        has_unchecked_rooms=has_unchecked_rooms(database, rooms_checked),
         room_names=tuple(
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),

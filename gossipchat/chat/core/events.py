@@ -333,6 +333,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     private_rooms: tuple[PrivateRoomSummary, ...] = ()
     room_source: RoomSource = field(default_factory=RoomSource)
     rooms_checked: RoomsChecked = RoomsChecked()
+    has_unchecked_rooms: bool = True
     room_names: tuple[RememberRoom, ...] = ()
     shared: Mapping[AccountId, Sequence[HeldItem]] = field(default_factory=dict)
     """The deletion secrets and completion markers that each local device has."""

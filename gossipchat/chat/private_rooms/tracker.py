@@ -118,7 +118,7 @@ class PrivateRooms:
             self._take_name(summary.id, summary.name)
 
         self._effects: list[Effect] = []
-        self._checks: Steps | None = self._check_rooms()
+        self._checks = self._check_rooms() if stored.has_unchecked_rooms else None
         self._loading: KnownRoom | None = None
         """The room that the checks are in the middle of loading."""
         self._position = stored.rooms_checked.position

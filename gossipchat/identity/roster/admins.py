@@ -9,6 +9,8 @@ from gossipchat.identity.roster.statements import RosterGrant, StatementId, Team
 from gossipchat.log.chains import TipsByDevice
 from gossipchat.types import AuthorKey
 
+_ORDINARY_ROLES = (TeamRank.MEMBER, None)
+
 
 class Appointment(NamedTuple):
     """A person's authority as an admin of a team, or as the operator of a room."""
@@ -38,10 +40,16 @@ def admins_of(roster: TeamRoster) -> Admins:
     # A host can have a key listed for someone else too, so only these proofs count.
     proofs = [proof for entry in roster.people.values() for proof in entry.devices]
     proofs += [former.proof for former in roster.former_devices.values()]
-    for proof in sorted(proofs, key=lambda proof: proof.device):
-        if proof.host is not None:
-            hosted.setdefault(proof.person, []).append(proof.device)
-    for person in sorted(roster.in_force):
+    hosted_proofs = [proof for proof in proofs if proof.host is not None]
+    for proof in sorted(hosted_proofs, key=lambda proof: proof.device):
+        hosted.setdefault(proof.person, []).append(proof.device)
+    ever_appointed = {
+        statement.body.person
+        for statement in roster.counting.values()
+        if isinstance(statement.body, RosterGrant)
+        and statement.body.role not in _ORDINARY_ROLES
+    }
+    for person in sorted(ever_appointed & roster.in_force.keys()):
         cutoffs = None
         for id, grant in _history_of(person, roster):
             if grant.role is TeamRank.MEMBER:
