@@ -22,6 +22,7 @@ from concurrent.futures import Executor, Future
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
+from math import ceil
 from pathlib import Path
 from random import Random
 
@@ -35,7 +36,7 @@ from gossipchat.log.chains import TipsByDevice
 from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
-from gossipchat.types import AuthorKey, EntryId, RoomName
+from gossipchat.types import AuthorKey, EntryId, RoomName, batched
 from testbed.aging.devices import (
     LINGER_SECONDS,
     Device,
@@ -56,8 +57,7 @@ WORKING_DAY_MS = 365 * 24 * 3_600_000 // DAYS_PER_YEAR
 PUBLIC_ROOMS = ("#lobby", *(f"#room{number}" for number in range(1, 10)))
 
 FOUNDERS = 2
-"""Number of people who create the private rooms. They never leave the team, and do not
-join each other's rooms."""
+"""The default number of people who create the private rooms."""
 
 MAX_ROOM_SIZE = 10
 
@@ -69,13 +69,17 @@ OFFLINE_SHARE = 1 / 10
 CATCH_UP_SECONDS = 1.0
 SETTLE_SECONDS = 60.0
 
+MIN_TASKS_PER_DAY = 6
+"""Number of parts into which a day's restarts are divided, to keep all workers busy."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class Habits:
     """How often things happen in a team. The rates are per person and year."""
 
     days_between_visits: int = 1
-    """How often a device comes online, and its person writes."""
+    """How often a device comes online, and its person writes. After more than 20
+    working days without writing, a device would begin a new feed."""
     messages_per_visit: int = 1
     departures: float = 1 / 5
     new_laptops: float = 2 / 3
@@ -114,6 +118,9 @@ class AgingTeam:
         days: The number of working days that will be lived. The last is in the past.
         checked: The number of people whose devices store and check everything.
         habits: How often things happen.
+        founders: The number of checked people who create the private rooms. They never
+            leave the team, and do not join each other's rooms. The more there are, the
+            fewer rooms an unchecked device has to store.
         seed: Determines what happens on each day.
         workers: Restarts the devices that stay offline, while the others are online.
 
@@ -132,6 +139,7 @@ class AgingTeam:
         days: int,
         checked: int,
         habits: Habits,
+        founders: int = FOUNDERS,
         seed: int = 0,
         workers: Executor | None = None,
     ) -> None:
@@ -143,6 +151,7 @@ class AgingTeam:
         self.days = days
         self._home = home
         self._habits = habits
+        self._founders = founders
         self._workers = workers or InlineExecutor()
         self._rng = Random(seed)
         self._first_day_ms = int(time.time() * 1000) - (days + 1) * WORKING_DAY_MS
@@ -151,6 +160,7 @@ class AgingTeam:
         self._ids: dict[str, PersonId] = {}
         self._checked_keys: set[AuthorKey] = set()
         self._restores: dict[Device, int] = {}
+        self._leaving: set[tuple[PrivateRoomRecord, str]] = set()
         self._room_size = min(MAX_ROOM_SIZE, people * 3 // 4)
         self._owners_machine = TeamMachine(
             self.builder.identities["person0"],
@@ -160,13 +170,13 @@ class AgingTeam:
 
         self._set_up("person0", is_checked=True, founder="person0")
         for index in range(1, people):
-            founder = f"person{index % FOUNDERS}"
+            founder = f"person{index % founders}"
             self._hire(is_checked=index < checked, founder=founder)
         for index, person in enumerate(self.staff):
             person.linked_on = -(index % habits.days_between_visits)
-        for index in range(max(FOUNDERS, people // 2)):
+        for index in range(max(founders, people // 2)):
             task = partial(self._create_room, f"&private{index}")
-            self.staff[index % FOUNDERS].tasks.append(task)
+            self.staff[index % founders].tasks.append(task)
         self._relay = self._network.start(self.staff[0].devices[0])
         self.oldest_file = self._send_first_file()
 
@@ -192,13 +202,18 @@ class AgingTeam:
             self.counts["starts"] += sum(len(person.devices) for person in self.staff)
 
             everyone = self._round()
-            restarts = self._restart_offline(
+            visitors = {
                 device
                 for person, device in everyone
-                if not self._visits_today(person) and device is not self._relay.device
+                if self._visits_today(person, device)
+            }
+            restarts = self._restart_offline(
+                device
+                for _, device in everyone
+                if device not in visitors and device is not self._relay.device
             )
             for person, device in everyone:
-                if self._visits_today(person):
+                if device in visitors:
                     is_restored = self._back_up_or_restore(device)
                     is_offline = is_restored or self._rng.random() < OFFLINE_SHARE
                     work = partial(self._work, person)
@@ -257,7 +272,13 @@ class AgingTeam:
         devices.sort(key=lambda pair: pair[1] is not self._relay.device)
         return devices
 
-    def _visits_today(self, person: Person) -> bool:
+    def _visits_today(self, person: Person, device: Device) -> bool:
+        # If these waited for the usual visits, every snapshot could be too old for its
+        # feed to be continued, and none would cause a fork.
+        if device in self._restores and (
+            device.backup is None or self.day >= self._restores[device]
+        ):
+            return True
         return (self.day - person.linked_on) % self._habits.days_between_visits == 0
 
     def _restart_offline(self, devices: Iterable[Device]) -> list[Future[None]]:
@@ -267,9 +288,11 @@ class AgingTeam:
             groups[id(device.roster)].append(device)
         wall_ms = self._network.wall_ms
         seeds = self._network.rng
+        task_size = ceil(2 * len(self.staff) / MIN_TASKS_PER_DAY)
         return [
-            self._workers.submit(restart_offline, group, wall_ms, seeds.getrandbits(64))
+            self._workers.submit(restart_offline, part, wall_ms, seeds.getrandbits(64))
             for group in groups.values()
+            for part in batched(group, task_size)
         ]
 
     def _visit(
@@ -306,7 +329,7 @@ class AgingTeam:
         if person.is_checked:
             return None
         authors = self._checked_keys | person.keys
-        for founder in self.staff[:FOUNDERS]:
+        for founder in self.staff[: self._founders]:
             if founder.nick != person.founder:
                 authors -= founder.keys
         return frozenset(authors)
@@ -361,6 +384,8 @@ class AgingTeam:
         if rooms:
             record = self._rng.choice(rooms)
             self._write(node, self._enter(node, record), record.texts)
+        else:
+            self._write_in_public(node)
 
     def _write_directly(self, node: RunningDevice) -> None:
         nick = node.device.nick
@@ -370,6 +395,8 @@ class AgingTeam:
             other = self._rng.choice(others)
             texts = self.ledger.direct[frozenset({nick, other.nick})]
             self._write(node, node.owner.direct(other.id), texts)
+        else:
+            self._write_in_public(node)
 
     def _write(
         self, node: RunningDevice, conversation: Conversation, texts: list[str]
@@ -426,7 +453,7 @@ class AgingTeam:
         room = self._enter(node, record)
         candidates = [
             person
-            for person in self.staff[FOUNDERS:]
+            for person in self.staff[self._founders :]
             if person.nick not in record.members
             and (person.is_checked or person.founder == record.founder)
         ]
@@ -454,6 +481,7 @@ class AgingTeam:
 
     def _record_departure(self, record: PrivateRoomRecord, nick: str) -> None:
         record.remove(nick)
+        self._leaving.discard((record, nick))
         self._person(record.founder).tasks.append(partial(self._fill_room, record))
 
     def _enter(self, node: RunningDevice, record: PrivateRoomRecord) -> PrivateRoom:
@@ -477,11 +505,12 @@ class AgingTeam:
             (record, nick)
             for record in self.ledger.private
             for nick in record.members
-            if nick != record.founder
+            if nick != record.founder and (record, nick) not in self._leaving
         ]
         if not memberships:
             return False
         record, nick = self._rng.choice(memberships)
+        self._leaving.add((record, nick))
         if self.counts["room changes"] % 2:
             self._person(nick).tasks.append(partial(self._leave, record))
         else:
@@ -555,7 +584,7 @@ class AgingTeam:
     def _replace_a_person(self) -> bool:
         candidates = [
             person
-            for person in self.staff[FOUNDERS:]
+            for person in self.staff[self._founders :]
             if self._can_lose_a_device(person) and not person.tasks
         ]
         if not candidates:

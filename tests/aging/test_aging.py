@@ -48,7 +48,13 @@ HECTIC = Habits(
 )
 """With these habits, three weeks contain every kind of event."""
 
+TACITURN = Habits(days_between_visits=20)
+"""The long runs have few messages, because the daily restarts take most of the time."""
+
 PROGRESS_REPORTS = 50
+
+EARLY_CHECK = 8
+"""The progress report after which a long run is first checked, to fail early."""
 
 
 @pytest.fixture
@@ -75,11 +81,11 @@ def test_team_works_after_a_few_hectic_weeks(home: Path, lab: Lab) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize(
-    ("people", "years", "checked", "days_between_visits"),
+    ("people", "years", "checked", "founders"),
     [
-        pytest.param(10, 10, 10, 10, id="10x10"),
-        pytest.param(50, 3, 4, 10, id="50x3"),
-        pytest.param(200, 1, 4, 15, id="200x1"),
+        pytest.param(10, 10, 10, 2, id="10x10"),
+        pytest.param(50, 3, 4, 2, id="50x3"),
+        pytest.param(200, 1, 7, 5, id="200x1"),
     ],
 )
 def test_team_works_after_years(
@@ -89,10 +95,9 @@ def test_team_works_after_years(
     people: int,
     years: int,
     checked: int,
-    days_between_visits: int,
+    founders: int,
 ) -> None:
     days = years * DAYS_PER_YEAR
-    habits = Habits(days_between_visits=days_between_visits)
     with new_workers(os.cpu_count() or 1) as workers, capsys.disabled():
         print(f"\nThe data directories are in {home}, and stay there after a failure.")
         team = AgingTeam(
@@ -100,7 +105,8 @@ def test_team_works_after_years(
             people=people,
             days=days,
             checked=checked,
-            habits=habits,
+            habits=TACITURN,
+            founders=founders,
             workers=workers,
         )
         live_and_report(team)
@@ -121,6 +127,8 @@ def prepare_worker(*gc_threshold: int) -> None:
     # Every stopped node is garbage. Collecting it need not visit the imported modules.
     gc.freeze()
     gc.set_threshold(*gc_threshold)
+    # The visits cannot run in parallel, so they should never wait for a CPU.
+    os.nice(5)
 
 
 def live_and_report(team: AgingTeam) -> None:
@@ -138,23 +146,32 @@ def live_and_report(team: AgingTeam) -> None:
             f" {starts} restarts, now {pace_ms:.0f} ms each",
             flush=True,
         )
+        if report == EARLY_CHECK:
+            check_stores(team)
 
 
-def check_aging(lab: Lab, team: AgingTeam) -> None:
+def check_stores(team: AgingTeam) -> None:
+    """Check what the checked devices show, and how many feeds they store."""
     team.settle()
     counts = team.counts
-    for event, count in counts.items():
-        lab.record_timing(event, count)
-    for event in EVENTS:
-        assert counts[event], f"the team has had no {event}"
     assert team.problems() == []
     # A restored snapshot forks a feed into two branches, and then begins a new feed.
     extra_feeds = counts["backups restored"] + 3 * counts["snapshots restored"]
     assert team.feed_count() <= counts["devices"] + extra_feeds
     assert team.feed_count(permanent=True) <= team.feed_count()
 
+
+def check_aging(lab: Lab, team: AgingTeam) -> None:
+    check_stores(team)
+    for event, count in team.counts.items():
+        lab.record_timing(event, count)
+    for event in EVENTS:
+        assert team.counts[event], f"the team has had no {event}"
+
     team.switch_off()
-    devices = team.checked_devices[:REAL_NODES]
+    # The owner comes first, and the people who have joined most recently come last.
+    first, *others = team.checked_devices
+    devices = [first, *others[1 - REAL_NODES :]]
     nodes = start_nodes(lab, team, devices)
     nicks = {node: device.nick for node, device in zip(nodes, devices, strict=True)}
     owner = nodes[0]
