@@ -239,7 +239,11 @@ class SendFrames(Struct, frozen=True):
 
 
 class Load(Struct, frozen=True):
-    """Read the batches that overlap a range. The driver responds with ``Loaded``."""
+    """
+    Read the batches that overlap a range. The driver responds with ``Loaded``.
+
+    The read must reflect every earlier ``Rename``.
+    """
 
     link: Link
     """The link that the batches are for."""

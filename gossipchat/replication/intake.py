@@ -578,7 +578,8 @@ class _Intake:
         """
         batch = self._offered
         if self._sender is not None:
-            self._sender.learn(batch.feed, batch.span)
+            has_forked = self._inventory.has_forked(batch.feed)
+            self._sender.learn(batch.feed, batch.span, may_differ=has_forked)
             self._sender.resolve_doubt(batch.feed, batch.span)
             if self._inventory.missing(batch.feed, batch.span):
                 # We did not store the batch, so we may have to request it again.

@@ -148,7 +148,8 @@ class Replication:
         """
         Handle an event and return its effects.
 
-        Effects that send frames come before effects that write to disk.
+        Effects that send frames come before effects that write to disk, unless entries
+        have moved to a branch. A flush may then read them under their new ID.
         """
         self.state.comparison_work = 0
         effects = self._dispatch(event, now)
@@ -161,6 +162,8 @@ class Replication:
                 sends += self._flush(neighbor, now)
             if neighbor.requests or neighbor.has_offers():
                 sends += self.state.start_timer(TimerKey.WANTS, REQUEST_CHECK_INTERVAL)
+        if sends and any(isinstance(effect, shared.Rename) for effect in effects):
+            return effects + sends
         return sends + effects
 
     # --- Queries ----------------------------------------------------------------------

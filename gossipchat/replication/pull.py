@@ -105,11 +105,14 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
     if item.signed is not None and item.signed != feed_id.epoch:
         inventory.hints.put(feed_id, FeedId(feed_id.author, item.signed))
 
+    may_differ = False
     if inventory.is_restricted(feed_id.author):
         pass  # The cutoff tips decide what to fetch, so forks need no examination.
     elif item.signed is not None or inventory.has_forked(feed_id):
+        may_differ = True
         _examine_forked_feed(state, sender, item)
     elif _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
+        may_differ = True
         sender.doubt(feed_id, span(ranges.highest, ranges.highest))
     else:
         _doubt_below_floor(sender, item, inventory[feed_id])
@@ -123,7 +126,7 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
         ):
             sender.unlearn(feed_id, needless)
             ranges = ranges.minus(needless)
-    sender.learn(feed_id, ranges)
+    sender.learn(feed_id, ranges, may_differ=may_differ)
     sender.last_order_keys[feed_id] = item.order_key
     if item.floor:
         sender.unlearn(feed_id, span(1, item.floor))

@@ -338,10 +338,20 @@ class Neighbor(Struct, eq=False):
         if feed in self.doubted:
             self.doubt(feed, self.doubted.pop(feed).minus(ranges))
 
-    def learn(self, feed: FeedId, ranges: Ranges) -> None:
-        """Record that the peer has some entries, and stop sending them to it."""
+    def learn(self, feed: FeedId, ranges: Ranges, *, may_differ: bool = False) -> None:
+        """
+        Record that the peer has some entries, and stop sending them to it.
+
+        Args:
+            feed: The peer's ID for the feed.
+            ranges: The entries.
+            may_differ: Whether our entries with these numbers may be of another branch.
+                They then stay queued, because the peer requests entries that it seems
+                to have in order to compare them.
+        """
         self._set_known(feed, self.known_ranges(feed).union(ranges))
-        self.outbox.remove(feed, ranges)
+        if not may_differ:
+            self.outbox.remove(feed, ranges)
 
     def unlearn(self, feed: FeedId, ranges: Ranges) -> None:
         """Stop assuming that the peer has some entries."""

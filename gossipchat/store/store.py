@@ -193,6 +193,9 @@ class Store:
         self._had_io_error = False
         # Renames that failed. They must be applied before anything else is written.
         self._pending_renames: list[Rename] = []
+        # Only the reactor counts the queued renames, and only the writer the others.
+        self._queued_renames = 0
+        self._finished_renames = 0
         # The last arrival number in the search index, or None if the index is corrupt.
         self._indexed_up_to: int | None = 0
         # The cached result of ``repair.is_readable``, or None if it was never needed.
@@ -417,11 +420,29 @@ class Store:
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""
 
-        def retry_on_failure(error: StoreError | None) -> None:
+        def finish(error: StoreError | None) -> None:
+            self._finished_renames += 1
             if error is not None:
                 self._pending_renames.append(change)
 
-        self._queue_write(lambda: self._tables.rename(change), retry_on_failure)
+        self._queued_renames += 1
+        self._queue_write(lambda: self._tables.rename(change), finish)
+
+    def read_after_renames(
+        self,
+        query: Callable[[Reader], T],
+        done: Callable[[T | GossipChatError], None],
+    ) -> None:
+        """
+        Like ``read``, but wait until the renames that are queued have been applied.
+
+        Replication uses a branch's ID at once. A read that overtook the writer would
+        find nothing under that ID, as if the entries had been deleted.
+        """
+        if self._finished_renames == self._queued_renames:
+            self.read(query, done)
+        else:
+            self._queue_write(lambda: None, lambda _: self.read(query, done))
 
     def remember(self, facts: Sequence[Fact], done: Callback[None] = _ignore) -> None:
         """

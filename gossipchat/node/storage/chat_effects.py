@@ -126,7 +126,7 @@ class ChatEffects:
             )
             self._driver.feed_from_thread(loaded)
 
-        self._store.read(
+        self._store.read_after_renames(
             lambda reader: reader.batches(
                 load.feed, load.first, load.last, load.max_bytes
             ),

@@ -16,16 +16,24 @@ from gossipchat.effects import (
     Rename,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import MAX_BRANCHES, Segment, branch_of
-from gossipchat.replication.events import CorruptionFound, FloorRaised, Load, Loaded
+from gossipchat.log.feed import MAX_BRANCHES, Feed, Segment, branch_of
+from gossipchat.replication.events import (
+    CorruptionFound,
+    FloorRaised,
+    FrameReceived,
+    FramesReceived,
+    Load,
+    Loaded,
+)
 from gossipchat.replication.intake import COMPARE_DELAY, MAX_COMPARISONS_PER_EVENT
 from gossipchat.replication.pull import WANT_TIMEOUT
 from gossipchat.types import FeedId
-from gossipchat.wire.frames import Batches, FeedRanges, Have, Want
+from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have, Want
 from tests.unit.replication.builders import (
     FEED,
     ReplicationHarness,
     author,
+    batches_frame,
     have,
     lack,
     next_batch,
@@ -165,6 +173,51 @@ def test_entries_after_a_gap_are_not_merged_with_another_branch() -> None:
     deliver(node, left(5, 6), right(7, 8), right(5, 5), left(1, 4), right(4, 6))
 
     assert layout(node) == {FEED: ((1, 3),), LEFT_ID: ((4, 6),), RIGHT_ID: ((4, 8),)}
+
+
+# --- Answering a neighbor that has another branch -------------------------------------
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        pytest.param(
+            Have((FeedRanges.of(FEED, ((1, 8),), tip=RIGHT_TIP),)), id="different tip"
+        ),
+        pytest.param(
+            Have((FeedRanges.of(FEED, ((1, 8),), signed=FEED.epoch),)), id="known fork"
+        ),
+        pytest.param(batches_frame(RIGHT[-1]), id="rival batch"),
+    ],
+)
+def test_requested_entry_is_sent_although_the_neighbor_has_one_with_its_number(
+    frame: Frame,
+) -> None:
+    node = ReplicationHarness(1)
+    deliver(node, LEFT)
+    node.drain_all()
+    node.receive(1, want(1, 1))  # The link is now busy, so the next request waits.
+
+    node.receive(1, want(8, 8))
+    node.receive(1, frame)
+    node.drain(1)
+
+    assert node.batches_sent(1) == [LEFT[0], LEFT[-1]]
+
+
+def test_entries_that_move_to_a_branch_are_renamed_before_they_are_read() -> None:
+    on_disk = Feed(FEED, [Segment.of_run(left(5, 8))])
+    node = ReplicationHarness(1, feeds=[on_disk])
+    deliver(node, left(1, 4))
+    node.drain_all()
+    frames = (FrameReceived(1, want(8, 8)), FrameReceived(1, batches_frame(RIGHT[3])))
+
+    effects = node.handle(FramesReceived(frames))
+
+    (rename,) = node.effects_of(Rename)
+    (load,) = node.effects_of(Load)
+    assert rename.new == load.feed == LEFT_ID
+    assert effects.index(rename) < effects.index(load)
 
 
 # --- Retries --------------------------------------------------------------------------

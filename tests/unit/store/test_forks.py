@@ -1,5 +1,8 @@
 """Tests for moving messages to branches after a fork, and for references to them."""
 
+from queue import SimpleQueue
+from threading import Event
+
 import pytest
 from msgspec.structs import replace
 
@@ -16,6 +19,7 @@ from tests.unit.store.builders import (
     ANN,
     BOB,
     DUE,
+    TIMEOUT,
     WALL,
     BlockingStore,
     corrupt_batches,
@@ -74,6 +78,25 @@ def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
     assert trunk_segment.last == 1
     assert (branch_segment.first, branch_segment.last) == (2, 3)
     assert branch_segment.prev == trunk_segment.tip
+
+
+def test_batches_are_read_from_their_branch_although_the_writer_is_behind(
+    store: BlockingStore,
+) -> None:
+    store.put(TRUNK, LEFT)
+    branch = branch_id(LEFT)
+    may_write = Event()
+    results: SimpleQueue[object] = SimpleQueue()
+    store.raw.write(lambda _: may_write.wait(TIMEOUT), lambda _: None)
+
+    store.raw.rename(Rename(old=FEED, new=branch, part=Segment.of(LEFT)))
+    store.raw.read_after_renames(
+        lambda reader: reader.batches(branch, 2, 2, max_bytes=1), results.put
+    )
+    store.read(lambda _: None)  # The reader has now done all that it could.
+    may_write.set()
+
+    assert results.get(timeout=TIMEOUT) == [LEFT]
 
 
 def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
