@@ -191,6 +191,19 @@ class Lab:
             f"all {len(nodes)} nodes see each other as alive",
         )
 
+    def wait_for_nicks(self, nodes: Sequence[NodeProcess], *nicks: str) -> None:
+        """
+        Wait until each node knows people by these nicks.
+
+        Outside a team, a nick is in its person's feed. It can therefore arrive after
+        their node is alive, and even after one of their messages.
+        """
+        self.wait_for_each(
+            nodes,
+            lambda node: {row["nick"] for row in node.stream("people")} >= set(nicks),
+            "the nicks are known",
+        )
+
     def wait_for_texts(self, nodes: Sequence[NodeProcess], *texts: str) -> None:
         """
         Wait until all nodes have the same lobby history, with exactly these texts.

@@ -101,7 +101,7 @@ def test_operator_status_and_mute_list_and_unread_counts_survive_renames_and_fau
     """
     anna = wired.start("laptop", *OPEN, *FRONTENDS, "--nick", "anna")
     bert = wired.start("desk", *OPEN, "--nick", "bert", seeds=[anna])
-    wired.wait_for(lambda: len(anna.stream("people")) == 2, "Anna knows Bert")
+    wired.wait_for_nicks([anna, bert], "anna", "bert")
     anna.request("create_room", room="ops")
     first = anna.say("my first message")
     bert.request("say", room="lobby", text="noise", nick="carl")
@@ -144,7 +144,10 @@ def test_operator_status_and_mute_list_and_unread_counts_survive_renames_and_fau
 
         anna.request("edit", target=first, text="my edited message")
         clients.expect_in_lobby("annie", "my edited message")
-        assert bert.request("mode", room="ops")["operators"] == ["annie"]
+        wired.wait_for(
+            lambda: bert.request("mode", room="ops")["operators"] == ["annie"],
+            "Bert knows the operator's new nick",
+        )
         clients.irc.send(
             "MARKREAD #ops timestamp=2999-01-01T00:00:00.000Z",
             "MARKREAD robert timestamp=2999-01-01T00:00:00.000Z",

@@ -23,6 +23,7 @@ def test_newcomer_sees_only_the_messages_that_a_person_sent_before_being_removed
     carl.request("nick", name="Carl Jones")
     carl.say("the handbook is in the wiki")
     lab.wait_for(lambda: anna.texts() == ["the handbook is in the wiki"])
+    lab.wait_for(lambda: anna.history()[0]["name"] == "Carl Jones")
     anna.stop()
     carl.say("pay the ransom")
     carl.request("nick", name="Thief")

@@ -58,6 +58,7 @@ def test_direct_message_reaches_offline_recipient_after_its_author_crashes(
         "anna can send direct messages to cleo",
     )
 
+    lab.wait_for_nicks([cleo], "anna")
     assert cleo.stop() == 0
     message_id = anna.say("the key is under the mat", "@cleo")
     lab.wait_for(

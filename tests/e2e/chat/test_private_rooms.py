@@ -40,6 +40,7 @@ def start_people(lab: Lab, count: int, *options: str) -> list[NodeProcess]:
         lambda node: len(node.texts()) == len(names),
         "all greetings have arrived",
     )
+    lab.wait_for_nicks(nodes, *names)
     return nodes
 
 
@@ -166,6 +167,8 @@ def test_concurrent_removals_during_a_partition_both_take_effect(
     wait_for_replication(wired, nodes)
     rows = bert.run_json("history", ROOM, "--all")
     assert [row["nick"] for row in rows if row["kind"] == "void"] == ["cleo"]
+    # A node counts entries as soon as they arrive, and applies them a little later.
+    wired.wait_for_each([cleo, dan], lambda node: node.name not in member_ranks(node))
     for node in (cleo, dan):
         assert "among us" not in repr(node.run_json("history", ROOM, "--all"))
         assert node.run_in_process("say", ROOM, "let me in").returncode != 0
@@ -180,7 +183,8 @@ def test_kick_from_a_private_room_waits_until_the_node_has_caught_up(lab: Lab) -
     create_room(anna, bert)
     lab.wait_for(lambda: member_ranks(bert), "bert is invited")
     anna.stop()
-    bert.say_many(["while she was away"] * 10_000, ROOM)
+    for _ in range(4):  # On a busy host, a single command would time out.
+        bert.say_many(["while she was away"] * 2500, ROOM)
 
     anna.restart()
     lab.wait_for(lambda: anna.entries() > 50, "anna has started to catch up")
@@ -285,7 +289,8 @@ def test_private_room_access_is_updated_when_devices_join_or_leave_the_team(
 
     texts = ("before the phone", "from cleo", "from the phone")
     wait_for_room_texts(lab, [anna, bert, phone], *texts)
-    assert member_ranks(anna) == {"anna": "operator", "bert": "founder"}
+    ranks = {"anna": "operator", "bert": "founder"}
+    lab.wait_for(lambda: member_ranks(anna) == ranks, "anna is an operator")
 
 
 def test_archived_room_is_unlisted_on_all_nodes_until_it_is_restored(lab: Lab) -> None:

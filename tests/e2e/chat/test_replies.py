@@ -93,10 +93,11 @@ def test_every_client_sends_replies_and_stops_quoting_a_deleted_message(
 
         web.wait_for_text("a deleted message from anna", ".quote")
         screen.wait_for("in reply to a deleted message from anna")
-        assert "hunter2" not in web.texts("body")[0]
+        # The message and its five quotes need not be redrawn together.
+        web.wait_for(lambda: "hunter2" not in web.texts("body")[0], "the text is gone")
+        lab.wait_for(lambda: "hunter2" not in "".join(screen.rows), "the text is gone")
         assert "hunter2" not in web.driver.execute_script(
             "return JSON.stringify(localStorage)"
         )
-        assert "hunter2" not in "".join(screen.rows)
         assert "hunter2" not in bert.run_cli("history", "lobby").stdout
         assert not web.console_errors()

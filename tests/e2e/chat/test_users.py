@@ -73,6 +73,8 @@ def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
         assert zoe_on(ann) == (True, "tea")
         lab.wait_for(lambda: zoe_on(bob) == (True, "tea"))
         assert online(bob)["zoe"]["kind"] == "bot"
+        # The follower would miss the changes that precede its start.
+        lab.wait_for(lambda: "zoe" in [row["nick"] for row in updates.rows])
 
         zoe.request("part", room="garden", text="too loud")
         assert zoe_on(ann) == (False, "tea")
@@ -104,6 +106,7 @@ def test_reinstalled_node_gets_its_nick_back_once_its_key_is_accepted(
     new = lab.start("laptop", "--nick", "bert", seeds=[ann])
     new.say("back again")
     lab.wait_for_texts([ann, new], "off on holiday", "back again")
+    lab.wait_for_nicks([new], "ann")
     assert ann.stop() == 0
     ann.restart()
 

@@ -288,9 +288,12 @@ def test_refusal_fires_an_alert_but_does_not_fail_the_readiness_probe(lab: Lab) 
     bert = lab.start("bert", *METRICS, "--seed", anna.address)
     recording = Recording(lab, [anna, bert], minute=0)
 
-    bert.say("over the allowance")
-    bert.say("far over the allowance")
-    lab.wait_for(lambda: metric(anna, "refusing_messages"), "anna refuses messages")
+    def is_refused() -> bool:
+        # What Bert wrote before the link opened can be accepted in a single step.
+        bert.say("over the allowance")
+        return bool(metric(anna, "refusing_messages"))
+
+    lab.wait_for(is_refused, "anna refuses messages")
 
     recording.record(7)
     recording.expect_alerts(RefusingMessages=[anna])

@@ -104,7 +104,7 @@ def partition_and_heal(
         60,
     )
     # A busy host transfers about 200 kB/s.
-    timeout = max(25, 10 + missing_bytes / 200_000)
+    timeout = max(60, 10 + missing_bytes / 200_000)
     lab.wait_for(
         lambda: min_entries(nodes) >= before + 2 * count, "all nodes converge", timeout
     )

@@ -213,7 +213,8 @@ def run_attack(
 
 def check_limit_was_reached(node: NodeProcess) -> None:
     """Check that the attack filled the node's storage instead of just being dropped."""
-    assert "max_bytes" in str(node.status()["warnings"])
+    # Honest messages overtake the flood, so the node may still be working through it.
+    node.lab.wait_for(lambda: "max_bytes" in str(node.status()["warnings"]))
 
 
 def check_memory(node: NodeProcess, when: str) -> None:
@@ -253,6 +254,7 @@ class HonestTeam:
         for node in self._nodes:
             self._say(node, SHARED_ROOM, "hello")
         lab.wait_for_each(self._nodes, lambda node: len(node.texts()) == 2)
+        lab.wait_for_nicks(self._nodes, "anna", "ben")
         self.anna.request("create_room", room=PRIVATE_ROOM, private=True)
         self.anna.request("invite_to", room=PRIVATE_ROOM, user="ben")
         self.anna.request("create_room", room=MODERATED_ROOM)

@@ -20,7 +20,12 @@ from gossipchat.types import EntryId
 from testbed.lab import Lab, NodeProcess, loopback_host
 from testbed.lab.invites import found_team, invite
 from testbed.lab.irc import Irc, sasl
-from tests.e2e.chat.test_private_rooms import ROOM, create_room, start_people
+from tests.e2e.chat.test_private_rooms import (
+    ROOM,
+    create_room,
+    member_ranks,
+    start_people,
+)
 from tests.unit.store.builders import make_entry, open_store
 
 pytestmark = pytest.mark.processes
@@ -125,7 +130,8 @@ def test_copy_of_a_node_loses_and_duplicates_nothing(lab: Lab, kind: str) -> Non
     """
     anna, bert = start_people(lab, 2)
     create_room(bert, anna)
-    lab.wait_for(lambda: anna.entries() == bert.entries(), "anna is invited")
+    lab.wait_for(lambda: "anna" in member_ranks(anna), "anna is invited")
+    lab.wait_for(lambda: anna.entries() == bert.entries(), "anna has everything")
     assert anna.stop() == 0
     copy_data_dir(anna, "copy")
     anna.restart()
@@ -172,8 +178,14 @@ def test_copy_of_a_node_loses_and_duplicates_nothing(lab: Lab, kind: str) -> Non
 
     last_id = anna.say("afterward", ROOM)
     lab.wait_for(lambda: last_id in bert.ids(ROOM), "bert can read anna's next message")
+
+    # Deletions come last in each branch, so they can arrive after all of the texts.
+    def shows_the_same(room: str) -> bool:
+        has_deletions = bert.texts(room).count("") == len(REACTIONS)
+        return has_deletions and anna.ids(room) == bert.ids(room)
+
+    lab.wait_for_each(("lobby", ROOM), shows_the_same, "both show the same messages")
     for room in ("lobby", ROOM):
-        assert anna.ids(room) == bert.ids(room)
         reactions = [
             (row["text"], reaction["emoji"])
             for row in bert.history(room)

@@ -74,7 +74,9 @@ def wait_for_recovery(lab: Lab, sick: NodeProcess, others: list[NodeProcess]) ->
     """
     lab.wait_for(lambda: not try_send(sick, [], "recovered"), "writes succeed")
     lab.wait_for(lambda: sick.status()["store"]["ok"])
-    lab.wait_for_each(others, lambda node: sorted(node.ids()) == sorted(sick.ids()))
+    lab.wait_for_each(
+        others, lambda node: sorted(node.ids()) == sorted(sick.ids()), timeout=90
+    )
 
 
 def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(

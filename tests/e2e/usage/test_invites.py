@@ -9,6 +9,8 @@ from contextlib import closing
 
 import pytest
 
+from gossipchat.system.locks import DATA_DIR_LOCK, is_locked
+from gossipchat.types import IDLE_TIMEOUT_VARIABLE
 from testbed.lab import NO_FRONTENDS, Lab, child_pids
 from testbed.lab.invites import found_team, invite, start_alone
 from testbed.lab.namespaces import NamespaceLab
@@ -81,6 +83,9 @@ def test_two_people_who_each_created_a_team_can_end_up_in_the_same_team(
     assert "gossipchat accept --yes" in bert.error("accept", "--no-open", stdin=code)
     bert.output("accept", "--no-open", "--yes", "--nick", "bertie", stdin=code)
     bert.output("leave")
+    wired.wait_for(lambda: not is_locked(bert.data_dir / DATA_DIR_LOCK), "it exits")
+    # On a busy host, the commands below take longer than an idle node keeps running.
+    wired.command_prefixes["bert"] = ("env", f"{IDLE_TIMEOUT_VARIABLE}=600")
     bert.output("chat", stdin="yes!\n")
 
     wired.wait_for(lambda: "anybody" in bert.output("tail"), "bert has the message")

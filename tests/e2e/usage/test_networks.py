@@ -94,8 +94,7 @@ def test_multihomed_node_advertises_the_address_on_the_cluster_network(
     assert anna.address == f"{external_host}:7946"
     ben = wired.start("ben", *OPEN, "--seed", f"{host}:7946")
     wired.wait_for_all_alive([anna, ben])
-    (row,) = [row for row in ben.run_json("members") if row["name"] == "anna"]
-    assert row["address"] == f"{host}:7946"
+    wired.wait_for_member([ben], "anna", address=f"{host}:7946")
 
 
 def test_member_is_discovered_on_an_interface_added_after_startup(
@@ -114,7 +113,9 @@ def test_member_is_discovered_on_an_interface_added_after_startup(
         ip(wired, name, "link", "set", "extra1", "up")
     ben = wired.start_with_key("ben")
     wired.wait_for_all_alive([anna, ben])
-    assert live_addresses(ben) == {"anna": "172.30.0.1:7946", "ben": "172.30.0.2:7946"}
+    # Anna may still be listed at the address that she started with.
+    addresses = {"anna": "172.30.0.1:7946", "ben": "172.30.0.2:7946"}
+    wired.wait_for(lambda: live_addresses(ben) == addresses, "the addresses are known")
 
 
 def test_members_are_discovered_on_an_ipv6_only_network(wired: NamespaceLab) -> None:
@@ -128,7 +129,8 @@ def test_members_are_discovered_on_an_ipv6_only_network(wired: NamespaceLab) -> 
         ip(wired, name, "-6", "route", "add", "default", "dev", HOST_INTERFACE)
     nodes = [wired.start_with_key(name, listen="[::]:7946") for name in "ab"]
     wired.wait_for_all_alive(nodes)
-    assert live_addresses(nodes[0]) == {"a": "[fd00::a]:7946", "b": "[fd00::b]:7946"}
+    addresses = {"a": "[fd00::a]:7946", "b": "[fd00::b]:7946"}
+    wired.wait_for(lambda: live_addresses(nodes[0]) == addresses)
 
 
 @pytest.mark.promise("names")

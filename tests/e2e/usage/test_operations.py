@@ -159,7 +159,7 @@ def test_priority_prefixes_are_added_only_when_logging_to_the_journal(lab: Lab) 
 
 def test_status_with_the_check_option_fails_while_a_member_is_dead(lab: Lab) -> None:
     anna, bert = lab.cluster("anna", "bert", options=["--no-chat"])
-    assert anna.run_in_process("status", "--check").returncode == 0
+    lab.wait_for(lambda: anna.run_in_process("status", "--check").returncode == 0)
     bert.kill()
     lab.wait_for(lambda: anna.names("dead"), "bert is dead")
     result = anna.run_in_process("status", "--check")

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from testbed.lab import Lab
+from testbed.lab import DEFAULT_TIMEOUT, Lab, wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
@@ -31,13 +31,19 @@ def test_lone_node_shuts_down_gracefully(lab: Lab) -> None:
 def test_second_signal_terminates_the_node_immediately(
     lab: Lab, second_signal: signal.Signals
 ) -> None:
-    """Ben is suspended, so Anna is still trying to leave when the signal arrives."""
-    anna, frozen = lab.cluster("anna", "ben")
+    """
+    Ben is suspended, so Anna is still trying to leave when the signal arrives.
+
+    The WAN profile makes that take long enough for a busy host.
+    """
+    anna, frozen = lab.cluster("anna", "ben", options=("--profile", "wan"))
     frozen.freeze()
     anna.signal(signal.SIGTERM)
-    lab.wait_for(
+    wait_until(
         lambda: "'anna'" in anna.output().rpartition("has left")[0],
         "anna starts to leave",
+        DEFAULT_TIMEOUT,
+        interval=0.01,
     )
     anna.signal(second_signal)
     assert anna.wait_for_exit() == 128 + second_signal, "expected a forced exit"
