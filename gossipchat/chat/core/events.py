@@ -192,10 +192,10 @@ class KeyOwner(NamedTuple):
 
     def digest(self) -> bytes:
         """Return a hash that changes whenever the messages may decode differently."""
-        person, is_operator, cutoffs, is_complete, demotion = self.standing
+        person, is_operator, cutoffs, is_complete, demotion, attested = self.standing
         tips = [
             None if each is None else sorted(each.items())
-            for each in (cutoffs, demotion)
+            for each in (cutoffs, demotion, attested)
         ]
         encoded = msgpack.encode(
             [self.room.name, person, is_operator, tips, is_complete]

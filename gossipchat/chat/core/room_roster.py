@@ -317,14 +317,18 @@ class Standing(NamedTuple):
     """Whether all of the continuations that hold cutoff tips have arrived."""
     demotion: TipsByDevice | None = None
     """If they were demoted since, the last entries that they wrote as an operator."""
+    attested: Mapping[FeedId, tuple[Anchor, ...]] | None = None
+    """Further cutoff tips from attestations. They are separate from ``cutoffs``, which
+    can be large, so that any number of senders can share those."""
 
     def cutoff_of(self, signed: FeedId) -> tuple[Anchor, ...] | None:
         """Return a feed's cutoff tips, or None if the membership has not ended."""
         if self.cutoffs is None:
             return None
-        if not self.is_complete:
-            return _UNKNOWN_CUTOFF + self.cutoffs.get(signed, ())
-        return self.cutoffs.get(signed, ())
+        tips = self.cutoffs.get(signed, ())
+        if self.attested:
+            tips = tuple(sorted({*tips, *self.attested.get(signed, ())}, reverse=True))
+        return tips if self.is_complete else _UNKNOWN_CUTOFF + tips
 
 
 def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
@@ -542,7 +546,7 @@ class RoomRoster:
         if ending is None:
             return standing
         return standing._replace(
-            cutoffs=self._cutoffs_of(ending),
+            cutoffs=self.cutoffs_of(ending),
             is_complete=all(
                 id in self._with_lapsed for id in ending.terms.continuations
             ),
@@ -566,6 +570,14 @@ class RoomRoster:
             for device, listed in part.terms.cutoffs.items():
                 tips.setdefault(AuthorKey(device), []).extend(listed)
         return tips
+
+    def cutoffs_of(self, ending: RoomStatement) -> dict[FeedId, tuple[Anchor, ...]]:
+        """Return ``tips_in`` by feed. The caller must not modify the result."""
+        if ending.id not in self._cutoffs:
+            cutoffs = self._cutoffs[ending.id] = {}
+            for device, tips in self.tips_in(ending).items():
+                cutoffs.update(anchors_by_feed(device, tips))
+        return self._cutoffs[ending.id]
 
     def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
         """
@@ -619,13 +631,6 @@ class RoomRoster:
             and item.person in self.members
             and self._is_current(self._authority_of(item))
         ]
-
-    def _cutoffs_of(self, ending: RoomStatement) -> dict[FeedId, tuple[Anchor, ...]]:
-        if ending.id not in self._cutoffs:
-            cutoffs = self._cutoffs[ending.id] = {}
-            for device, tips in self.tips_in(ending).items():
-                cutoffs.update(anchors_by_feed(device, tips))
-        return self._cutoffs[ending.id]
 
     def _hash_audience(self, with_lapsed: RoomRoster) -> bytes:
         """

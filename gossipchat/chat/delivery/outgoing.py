@@ -494,7 +494,7 @@ def _must_last(pending: Pending) -> bool:
 
     A restored node needs its old revocations, and a newcomer needs a public room's old
     actions (see ``authority``). A private room's members hand over its state instead,
-    apart from the copies of its removals.
+    apart from the copies of its removals and leaves.
     """
     if not isinstance(pending, ReadyEntry):
         return False

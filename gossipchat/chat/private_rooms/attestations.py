@@ -6,9 +6,10 @@ written, or the cutoffs of a kick that it signed. Those people did nothing wrong
 their messages must remain. But a node that was offline never receives the discarded
 statement, and nobody can be allowed to deliver it later.
 
-A member who has the statement therefore signs an *attestation*, which names it and
-lists cutoff tips for its person. Every node shows the messages that the current
-members' attestations cover. An attestation gives nobody a role or a key.
+Each member's device that has the statement therefore signs an *attestation*, which
+names it and lists cutoff tips for its person. Every node shows the messages that any of
+the current members' attestations cover, so no member can hide what another one has. An
+attestation gives nobody a role or a key.
 """
 
 from collections.abc import Iterator, Sequence
@@ -21,6 +22,7 @@ from gossipchat.chat.core.room_roster import (
     RoomTerms,
     Standing,
 )
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterGrant, StatementId, TeamRank
 from gossipchat.log.chains import TipsByDevice, anchors_by_feed
 from gossipchat.types import AuthorKey, batched
@@ -80,25 +82,43 @@ def unattested_standing(roster: RoomRoster, grant: RoomStatement) -> Standing:
 
 
 def attested_standing(
-    roster: RoomRoster, device: AuthorKey, attestations: Sequence[RoomStatement]
+    roster: RoomRoster,
+    device: AuthorKey,
+    owner: PersonId,
+    attestations: Sequence[RoomStatement],
 ) -> Standing:
     """
     Return a device's standing under a grant that members have attested to.
 
-    ``attestations`` must be about one grant and about the device's person.
+    Args:
+        roster: The room's members.
+        device: The device that has published keys under the grant.
+        owner: The person whom the device belongs to.
+        attestations: Those about the grant and about a person who uses the device.
     """
-    person = attestations[0].person
+    # Anyone can invent an account on the device, which must not displace its owner.
+    people = {each.person for each in attestations}
+    person = owner if owner in people else min(people)
     if person in roster.members:
         return Standing(person=person, is_operator=False, cutoffs=None)
     tips = [tip for each in attestations for tip in each.terms.cutoffs.get(device, ())]
-    grant = roster.statements.get(attestations[0].terms.invitation)
     latest = roster.decisions.get(person)
     ending = None if latest is None else roster.ending_for(latest)
-    at_ending = {} if ending is None else roster.tips_in(ending)
-    cutoffs = anchors_by_feed(device, [*tips, *at_ending.get(device, ())])
-    if grant is None or grant.id not in roster.roster.counting:
-        return Standing(person=person, is_operator=False, cutoffs=cutoffs)
+    standing = Standing(
+        person=person,
+        is_operator=False,
+        cutoffs={} if ending is None else roster.cutoffs_of(ending),
+        attested=anchors_by_feed(device, tips),
+    )
+    grant = roster.statements.get(attestations[0].terms.invitation)
+    if (
+        grant is None
+        or grant.person != person
+        or grant.id not in roster.roster.counting
+    ):
+        return standing
     # An ordinary member must not be able to prolong an operator's authority.
-    standing = roster.standing_of(grant)
-    demotion = at_ending if standing.demotion is None else standing.demotion
-    return standing._replace(cutoffs=cutoffs, is_complete=True, demotion=demotion)
+    granted = roster.standing_of(grant)
+    at_ending = {} if ending is None else roster.tips_in(ending)
+    demotion = at_ending if granted.demotion is None else granted.demotion
+    return standing._replace(is_operator=granted.is_operator, demotion=demotion)

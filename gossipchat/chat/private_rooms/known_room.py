@@ -215,8 +215,10 @@ class KnownRoom:
             self.new_senders.append(sender)
         if room_key.copy_of is not None:
             return  # A copy may be invented, so it says nothing about its creator.
-        if sender.grant in self.statements:
-            self.accepted.add(self.statements[sender.grant].membership)
+        grant = self.statements.get(sender.grant)
+        # An attestation can name a statement that is about someone else.
+        if grant is not None and grant.person == standing.person:
+            self.accepted.add(grant.membership)
         if self._people.node_of(creator) == self._local_key:
             self.own_keys[sender.grant] = (record.id, room_key)
 
@@ -232,18 +234,27 @@ class KnownRoom:
                 if sender.author in each.all_devices(self._people)
             ]
             if attestations:
-                return attested_standing(self.roster, sender.author, attestations)
-            if sender.grant in self.attestations:
-                return None
+                device = sender.author
+                owner = self._people.person_on(device)
+                return attested_standing(self.roster, device, owner, attestations)
         if grant is None or sender.author not in grant.all_devices(self._people):
             return None
         return unattested_standing(self.roster, grant)
 
-    def unattested_grants(self) -> list[RoomStatement]:
-        """Return the grants whose messages depend on a member's attestation."""
-        used = {sender.grant for sender in self.senders} - self.attestations.keys()
-        grants = (self.statements[id] for id in sorted(used))
-        return [grant for grant in grants if needs_attestation(self.roster, grant)]
+    def unattested_grants(self, witness: AuthorKey) -> list[RoomStatement]:
+        """Return the grants whose messages need an attestation from a given device."""
+        attested = {
+            id
+            for id, attestations in self.attestations.items()
+            if any(each.signed.signer == witness for each in attestations)
+        }
+        used = {sender.grant for sender in self.senders} & self.statements.keys()
+        grants = (self.statements[id] for id in sorted(used - attested))
+        return [
+            grant
+            for grant in grants
+            if grant.gives_role and needs_attestation(self.roster, grant)
+        ]
 
     def _accepts_attestations(self, grant: RoomStatement) -> bool:
         is_counting = grant.id in self.roster.roster.counting

@@ -587,24 +587,36 @@ class RoomActions:
         self, known: KnownRoom
     ) -> Iterator[tuple[EntryDraft, AuthorKey]]:
         """
-        Yield copies of local removals and demotions, for the permanent feeds.
+        Yield copies of local removals, leaves and demotions, for the permanent feeds.
 
         If the device is restored from a backup after retention has deleted the
-        original, it would otherwise encrypt for the person whom it had removed.
+        original, it would otherwise encrypt for the person whom it had removed,
+        or write in a room that it has left.
         """
-        for decision in known.roster.decisions.values():
+        roster = known.roster
+        for decision in (*roster.decisions.values(), *roster.leaves.values()):
             is_revocation = (
                 decision.terms.invitation and decision.grant.role is not TeamRank.ADMIN
             )
             signer = decision.signed.signer
             if not is_revocation or not self._devices.get(signer):
                 continue
-            for part in decision.with_continuations(known.statements):
-                latest = known.local_copies.get(part.id)
-                is_copied = latest is not None and latest.epoch in PERMANENT_EPOCHS
-                if not is_copied and self._queue_once(("permanent", part.id)):
-                    copy = _change_entry(part.signed, is_copy=True)
-                    yield PermanentDraft(kind=copy.kind, body=copy.body), signer
+            for copy in self._missing_permanent_copies(known, decision):
+                yield PermanentDraft(kind=copy.kind, body=copy.body), signer
+
+    def _missing_permanent_copies(
+        self, known: KnownRoom, decision: RoomStatement
+    ) -> Iterator[EntryDraft]:
+        for part in decision.with_continuations(known.statements):
+            latest = known.local_copies.get(part.id)
+            is_copied = latest is not None and latest.epoch in PERMANENT_EPOCHS
+            if is_copied or not self._queue_once(("permanent", part.id)):
+                continue
+            if part is decision and decision.terms.is_leave:
+                # The copy can reach the founder before the original does.
+                grant = known.statements.get(decision.grant.authority or b"", decision)
+                yield from _copies_before_leaving(known, grant)
+            yield _change_entry(part.signed, is_copy=True)
 
     def _leave_of_removed_account(
         self, known: KnownRoom, grant: RoomStatement
@@ -652,9 +664,10 @@ class RoomActions:
     ) -> Iterator[EntryDraft]:
         """Yield attestations for the messages that depend on a discarded statement."""
         team = known.roster.roster.team
-        key = self._device_of(witness.person).author.signing_key
-        for grant in known.unattested_grants():
-            if self._queue_once(("attest", grant.id)):
+        device = self._device_of(witness.person)
+        key = device.author.signing_key
+        for grant in known.unattested_grants(device.key):
+            if self._queue_once(("attest", grant.id, device.key)):
                 held = self._cutoff_tips(known, grant)
                 for body in attestations_of(known.roster, grant, witness, held):
                     signed = RosterStatement.sign(team, key, body)
@@ -867,12 +880,7 @@ class RoomActions:
         roster = known.roster.roster
         key = self._device_of(grant.person).author.signing_key
         leave = RosterStatement.sign(roster.team, key, body)
-        copies = [
-            _change_entry(statement, is_copy=True)
-            for statement in roster.counting.values()
-            if grant.grant.role is TeamRank.ADMIN
-            and statement.body.authority == grant.id
-        ]
+        copies = _copies_before_leaving(known, grant)
         return [*copies, _change_entry(leave), *map(_change_entry, continuations)]
 
     def _continued_terms(self, known: KnownRoom, grant: RoomStatement) -> RoomTerms:
@@ -951,6 +959,15 @@ class RoomActions:
                 found.insert(0, CutoffTip(author.feed.epoch, last, author.tip))
             tips[device] = list(dict.fromkeys([*found, *of_leave.get(device, ())]))
         return tips
+
+
+def _copies_before_leaving(known: KnownRoom, grant: RoomStatement) -> list[EntryDraft]:
+    """Return copies of the changes that a departing admin has made under a grant."""
+    return [
+        _change_entry(statement, is_copy=True)
+        for statement in known.roster.roster.counting.values()
+        if grant.grant.role is TeamRank.ADMIN and statement.body.authority == grant.id
+    ]
 
 
 def _has_space(memory: MemoryCap[Key], payer: Key, reserve: int) -> bool:
