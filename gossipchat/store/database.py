@@ -668,7 +668,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unerased``: set while deleted text may still be present in the files.
     - ``unscrubbed``: set while the whole file has to be scrubbed. See ``checkpoints``.
-    - ``undone DEVICE``: see ``handovers.first_to_undo``.
+    - ``undone DEVICE``: see ``handovers.spans_to_undo``.
     - ``admins``: a hash of the admins and removals that the actions were judged with.
     - ``stale_rules``: set when a rule change is retracted, until chat has been told.
     - ``probe``: random bytes that are written to force a sync, or to test a disk

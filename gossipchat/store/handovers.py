@@ -14,7 +14,7 @@ import sqlite3
 from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
-from math import inf
+from typing import NamedTuple
 
 from msgspec import msgpack
 
@@ -327,30 +327,59 @@ class SharedItemTables:
         ).fetchall()
 
 
-def first_to_undo(
-    database: sqlite3.Connection, device: AuthorKey, valid: ValidRanges
-) -> int | None:
+class DiscardedSpan(NamedTuple):
     """
-    Return the arrival number of a removed device's first discarded batch.
+    Stored batches in one feed of a removed device that are all discarded.
 
-    The result is None if there is none, or if its preferences have been undone.
+    Attributes:
+        epoch: The feed's epoch, as stored.
+        first: The sequence number at which the first batch begins.
+        last: The sequence number at which the last batch begins.
+        n: The lowest of their arrival numbers.
+    """
+
+    epoch: int
+    first: int
+    last: int
+    n: int
+
+    def covers(self, other: "DiscardedSpan") -> bool:
+        """Return whether this span includes all the batches of another."""
+        is_within = self.first <= other.first and other.last <= self.last
+        return self.epoch == other.epoch and is_within
+
+
+def spans_to_undo(
+    database: sqlite3.Connection, device: AuthorKey, valid: ValidRanges
+) -> list[DiscardedSpan]:
+    """
+    Return a removed device's discarded batches, unless all of them have been undone.
+
+    More can be discarded later, by an earlier cutoff or by a repeated removal.
     """
     feeds = database.execute("SELECT id, epoch FROM feeds WHERE author = ?", (device,))
-    query = "SELECT min(+n) FROM runs WHERE feed = ? AND first BETWEEN ? AND ?"
-    numbers: list[int | None] = [
-        fetch_value(database, query, feed_row, first, last)
-        for feed_row, epoch in feeds.fetchall()
-        for first, last in span(1, MAX_SEQ).minus(
-            valid.get(to_unsigned(epoch), NO_RANGES)
-        )
-    ]
-    undone = get_mark(database, f"undone {device.hex()}") or inf
-    return min((n for n in numbers if n is not None and n < undone), default=None)
+    query = """
+        SELECT min(first), max(first), min(+n) FROM runs
+        WHERE feed = ? AND first BETWEEN ? AND ?
+    """
+    spans = []
+    for feed_row, epoch in feeds.fetchall():
+        kept = valid.get(to_unsigned(epoch), NO_RANGES)
+        for low, high in span(1, MAX_SEQ).minus(kept):
+            first, last, n = database.execute(query, (feed_row, low, high)).fetchone()
+            if n is not None:
+                spans.append(DiscardedSpan(epoch=epoch, first=first, last=last, n=n))
+    mark = get_mark(database, f"undone {device.hex()}")
+    undone = try_decode(mark or b"", list[DiscardedSpan]) or []
+    is_undone = all(any(old.covers(each) for old in undone) for each in spans)
+    return [] if is_undone else spans
 
 
-def record_undone(database: sqlite3.Connection, device: AuthorKey, first: int) -> None:
-    """Record that a device's preferences have been undone from an arrival number on."""
-    set_mark(database, f"undone {device.hex()}", first)
+def record_undone(
+    database: sqlite3.Connection, device: AuthorKey, spans: Sequence[DiscardedSpan]
+) -> None:
+    """Record in which of a device's batches the preferences have been undone."""
+    set_mark(database, f"undone {device.hex()}", msgpack.encode(spans))
 
 
 def handovers_after(

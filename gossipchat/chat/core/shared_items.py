@@ -303,12 +303,16 @@ def read_preferences(
     author: AuthorKey,
     entry: Entry,
 ) -> list[SharedItem]:
-    """Decrypt the preferences in a handover, whether or not they are valid."""
+    """Decrypt the preferences in a handover, whether or not it is discarded."""
     envelope = try_decode(entry.body, Envelope)
     if envelope is None:
         return []
     _, plaintext = cipher.open_envelope(_context(people, person), author, envelope)
-    return [item for item in decode_items(plaintext) if item.kind in PREFERENCES]
+    return [
+        item
+        for item in decode_items(plaintext)
+        if item.kind is ItemKind.CHOICE or _is_own_page(item, person, entry)
+    ]
 
 
 def decode_items(plaintext: bytes) -> list[SharedItem]:

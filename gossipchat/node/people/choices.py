@@ -154,24 +154,34 @@ class Choices:
             raise RefusedError("that private room is no longer available")
         name = choice.prefix + subject.encode()
         encoded = b"" if value == choice.default else msgpack.encode(value)
-        self._write(name, encoded, must_save=must_save)
+        self._write(name, encoded, self._next_version(name), must_save=must_save)
 
     def encoded(self, name: bytes) -> bytes | None:
         """Return a value in its shared form, or None if it has never been set."""
         held = self._items.get(name)
         return None if held is None else held.item.value
 
-    def restore(self, name: bytes, encoded: bytes) -> None:
-        """Set a value again that is in its shared form."""
-        if encoded != self.encoded(name):
-            self._write(name, encoded, must_save=False)
+    def restore(self, name: bytes, encoded: bytes, *, is_overriding: bool) -> None:
+        """
+        Replace a value that has been set with an earlier one in its shared form.
 
-    def _write(self, name: bytes, encoded: bytes, *, must_save: bool) -> None:
+        Args:
+            name: The value's name.
+            encoded: The earlier value.
+            is_overriding: Whether this counts as a new choice. If not, it supersedes
+                only the current value, and yields to any that was chosen after that.
+        """
+        current = self._items[name].item
+        if is_overriding:
+            self._write(name, encoded, self._next_version(name), must_save=False)
+        elif encoded != current.value:
+            self._write(name, encoded, current.version + 1, must_save=False)
+
+    def _write(
+        self, name: bytes, encoded: bytes, version: int, *, must_save: bool
+    ) -> None:
         item = SharedItem(
-            kind=ItemKind.CHOICE,
-            name=name,
-            value=encoded,
-            version=self._next_version(name),
+            kind=ItemKind.CHOICE, name=name, value=encoded, version=version
         )
         held = HeldItem(item, holders=frozenset())
         if self._path and must_save:

@@ -2,8 +2,12 @@
 Undo the choices and the reading in the discarded entries of a person's own device.
 
 A thief can mute rooms and mark everything as read. The node keeps only the merged
-result, so it recovers the earlier state from the handovers in the log. A choice is set
-again, which also corrects any copies that other devices have passed on.
+result, so it recovers the earlier state from the handovers in the log.
+
+Devices pass on each other's choices, and a copy looks like an original. Each device
+therefore answers for its own copies. If it has sent a choice since the thief changed
+it, it sets the earlier value again, which overrides the copy everywhere. Otherwise it
+takes the latest valid value, because the thief's device may only have passed that on.
 
 Adjacent read ranges are joined, so later reading cannot be told from the thief's. The
 read set of each conversation that the thief touched therefore returns to what it was
@@ -28,7 +32,12 @@ from gossipchat.log.chains import is_still_valid
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.people.choices import Choices
-from gossipchat.store.handovers import first_to_undo, handovers_after, record_undone
+from gossipchat.store.handovers import (
+    DiscardedSpan,
+    handovers_after,
+    record_undone,
+    spans_to_undo,
+)
 from gossipchat.store.read_sets import forget_reading, merge_page
 from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, EntryId
@@ -75,6 +84,29 @@ class _Damage:
 
     def affects(self, page: ReadPage) -> bool:
         return self.subjects is None or page.subject in self.subjects
+
+
+class _ValidValues:
+    """
+    What the valid handovers say about one choice.
+
+    Attributes:
+        earlier: The latest value from before the first discarded change.
+        latest: The latest of all the values.
+        is_passed_on: Whether this device has sent a value since that change.
+    """
+
+    def __init__(self) -> None:
+        self.earlier = _UNSET
+        self.latest = _UNSET
+        self.is_passed_on = False
+
+    def add(self, item: SharedItem, *, is_earlier: bool, is_own: bool) -> None:
+        if item.supersedes(self.latest):
+            self.latest = item
+        if is_earlier and item.supersedes(self.earlier):
+            self.earlier = item
+        self.is_passed_on |= is_own and not is_earlier
 
 
 class PreferenceUndo:
@@ -132,12 +164,12 @@ class PreferenceUndo:
                 await self._undo(event)
 
     async def _undo(self, event: EntriesDiscarded) -> None:
-        first: int | None = await self._read(
-            lambda reader: first_to_undo(reader.database, event.device, event.valid)
+        spans: list[DiscardedSpan] = await self._read(
+            lambda reader: spans_to_undo(reader.database, event.device, event.valid)
         )
-        if first is None:
+        if not spans:
             return
-        damage = await self._find_damage(event, first)
+        damage = await self._find_damage(event, first=min(each.n for each in spans))
         if damage.first_page:
             # The pages that wait to be sent may include the thief's ranges.
             self._feed(SharePreferences(self._person, drops_queued_pages=True))
@@ -147,7 +179,7 @@ class PreferenceUndo:
         if damage.first_page or damage.in_effect:
             await self._replay(event.device, damage)
             self._on_undone()
-        await self._write(partial(record_undone, device=event.device, first=first))
+        await self._write(partial(record_undone, device=event.device, spans=spans))
 
     async def _find_damage(self, event: EntriesDiscarded, first: int) -> _Damage:
         damage = _Damage()
@@ -166,40 +198,46 @@ class PreferenceUndo:
         return damage
 
     async def _replay(self, removed: AuthorKey, damage: _Damage) -> None:
-        """Restore what is damaged from the valid handovers that preceded the damage."""
+        """Restore what is damaged from the valid handovers."""
 
         def is_before(start: int, sighting: _Sighting) -> bool:
             # Later on, another device may have passed on the thief's values. The
             # removed device's valid entries are older, even if they arrived later.
-            is_earlier = sighting.n < start or sighting.entry.author == removed
-            return is_earlier and not self._chat.is_discarded(sighting.entry)
+            return sighting.n < start or sighting.entry.author == removed
 
         people = self._chat.people
         devices = people.devices_of(self._person)
         devices += people.former_devices_of(self._person)
-        earlier: dict[bytes, SharedItem] = {}
+        values = {name: _ValidValues() for name in damage.in_effect}
         async for sightings in self._sightings(devices, after=0):
             pages = []
             for sighting in sightings:
+                if self._chat.is_discarded(sighting.entry):
+                    continue
                 item = sighting.item
                 page = self._page_in(item)
                 if page and damage.affects(page):
                     pages += [page] if is_before(damage.first_page, sighting) else []
-                elif item.name in damage.in_effect:
-                    is_latest = item.supersedes(earlier.get(item.name, _UNSET))
-                    if is_latest and is_before(damage.choices[item.name], sighting):
-                        earlier[item.name] = item
+                elif item.kind is ItemKind.CHOICE and item.name in values:
+                    values[item.name].add(
+                        item,
+                        is_earlier=is_before(damage.choices[item.name], sighting),
+                        is_own=sighting.entry.author == self._handovers.local_key,
+                    )
             if pages:
                 await self._write(partial(_merge_pages, pages=pages, now_ms=wall_ms()))
-        self._restore_choices(damage, earlier)
+        self._restore_choices(damage, values)
 
     def _restore_choices(
-        self, damage: _Damage, earlier: dict[bytes, SharedItem]
+        self, damage: _Damage, values: dict[bytes, _ValidValues]
     ) -> None:
-        for name, value in damage.in_effect.items():
+        for name, valid in values.items():
             # The person may have changed the choice in the meantime.
-            if self._choices.encoded(name) == value:
-                self._choices.restore(name, earlier.get(name, _UNSET).value)
+            if self._choices.encoded(name) == damage.in_effect[name]:
+                item = valid.earlier if valid.is_passed_on else valid.latest
+                self._choices.restore(
+                    name, item.value, is_overriding=valid.is_passed_on
+                )
         self._choices.file.flush()
 
     def _page_in(self, item: SharedItem) -> ReadPage | None:

@@ -353,3 +353,75 @@ def test_removal_undoes_a_thiefs_choices_and_read_markers(has_tablet: bool) -> N
     team.run()
     unread = unread_by_room(laptop)
     assert (unread["#lobby"], unread["#ops"]) == (0, 1)
+
+
+def muted_rooms(node: TeamNode) -> list[str]:
+    return sorted(
+        each.name for each in node.owner.muted() if isinstance(each, PublicRoom)
+    )
+
+
+def team_with_phone() -> InlineTeam:
+    builder = TeamBuilder.of("anna", "bert", "dora", admins=["dora"])
+    builder.link("phone", to="bert")
+    return InlineTeam(builder)
+
+
+@pytest.mark.parametrize("thief_unmutes", [False, True])
+@pytest.mark.parametrize("first_to_learn", ["bert", "tablet"])
+def test_removal_undoes_a_thiefs_mute_that_another_device_has_passed_on(
+    first_to_learn: str, thief_unmutes: bool
+) -> None:
+    """
+    Bert links a tablet during the theft. His laptop passes the thief's mute on to it,
+    and the phone passes on his own mute before the laptop can.
+    """
+    team = team_with_phone()
+    team["bert"].api.call("mute", room="#noise")
+    team.run(2)
+    tips = team.tips_on("anna")
+    team["phone"].api.call("mute", room="#ops")
+    team.run(2)
+
+    team.disconnect("bert")
+    team.builder.link("tablet", to="bert")
+    team.start("tablet")
+    team.announce(*team.nodes)
+    team.connect("phone", "tablet")
+    team.run(2)
+    team.connect(*team.nodes)
+    team.run(2)
+    assert muted_rooms(team["tablet"]) == ["#noise", "#ops"]
+    if thief_unmutes:
+        team["phone"].api.call("unmute", room="#ops")
+        team.run(2)
+
+    team.disconnect("phone")
+    team.builder.remove_device("phone", by="anna", tips=tips)
+    team.announce(first_to_learn)
+    team.run(2)
+    team.announce("anna", "bert", "tablet")
+    team.run(2)
+
+    assert muted_rooms(team["bert"]) == muted_rooms(team["tablet"]) == ["#noise"]
+
+
+def test_thiefs_mutes_are_undone_again_after_a_removal_that_did_not_stand() -> None:
+    """Dora removes the phone, while Anna removes Dora in another partition."""
+    team = team_with_phone()
+    tips = team.tips_on("anna")
+    team["phone"].api.call("mute", room="#ops")
+    team.run(2)
+    team.builder.remove_device("phone", by="dora", tips=tips)
+    team.announce("bert")
+    assert muted_rooms(team["bert"]) == []
+
+    team.remove("dora")
+    team.announce("anna", "bert")
+    team["phone"].api.call("mute", room="#alerts")
+    team.run(2)
+    assert "#alerts" in muted_rooms(team["bert"])
+    team.builder.remove_device("phone", by="anna", tips=tips)
+    team.announce("anna", "bert")
+
+    assert muted_rooms(team["bert"]) == []
