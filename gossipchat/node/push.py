@@ -3,6 +3,7 @@ Notify browsers whose page is closed, through Web Push.
 
 Each session can have one subscription. The subscription is a credential that its
 session has created, so it is revoked with the session (see ``people.revocations``).
+Removing or changing it revokes it too, so that a restore cannot bring it back.
 
 There is no queue. A subscription remembers the arrival number up to which it has been
 notified, and its ``Notifier`` retries from there, even after a restart.
@@ -10,6 +11,7 @@ notified, and its ``Notifier`` retries from there, even after a restart.
 
 from __future__ import annotations
 
+import secrets
 from base64 import urlsafe_b64encode
 from collections.abc import Callable, Set
 from contextlib import suppress
@@ -22,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from msgspec import Struct, json
+from msgspec import Struct, field, json
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
@@ -74,11 +76,12 @@ class PushSubscription(Struct, frozen=True, kw_only=True):
     shows_private_text: bool
     handled: int = 0
     """See ``Notifier.handled``."""
+    id: str = field(default_factory=partial(secrets.token_hex, 16))
+    """The ID of the subscription as a credential."""
 
-    @property
-    def id(self) -> str:
-        """The ID of the subscription as a credential."""
-        return f"push {self.session}"
+    def is_like(self, other: PushSubscription) -> bool:
+        """Return whether another subscription sends the same to the same browser."""
+        return replace(other, id=self.id, handled=self.handled) == self
 
 
 @dataclass
@@ -184,19 +187,23 @@ class PushSubscriptions:
         subscriber = self._subscribers.setdefault(
             subscription.session, _Subscriber(subscription)
         )
-        subscriber.subscription = subscription
+        replaced = []
+        if not subscription.is_like(subscriber.subscription):
+            replaced.append(subscriber.subscription.id)
+            subscriber.subscription = subscription
         # An existing recipient stays, along with what it has yet to deliver.
         recipient = subscriber.recipient or self._start_recipient(
             subscriber, handled=latest[0].n if latest else 0
         )
         recipient.notifier.shows_private_text = subscription.shows_private_text
         self._errors.pop(subscription.session, None)
-        await self._revocations.save(self)
+        await self._revocations.save(self, revoking=replaced)
 
     def unsubscribe(self, session: str) -> Deferred[None]:
         """Remove a session's subscription, if it has one."""
-        self._remove(session)
-        return self._revocations.save(self)
+        subscription = self.subscription_of(session)
+        ids = [] if subscription is None else [subscription.id]
+        return self._revocations.revoke(ids)
 
     def send_test(self, session: str) -> Deferred[None]:
         """Send a notification now, or fail with a ``RefusedError`` that says why."""
@@ -212,7 +219,7 @@ class PushSubscriptions:
         }
 
     def discard(self, ids: Set[str]) -> None:
-        """Forget the subscriptions whose sessions have ended."""
+        """Forget the subscriptions that have been revoked."""
         for session, subscriber in list(self._subscribers.items()):
             if subscriber.subscription.id in ids:
                 self._remove(session)

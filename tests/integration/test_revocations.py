@@ -6,6 +6,7 @@ Starting a node is the expensive part, so each test applies one fault to all ``K
 
 import shutil
 import sqlite3
+from base64 import urlsafe_b64encode
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from functools import partial
@@ -14,6 +15,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat.chat.model.bodies import (
@@ -24,15 +28,17 @@ from gossipchat.chat.model.bodies import (
     SendableBody,
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
+from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.chat_node import RESTORED_KEYRING, ChatNode
 from gossipchat.node.daemon.service import MemberService
-from gossipchat.node.datadir.data_dir import replace_file
+from gossipchat.node.datadir.data_dir import read_keyring, replace_file
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.people.revocations import SIGNED_OUT_WARNING, SUSPENDED_WARNING
+from gossipchat.node.push import PushSubscription
 from gossipchat.node.webhooks import AddWebhook, Destination, RemoveWebhook
 from gossipchat.store.database import set_mark
 from gossipchat.store.local_feed import renew_marker
@@ -41,7 +47,12 @@ from gossipchat.team.inviter import IssuedInvite
 from gossipchat.types import RoomName
 from gossipchat.wire.keyring import format_keyring_file
 from testbed.team_builder import TeamBuilder
-from tests.integration.nodes import NodeTestCase, say, wait_for_history
+from tests.integration.nodes import (
+    NodeTestCase,
+    say,
+    wait_for_history,
+    wait_until_all_alive,
+)
 from tests.integration.support import POLL_INTERVAL, WAIT_TIMEOUT, reactor, wait_until
 from tests.integration.test_invites import join
 
@@ -50,6 +61,14 @@ CREDENTIALS = "credentials.json"
 INVITES = "team/invites.json"
 ROSTER = "team/state.msgpack"
 WEBHOOKS = "webhooks.json"
+PUSH = "push.json"
+KEYRING = "keyring.json"
+
+CURRENT_KEY = bytes(range(32))
+LEAKED_KEY = bytes(range(1, 33))
+
+KEPT_SESSIONS = 3
+"""Two sessions outlast their push subscriptions, and Anna never revokes a third."""
 
 
 class Grant(NamedTuple):
@@ -158,6 +177,57 @@ async def invite_of_a_session(_: object, node: ChatNode) -> Grant:
     return Grant(partial(is_open, invite), partial(revoke_session, phone))
 
 
+async def session_of_a_device(test: "RevocationTests", node: ChatNode) -> Grant:
+    key = test.team.device("anna-tablet")
+    token, _id = await sign_in(node, creator=key.hex())
+    unlinking = RosterEdit(person=node.people.owner, unlink=frozenset([key]))
+    return Grant(partial(accepts_token, token), partial(edit_roster, unlinking))
+
+
+async def subscribe(session: str, node: ChatNode, *, shows_private_text: bool) -> None:
+    key = ec.derive_private_key(1, ec.SECP256R1()).public_key()
+    point = key.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+    subscription = PushSubscription(
+        session=session,
+        person=node.people.owner,
+        endpoint="https://127.0.0.1:9/",
+        p256dh=urlsafe_b64encode(point).decode(),
+        auth=urlsafe_b64encode(bytes(16)).decode(),
+        shows_private_text=shows_private_text,
+    )
+    await node.push.subscribe(subscription)
+
+
+async def subscribed_session(node: ChatNode) -> str:
+    _token, id = await sign_in(node)
+    await subscribe(id, node, shows_private_text=True)
+    return id
+
+
+async def pushes_private_text(session: str, node: ChatNode) -> bool:
+    subscription = node.push.subscription_of(session)
+    shows_text = subscription is not None and subscription.shows_private_text
+    return shows_text and node.accounts.is_valid(session)
+
+
+async def push_subscription(_: object, node: ChatNode) -> Grant:
+    id = await subscribed_session(node)
+    return Grant(
+        partial(pushes_private_text, id), lambda node: node.push.unsubscribe(id)
+    )
+
+
+async def private_text_in_push(_: object, node: ChatNode) -> Grant:
+    id = await subscribed_session(node)
+    hide_text = partial(subscribe, id, shows_private_text=False)
+    return Grant(partial(pushes_private_text, id), hide_text)
+
+
+async def push_subscription_of_a_session(_: object, node: ChatNode) -> Grant:
+    id = await subscribed_session(node)
+    return Grant(partial(pushes_private_text, id), partial(revoke_session, id))
+
+
 async def webhook(_: object, node: ChatNode) -> Grant:
     node.member.frontends["web"] = "http://127.0.0.1:8080/"
     addition = AddWebhook(destination=Destination(name="#alerts"), nick="alerts")
@@ -262,6 +332,28 @@ async def private_member(test: "RevocationTests", node: ChatNode) -> Grant:
     return Grant(is_member, partial(send, room, Kick(person=gina)))
 
 
+async def own_membership(test: "RevocationTests", node: ChatNode) -> Grant:
+    room = await create_room(node, "&club", test.team.person("gina"))
+
+    async def is_member(node: ChatNode) -> bool:
+        view = node.view(node.people.owner).private_room(room)
+        return view is not None and view.state is RoomState.JOINED
+
+    return Grant(
+        is_member, lambda node: node.view(node.people.owner).leave_private_room(room)
+    )
+
+
+async def right_to_write(_: object, node: ChatNode) -> Grant:
+    room = PublicRoom(RoomName("#news"))
+
+    async def has_no_ban(node: ChatNode) -> bool:
+        return not node.view(node.people.owner).rules(room).masks("b")
+
+    ban = ModeChanges(changes=(ModeChange(mode="b", is_set=True, value="gina!*@*"),))
+    return Grant(has_no_ban, partial(send, room, ban))
+
+
 KINDS = {
     "session": Kind(session, {DATABASE, CREDENTIALS}),
     "generated password": Kind(generated_password, {DATABASE, CREDENTIALS}),
@@ -272,6 +364,12 @@ KINDS = {
     "session of a session": Kind(session_of_a_session, {DATABASE, CREDENTIALS}),
     "password of a session": Kind(password_of_a_session, {DATABASE, CREDENTIALS}),
     "invite of a session": Kind(invite_of_a_session, {DATABASE, CREDENTIALS, INVITES}),
+    "session of a device": Kind(session_of_a_device, {ROSTER, CREDENTIALS}),
+    "push subscription": Kind(push_subscription, {DATABASE, PUSH}),
+    "private text in push": Kind(private_text_in_push, {DATABASE, PUSH}),
+    "push subscription of a session": Kind(
+        push_subscription_of_a_session, {DATABASE, CREDENTIALS, PUSH}
+    ),
     "webhook": Kind(webhook, {DATABASE, WEBHOOKS}),
     "team member": Kind(partial(team_member, "carl"), {ROSTER}),
     "server": Kind(partial(team_member, "hub"), {ROSTER}),
@@ -283,6 +381,8 @@ KINDS = {
     "operator of a public room": Kind(public_operator, {DATABASE}),
     "operator of a private room": Kind(private_operator, {DATABASE}),
     "member of a private room": Kind(private_member, {DATABASE}),
+    "own membership of a private room": Kind(own_membership, {DATABASE}),
+    "right to write in a public room": Kind(right_to_write, {DATABASE}),
 }
 
 IN_ROSTER = {name for name, kind in KINDS.items() if kind.recorded_in == {ROSTER}}
@@ -290,6 +390,9 @@ IN_ROOMS = {name for name, kind in KINDS.items() if kind.recorded_in == {DATABAS
 RIGHTS = IN_ROSTER | IN_ROOMS
 """The kinds that are not credentials. Every node knows of them, so their revocation is
 written before it takes effect, and a restore does not suspend them."""
+
+WRITTEN_FIRST = RIGHTS | {"session of a device"}
+"""The kinds that go on working if their revocation cannot be written."""
 
 
 def refuse_commit() -> None:
@@ -305,12 +408,15 @@ class RevocationTests(NodeTestCase):
         )
         for name in ("anna", "gina"):
             self.team.link(f"{name}-laptop", to=name)
+        self.team.link("anna-tablet", to="anna")
         self.team.add_server("hub")
         self.team.add_server("relay")
         self.team.host("anna-phone", on="relay", to="anna")
         self.data = self.make_directory()
         self.team.install("anna", self.data)
-        self.service = await self.start_service("anna", data_dir=self.data)
+        self.service = await self.start_service(
+            "anna", "--allow-private-push", data_dir=self.data
+        )
         self.address = self.anna.member.bound
         self.grants = {
             name: await kind.grant(self, self.anna) for name, kind in KINDS.items()
@@ -327,7 +433,7 @@ class RevocationTests(NodeTestCase):
     async def start_anna(self, *options: str) -> None:
         listen = f"--listen={self.address}"
         self.service = await self.start_service(
-            "anna", listen, *options, data_dir=self.data
+            "anna", listen, "--allow-private-push", *options, data_dir=self.data
         )
 
     async def stop_and_copy(self) -> Path:
@@ -410,9 +516,9 @@ class RevocationTests(NodeTestCase):
             # The roster is saved before the database's next commit.
             if DATABASE in written:
                 written.add(ROSTER)
-            # These two files are independent, so one choice can cover both.
+            # These files are independent, so one choice can cover them all.
             if INVITES in written:
-                written.add(WEBHOOKS)
+                written.update([WEBHOOKS, PUSH])
             newer = tuple(after / name for name in written)
             self.restore(is_noticed=False, newer=newer)
             await self.start_anna()
@@ -434,7 +540,7 @@ class RevocationTests(NodeTestCase):
         self.anna.storage.store.before_commit = refuse_commit
         obstacles = [
             self.data / f"{name}.new"
-            for name in (CREDENTIALS, INVITES, ROSTER, WEBHOOKS)
+            for name in (CREDENTIALS, INVITES, ROSTER, WEBHOOKS, PUSH)
         ]
         for obstacle in obstacles:
             obstacle.mkdir()
@@ -446,20 +552,20 @@ class RevocationTests(NodeTestCase):
                 self.assertNotRegex(
                     str(caught.exception), "no (session|open|account|webhook)"
                 )
-        self.assertEqual(await self.working(), RIGHTS)
+        self.assertEqual(await self.working(), WRITTEN_FIRST)
         self.assertIn("may be lost", self.anna.revocations.warnings()[0])
 
         self.anna.storage.store.before_commit = save_roster
         for obstacle in obstacles:
             obstacle.rmdir()
         await wait_until(lambda: not self.anna.revocations.warnings())
-        for name in (*sorted(RIGHTS), "used invite"):
+        for name in (*sorted(WRITTEN_FIRST), "used invite"):
             await self.grants[name].revoke(self.anna)
         after = await self.stop_and_copy()
 
         for written, unwritten in (
             ((DATABASE, ROSTER), set()),
-            ((CREDENTIALS, INVITES, ROSTER, WEBHOOKS), IN_ROOMS),
+            ((CREDENTIALS, INVITES, ROSTER, WEBHOOKS, PUSH), IN_ROOMS),
         ):
             self.restore(
                 is_noticed=False, newer=tuple(after / name for name in written)
@@ -506,7 +612,7 @@ class RevocationTests(NodeTestCase):
         await self.start_bert(bert_data)
         replication = self.anna.member.peer.replication
         await wait_until(lambda: replication.has_own_feeds(reactor.seconds()))
-        await wait_until(lambda: len(self.anna.accounts.sessions()) == 1)
+        await wait_until(lambda: len(self.anna.accounts.sessions()) == KEPT_SESSIONS)
 
         await self.wait_until_nothing_works()
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
@@ -578,14 +684,14 @@ class WithoutChatTests(NodeTestCase):
 
 
 class KeyRemovalTests(NodeTestCase):
-    """The keys of a shared-key cluster are only in a file, which one write replaces."""
+    """Without chat, the keys are only in a file, which one write replaces."""
 
     async def start(self, data: Path) -> MemberService:
         return await self.start_without_chat("anna", data_dir=data)
 
     async def test_key_removal_against_a_full_disk_a_crash_and_a_restore(self) -> None:
-        current = bytes(range(32))
-        leaked = bytes(range(1, 33))
+        current = CURRENT_KEY
+        leaked = LEAKED_KEY
         data = self.make_directory()
         keyring = data / "keyring.json"
         backup = format_keyring_file([current, leaked]).encode()
@@ -615,6 +721,111 @@ class KeyRemovalTests(NodeTestCase):
             keyring.write_bytes(content)
             service = await self.start(data)
             self.assertEqual(_keys_of(service), keys)
+
+
+class SharedKeyTests(NodeTestCase):
+    """Anna's node, which has chat, removes a cluster key and an account."""
+
+    async def set_up_anna(self) -> None:
+        self.data = self.directory_with(CURRENT_KEY, LEAKED_KEY)
+        await self.start_anna()
+        accounts = self.service.node.accounts
+        self.dora = (await accounts.add("dora")).id
+        self.token = await accounts.create_browser_token(self.dora, "")
+        await self.service.stopService()
+        self.backup = self.make_directory()
+        shutil.copytree(self.data, self.backup, dirs_exist_ok=True)
+        await self.start_anna()
+        self.assertEqual(await self.working(), {"key", "account"})
+
+    def directory_with(self, *keys: bytes) -> Path:
+        data = self.make_directory()
+        replace_file(data / KEYRING, format_keyring_file(keys).encode())
+        return data
+
+    async def start_anna(self, *options: str) -> None:
+        self.service = await self.start_service("anna", *options, data_dir=self.data)
+
+    async def working(self) -> set[str]:
+        works = {
+            "key": LEAKED_KEY in _keys_of(self.service),
+            "account": await accepts_token(self.token, self.service.node),
+        }
+        return {name for name in works if works[name]}
+
+    async def revoke_all(self) -> None:
+        await self.service.node.accounts.remove(self.dora)
+        await self.service.member.keys("remove", LEAKED_KEY)
+        self.assertEqual(await self.working(), set())
+
+    async def wait_until_key_is_gone_from_the_file(self) -> None:
+        path = self.data / KEYRING
+        await wait_until(lambda: read_keyring(path, False).keys == (CURRENT_KEY,))
+
+    @pytest.mark.full
+    @pytest.mark.promise("revocation")
+    async def test_removed_key_and_account_survive_a_full_disk_and_a_crash(
+        self,
+    ) -> None:
+        await self.set_up_anna()
+        store = self.service.node.storage.store
+        before_commit = store.before_commit
+        store.before_commit = refuse_commit
+        result = await self.service.member.keys("remove", LEAKED_KEY)
+        self.assertIn("the disk is full", str(result))
+        with self.assertRaises(StoreError):
+            await self.service.node.accounts.remove(self.dora)
+        self.assertEqual(await self.working(), {"key"})
+
+        store.before_commit = before_commit
+        await self.service.node.revocations.flush()
+        await self.service.member.keys("remove", LEAKED_KEY)
+        result = await self.service.member.keys("install", LEAKED_KEY)
+        self.assertIn("that key has been removed", str(result))
+
+        # The database is written first, so a crash can leave the other files behind.
+        # An even older keyring has the removed key as its primary key.
+        for keys in ([CURRENT_KEY, LEAKED_KEY], [LEAKED_KEY, CURRENT_KEY]):
+            await self.service.stopService()
+            shutil.copy(self.backup / CREDENTIALS, self.data)
+            replace_file(self.data / KEYRING, format_keyring_file(keys).encode())
+            await self.start_anna()
+            self.assertEqual(await self.working(), set())
+            await self.wait_until_key_is_gone_from_the_file()
+
+        await self.service.stopService()
+        replace_file(self.data / KEYRING, format_keyring_file([LEAKED_KEY]).encode())
+        service = self.make_service("anna", data_dir=self.data)
+        self.addCleanup(lambda: Deferred.fromCoroutine(service.member.close()))
+        with self.raises(SystemExit, "has been removed from the cluster"):
+            service.startService()
+
+    @pytest.mark.full
+    @pytest.mark.promise("revocation")
+    async def test_restored_node_drops_a_removed_key_when_it_catches_up(self) -> None:
+        await self.set_up_anna()
+        await self.revoke_all()
+        bert = await self.start_service(
+            "bert",
+            f"--seed={self.service.member.bound}",
+            data_dir=self.directory_with(CURRENT_KEY),
+        )
+        await wait_until_all_alive(self.service, bert)
+        ours = self.service.member.peer.replication
+        await wait_until(lambda: bert.member.peer.replication.entries == ours.entries)
+        await self.service.stopService()
+
+        self.data = self.backup
+        await self.start_anna(f"--seed={bert.member.bound}")
+        await self.wait_until_key_is_gone_from_the_file()
+        await wait_until(lambda: not self.service.node.revocations.warnings())
+
+        self.assertEqual(await self.working(), set())
+        self.assertEqual(_keys_of(bert), [CURRENT_KEY])
+        sources = self.service.member.warning_sources
+        await wait_until(
+            lambda: not any(RESTORED_KEYRING in each() for each in sources)
+        )
 
 
 def _keys_of(service: MemberService) -> list[bytes]:

@@ -7,10 +7,11 @@ causes a ``StoreError`` whose message is suitable for showing to the user.
 
 import json
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, Protocol
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -20,7 +21,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from gossipchat.errors import StoreError, UsageError
+from gossipchat.errors import GossipChatError, RefusedError, StoreError, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.node.async_utils import CoalescedCall, deferred
@@ -41,6 +42,11 @@ log = Logger()
 
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""
+
+ONLY_REMOVED_KEYS = (
+    "every key in this node's keyring has been removed from the cluster; copy"
+    " keyring.json from another member and restart"
+)
 
 _PrivateKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
@@ -136,12 +142,26 @@ def create_keyring(path: Path, key: bytes) -> None:
         raise StoreError(f"cannot write the keyring {path}: {exc.strerror}") from None
 
 
+class RevocationRecord(Protocol):
+    """The part of ``people.revocations.RevocationFeed`` that the keyring needs."""
+
+    def find_revoked(self, ids: Collection[str]) -> Set[str]:
+        """Return those of the IDs that have been revoked. This blocks briefly."""
+
+    def publish(self, ids: Collection[str]) -> Deferred[Any]:
+        """Durably revoke IDs."""
+
+
 class KeyringManager(Struct):
     """
     Apply key operations to the keyring, one at a time.
 
     Each change is written to disk before it takes effect. A node that used a key
     without persisting it would be locked out of its cluster after a restart.
+
+    A node with chat also revokes each removed key in its feed, like a session. It then
+    refuses to install that key again, and drops it from a restored keyring. Only the
+    node itself can sign such a revocation, so it does not matter who returns it.
     """
 
     ring: keyring.KeyRing | None
@@ -154,6 +174,35 @@ class KeyringManager(Struct):
     """Called after the keys have changed."""
     lock: DeferredLock = msgspec.field(default_factory=DeferredLock)
     """Held while an operation is in progress."""
+    revocations: RevocationRecord | None = None
+    """The record of removed keys, or None if the node has no feed."""
+    has_only_removed_keys: bool = False
+    """Whether a removed key is still in use, because the keyring has no other."""
+
+    def use_revocations(self, revocations: RevocationRecord) -> None:
+        """
+        Record removals from now on, and drop the keys that were removed earlier.
+
+        Call this before the node starts. It blocks briefly.
+
+        Raises:
+            StoreError: The keyring has no other key.
+        """
+        self.revocations = revocations
+        keys = () if self.ring is None else self.ring.keys
+        kept = self._drop(revocations.find_revoked([_id_of(key) for key in keys]))
+        if self.has_only_removed_keys:
+            raise StoreError(ONLY_REMOVED_KEYS)
+        if kept is not None:
+            self._try_to_write(kept)
+
+    @deferred
+    async def learn(self, ids: Collection[str]) -> None:
+        """Apply revocations that another member has returned from our own feed."""
+        async with self.lock:
+            kept = self._drop(ids)
+            if kept is not None:
+                await self.in_thread(self._try_to_write, kept)
 
     @deferred
     async def perform(self, task: events.KeyTask) -> events.KeyTaskDone:
@@ -170,7 +219,7 @@ class KeyringManager(Struct):
             try:
                 if task.operation != "list":
                     await self._modify(ring, task.operation, task.key or b"")
-            except UsageError as exc:
+            except GossipChatError as exc:
                 error = str(exc)
             except OSError as exc:
                 error = f"cannot write the keyring {self.path}: {exc.strerror}"
@@ -184,12 +233,42 @@ class KeyringManager(Struct):
         _apply_key_operation(updated, operation, key)
         if updated.keys == ring.keys:
             return
+        if self.revocations is not None:
+            ids = [_id_of(key)]
+            if operation == "remove":
+                # After a crash between the two writes, the next start drops the key.
+                await self.revocations.publish(ids)
+            elif await self.in_thread(self.revocations.find_revoked, ids):
+                raise RefusedError("that key has been removed; generate a new one")
         if self.path is not None:
-            content = keyring.format_keyring_file(updated.keys).encode()
-            # Resolve the path so that a symlink's target is replaced, not the symlink.
-            await self.in_thread(replace_file, self.path.resolve(), content, sync=True)
+            await self.in_thread(self._write, updated.keys)
         _apply_key_operation(ring, operation, key)
         self.on_change()
+
+    def _drop(self, ids: Collection[str]) -> list[bytes] | None:
+        """Stop using revoked keys. Return the others, or None if nothing changed."""
+        ring = self.ring
+        if ring is None:
+            return None
+        kept = [key for key in ring.keys if _id_of(key) not in ids]
+        self.has_only_removed_keys |= not kept
+        if not kept or len(kept) == len(ring.keys):
+            return None
+        log.warn("the keyring had a key that was removed earlier, and has dropped it")
+        ring.replace(kept)
+        self.on_change()
+        return kept
+
+    def _write(self, keys: Sequence[bytes]) -> None:
+        if self.path is not None:
+            content = keyring.format_keyring_file(keys).encode()
+            # Resolve the path so that a symlink's target is replaced, not the symlink.
+            replace_file(self.path.resolve(), content, sync=True)
+
+    def _try_to_write(self, keys: Sequence[bytes]) -> None:
+        # If this fails, the next start drops the revoked keys again.
+        with suppress(OSError):
+            self._write(keys)
 
 
 class DelayedFile(CoalescedCall):
@@ -426,6 +505,11 @@ def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
             " new identity"
         ) from None
     return key
+
+
+def _id_of(key: bytes) -> str:
+    """Return the ID under which a key is revoked. It reveals nothing about the key."""
+    return sha256(b"gossipchat removed key 1\0" + key).hexdigest()[:32]
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:

@@ -90,6 +90,7 @@ class RunningMember:
 
     Attributes:
         keyring: The keys in use, or None if the cluster is not encrypted.
+        keyring_manager: Changes the keys. It is None unless the cluster shares a key.
         joined: Fires when the member first knows another live member and has merged
             the member lists of the seeds that responded, or has no seed but itself.
         left: Fires when the leave has been announced, or the member has stopped.
@@ -120,6 +121,7 @@ class RunningMember:
         self.settings = settings
         self.reactor = reactor
         self.keyring = keyring
+        self.keyring_manager: data_dir.KeyringManager | None = None
         self.joined: Signal[None] = Signal()
         self.left: Signal[None] = Signal()
         self.is_leaving = False
@@ -626,6 +628,8 @@ class RunningMember:
             in_thread=self.transport.in_thread,
             on_change=self.transport.links.keys_changed,
         )
+        if team is None and self.keyring is not None:
+            self.keyring_manager = keys
         self.driver = Driver(
             peer=self.peer,
             transport=self.transport,
