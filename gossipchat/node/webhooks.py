@@ -20,7 +20,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from msgspec import Struct, json
+from msgspec import Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
 from gossipchat.chat.model.bodies import Notice
@@ -30,7 +30,7 @@ from gossipchat.errors import GossipChatError, RefusedError, StoreError, short_r
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.datadir.data_dir import write_json
+from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.revocations import Revocations
@@ -394,14 +394,8 @@ def no_such_webhook(id: str) -> RefusedError:
 
 
 def _read(path: Path) -> list[_StoredWebhook]:
-    try:
-        return json.decode(path.read_bytes(), type=_WebhooksFile).webhooks
-    except FileNotFoundError:
-        return []
-    except OSError as exc:
-        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
-    except ValueError:
-        raise StoreError(
-            f"{path} is corrupt or from another version of gossipchat; restore it from"
-            " a backup, or move it aside, which removes this node's webhooks"
-        ) from None
+    advice = (
+        "restore it from a backup, or move it aside, which removes this node's webhooks"
+    )
+    content = read_json_strictly(path, _WebhooksFile, advice=advice)
+    return [] if content is None else content.webhooks

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Annotated, Any, Protocol
+from typing import Annotated, Any, Protocol, TypeVar
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -39,6 +39,8 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
 
 log = Logger()
+
+T = TypeVar("T")
 
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""
@@ -453,6 +455,30 @@ def read_json(path: Path | None, expected_type: Any = Any) -> Any:
         return convert(json.loads(path.read_bytes()), expected_type)
     except (OSError, ValueError, RecursionError):
         return None
+
+
+def read_json_strictly(path: Path, expected_type: type[T], *, advice: str) -> T | None:
+    """
+    Read a JSON file whose loss must not go unnoticed, or return None if it is missing.
+
+    Args:
+        path: The file to read.
+        expected_type: The type of its content.
+        advice: What the user can do if the file is corrupt. It ends the error message.
+
+    Raises:
+        StoreError: The file exists, but cannot be read or is invalid.
+    """
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=expected_type)
+    except FileNotFoundError:
+        return None
+    except OSError as exc:
+        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
+    except ValueError:
+        raise StoreError(
+            f"{path} is corrupt or from another version of gossipchat; {advice}"
+        ) from None
 
 
 def replace_file(path: Path, content: bytes, sync: bool = False) -> None:

@@ -4,12 +4,11 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Literal
 
-from msgspec import Struct, json
+from msgspec import Struct
 
-from gossipchat.errors import StoreError
 from gossipchat.identity.hosted import HostedKeys
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.node.datadir.data_dir import write_json
+from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
 
 HOSTED_KEYS_FILE = "hosted.json"
 
@@ -32,18 +31,13 @@ def read_hosted_keys(data_dir: Path, roster: TeamRoster | None) -> list[HostedKe
     """
     if roster is None:
         return []
+    advice = (
+        "restore it from a backup, or move it aside, which loses the devices that this"
+        " node hosts"
+    )
     path = data_dir / HOSTED_KEYS_FILE
-    try:
-        devices = json.decode(path.read_bytes(), type=_HostedFile).devices
-    except FileNotFoundError:
-        return []
-    except OSError as exc:
-        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
-    except ValueError:
-        raise StoreError(
-            f"{path} is corrupt or from another version of gossipchat; restore it from"
-            " a backup, or move it aside, which loses the devices that this node hosts"
-        ) from None
+    content = read_json_strictly(path, _HostedFile, advice=advice)
+    devices = [] if content is None else content.devices
     unlinked = [keys for keys in devices if keys.device not in roster.hosts]
     abandoned = set(unlinked[:-MAX_UNLINKED])
     return [keys for keys in devices if keys not in abandoned]

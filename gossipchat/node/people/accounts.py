@@ -30,7 +30,7 @@ from hmac import compare_digest
 from pathlib import Path
 from typing import Any, Literal, NamedTuple, NewType, Protocol
 
-from msgspec import Struct, json
+from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
@@ -38,7 +38,7 @@ from gossipchat.errors import RefusedError, StoreError, UsageError
 from gossipchat.identity.people import IS_A_SERVER
 from gossipchat.identity.person import AccountId, Person, PersonId, PersonKind
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
-from gossipchat.node.datadir.data_dir import write_json
+from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.team.typed_text import decode_typed, encode_typed
 
@@ -694,17 +694,12 @@ def validate_password(password: str) -> None:
 
 
 def _read_credentials(path: Path) -> _Credentials:
-    try:
-        return json.decode(path.read_bytes(), type=_Credentials)
-    except FileNotFoundError:
-        return _Credentials(version=1)
-    except OSError as exc:
-        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
-    except ValueError:
-        raise StoreError(
-            f"{path} is corrupt or from another version of gossipchat; restore it from"
-            " a backup, or move it aside, which signs out every browser and IRC client"
-        ) from None
+    advice = (
+        "restore it from a backup, or move it aside, which signs out every browser and"
+        " IRC client"
+    )
+    credentials = read_json_strictly(path, _Credentials, advice=advice)
+    return _Credentials(version=1) if credentials is None else credentials
 
 
 def _ignore_argument(callback: Callable[[], object]) -> Callable[[None], None]:

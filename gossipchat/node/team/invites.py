@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
-from msgspec import Struct, json
+from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
@@ -36,7 +36,7 @@ from gossipchat.net.connections import wall_ms
 from gossipchat.net.discovery import invite_keyring
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.config.settings import TEAM_DIRECTORY, is_loopback
-from gossipchat.node.datadir.data_dir import write_json
+from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.team.admission import admission_mode_of, refuse_on_new_server
@@ -455,14 +455,6 @@ class InviteManager:
 
 
 def _read_invites(path: Path) -> list[IssuedInvite]:
-    try:
-        return json.decode(path.read_bytes(), type=_InviteFile).invites
-    except FileNotFoundError:
-        return []
-    except OSError as exc:
-        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
-    except ValueError:
-        raise StoreError(
-            f"{path} is corrupt or from another version of gossipchat; move it aside,"
-            " which cancels this device's open invites"
-        ) from None
+    advice = "move it aside, which cancels this device's open invites"
+    content = read_json_strictly(path, _InviteFile, advice=advice)
+    return [] if content is None else content.invites
