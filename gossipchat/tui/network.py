@@ -7,7 +7,7 @@ as soon as it is no longer true. The web UI's ``network/devices.js`` has the sam
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import NamedTuple
@@ -71,25 +71,10 @@ class NetworkSummary:
     ) -> None:
         # Accounts, bots and guests list the device of the person who hosts them.
         self._owners = [each for each in people if each.kind is schema.PersonKind.OWNER]
-        roster = {
-            device.id: Device(name=device.name or device.id, owner=person, member=None)
-            for person in self._owners
-            for device in person.devices
-            if device.host is None
-        }
-        server_ids = set()
-        for server in servers:
-            server_ids.add(server.device)
-            roster[server.device] = Device(name=server.name, owner=None, member=None)
-        devices = dict(roster) if is_team else {}
-        for member in members:
-            key = member.id or member.name
-            is_absent = key not in roster if is_team else member.status == LEFT
-            # A device that was restarted under another name is listed twice.
-            if is_absent or (key in devices and devices[key].is_connected):
-                continue
-            owner = roster[key].owner if key in roster else None
-            devices[key] = Device(name=member.name, owner=owner, member=member)
+        server_names = {server.device: server.name for server in servers}
+        roster = _roster_devices(self._owners, server_names)
+        devices = _match_members(roster, members, is_team=is_team)
+        server_ids = server_names.keys()
         self.devices = [each for key, each in devices.items() if key not in server_ids]
         self.servers = [each for key, each in devices.items() if key in server_ids]
         self._connected = {key for key, each in devices.items() if each.is_connected}
@@ -176,6 +161,37 @@ def describe_warning(warning: schema.StatusWarning) -> str:
     member = warning.member
     label = f"Warning ({escape_invisible(member)})" if member else "Warning"
     return f"{label}: {warning.text}"
+
+
+def _roster_devices(
+    owners: Iterable[schema.PersonInfo], server_names: Mapping[str, str]
+) -> dict[str, Device]:
+    """Return the computers and servers by their IDs, without their member records."""
+    devices = {
+        device.id: Device(name=device.name or device.id, owner=person, member=None)
+        for person in owners
+        for device in person.devices
+        if device.host is None
+    }
+    for id, name in server_names.items():
+        devices[id] = Device(name=name, owner=None, member=None)
+    return devices
+
+
+def _match_members(
+    roster: Mapping[str, Device], members: Iterable[schema.MemberInfo], *, is_team: bool
+) -> dict[str, Device]:
+    """Return the devices that exist by their IDs, each with its member record."""
+    devices = dict(roster) if is_team else {}
+    for member in members:
+        key = member.id or member.name
+        is_absent = key not in roster if is_team else member.status == LEFT
+        # A device that was restarted under another name is listed twice.
+        if is_absent or (key in devices and devices[key].is_connected):
+            continue
+        owner = roster[key].owner if key in roster else None
+        devices[key] = Device(name=member.name, owner=owner, member=member)
+    return devices
 
 
 def _find_partitioned(members: Iterable[schema.MemberInfo]) -> list[schema.MemberInfo]:

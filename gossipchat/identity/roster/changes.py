@@ -141,6 +141,7 @@ def sign_grant(
         CutoffsTooLargeError: The tips do not fit, and ``may_truncate`` is False.
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
     """
+    tips = tips or {}
     rank = TeamRank.ROOT if signer is None else _role_of(roster, signer)
     is_stepping_down = signer == person and rank is TeamRank.OWNER
     approved = roster
@@ -160,7 +161,7 @@ def sign_grant(
         handle=_handle_of(roster, person, role) or handle,
         team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
         terms=terms,
-        cutoffs=_demotion_cutoffs(roster, person, role, tips or {}),
+        cutoffs=_demotion_cutoffs(roster, person, role, tips),
     )
 
     # Evaluating a draft finds the indirect losses too, such as the devices that lose
@@ -175,9 +176,9 @@ def sign_grant(
         _require_effect(outcome, draft)
 
     targets = {person, *_owners(roster)} if signer is None else {person}
-    former = _departed_devices(roster, outcome, targets, tips or {})
+    former = _departed_devices(roster, outcome, targets, tips)
     former += _lapsed_records(approved, outcome)
-    former = _revise(former, roster, outcome, revise, tips or {}, rank)
+    former = _revise(former, roster, outcome, revise, tips, rank)
     statement = draft
     if former:
         body = _with_former(body, former, may_truncate=may_truncate)

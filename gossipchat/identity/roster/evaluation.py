@@ -461,10 +461,7 @@ class _Evaluation:
         # back what an admin has discarded meanwhile.
         for key in revised.keys() & records.keys():
             person, _ = key
-            ranks = records[key]
-            if max(ranks) != TeamRank.OWNER or not self._was_member(person):
-                continue
-            if not any(record.revision for record in ranks[TeamRank.OWNER]):
+            if _is_plain_removal_by_owner(records[key]) and self._was_member(person):
                 merged[key] = _narrow(merged[key], _merge(revised[key]))
         return merged
 
@@ -631,6 +628,13 @@ def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
         is_removed=any(record.is_removed for record in records),
         tips=tuple(sorted({tip for record in latest for tip in record.tips})),
     )
+
+
+def _is_plain_removal_by_owner(ranks: Mapping[int, list[FormerDevice]]) -> bool:
+    """Return whether a device's highest records are the owner's, and revise nothing."""
+    if max(ranks) != TeamRank.OWNER:
+        return False
+    return not any(record.revision for record in ranks[TeamRank.OWNER])
 
 
 def _narrow(record: FormerDevice, other: FormerDevice) -> FormerDevice:

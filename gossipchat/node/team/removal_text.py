@@ -141,25 +141,12 @@ def describe_consequences(
     departing = [key for key in roster.devices if key not in devices_after]
     before = set(roster.devices.values())
     after = set(devices_after.values())
-    nick = text.nick(subject)
 
     own = [text.device_name(key) for key in departing if roster.devices[key] == subject]
-    if subject in roster.servers.values():
-        yield (
-            f"The team loses {nick}. Unless it has another, people on different"
-            " networks can no longer reach each other."
-        )
-    elif own and subject in after:
-        yield f"{nick} stays in the team, but loses {_join(own)}."
-        remaining = (key for key, person in devices_after.items() if person == subject)
-        if all(key in roster.hosts for key in remaining):
-            yield (
-                f"Their phones stay signed in, so that {nick} can link a new computer."
-                " A thief may have signed in too, so have them check their sessions."
-            )
-    elif own:
-        noun = "device" if len(own) == 1 else "devices"
-        yield f"{nick} is removed from the team, along with their {noun} {_join(own)}."
+    remaining = [key for key, person in devices_after.items() if person == subject]
+    yield from _describe_subject(
+        roster, subject, text, lost_names=own, remaining=remaining
+    )
 
     unhosted = {
         roster.devices[key] for key in departing if roster.hosts.get(key) in departing
@@ -202,6 +189,34 @@ def describe_stranded(
         f"{text}. Nobody can appoint operators in a room without its founder, until a"
         " member continues it in a new room."
     )
+
+
+def _describe_subject(
+    roster: TeamRoster,
+    subject: PersonId,
+    text: RosterText,
+    *,
+    lost_names: Sequence[str],
+    remaining: Sequence[AuthorKey],
+) -> Iterator[str]:
+    """Yield what happens to the person or server that the removal is about."""
+    nick = text.nick(subject)
+    lost = _join(lost_names)
+    if subject in roster.servers.values():
+        yield (
+            f"The team loses {nick}. Unless it has another, people on different"
+            " networks can no longer reach each other."
+        )
+    elif lost_names and remaining:
+        yield f"{nick} stays in the team, but loses {lost}."
+        if all(key in roster.hosts for key in remaining):
+            yield (
+                f"Their phones stay signed in, so that {nick} can link a new computer."
+                " A thief may have signed in too, so have them check their sessions."
+            )
+    elif lost_names:
+        noun = "device" if len(lost_names) == 1 else "devices"
+        yield f"{nick} is removed from the team, along with their {noun} {lost}."
 
 
 def _describe_unhosted(

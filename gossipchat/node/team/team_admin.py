@@ -177,11 +177,8 @@ class TeamAdmin:
                 for key in candidates
                 if self._people.node_name(key) == text or _is_prefix(text, key)
             ]
-            if len(matches) == 1:
-                return matches[0]
             if matches:
-                ids = " or ".join(key.hex() for key in matches)
-                raise RefusedError(f"{short_repr(text)} is ambiguous; use {ids}")
+                return _only_match(text, matches, describe=bytes.hex)
         # Former devices count too. Otherwise, a prefix that was meant for a lost laptop
         # could select its replacement once someone else has removed the lost one.
         matches = [
@@ -189,11 +186,8 @@ class TeamAdmin:
             for key in dict.fromkeys([*current, *former])
             if text and self._people.node_name(key).startswith(text)
         ]
-        if len(matches) == 1:
-            return matches[0]
         if matches:
-            names = " or ".join(map(self._people.node_name, matches))
-            raise RefusedError(f"{short_repr(text)} is ambiguous; use {names}")
+            return _only_match(text, matches, describe=self._people.node_name)
         names = ", ".join(map(self._people.node_name, current)) or "none"
         raise RefusedError(
             f"{self._people.get(person).nick} has no device named {short_repr(text)};"
@@ -686,6 +680,16 @@ def _devices_of(roster: TeamRoster, removal: RosterEdit) -> set[PersonDevice]:
     current = ((person, device) for device, person in roster.devices.items())
     pairs = (*current, *roster.former_devices)
     return {pair for pair in pairs if pair[0] == removal.person}
+
+
+def _only_match(
+    text: str, matches: Sequence[AuthorKey], *, describe: Callable[[AuthorKey], str]
+) -> AuthorKey:
+    """Return the only matching device, or raise ``RefusedError`` with the choices."""
+    if len(matches) > 1:
+        choices = " or ".join(map(describe, matches))
+        raise RefusedError(f"{short_repr(text)} is ambiguous; use {choices}")
+    return matches[0]
 
 
 def _not_kept(
