@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class _Threaded(Protocol):
-    """Of the two classes, only ``Cluster`` supports a plain ``with``."""
+    """Matches ``Cluster``, because ``TwistedCluster`` has no plain ``with``."""
 
     def __enter__(self) -> object: ...
 

@@ -1,5 +1,5 @@
 """
-The member list as file transfers see it, and the choice of who backs up each file.
+The member list as file transfers see it, and the choice of each file's replicas.
 """
 
 from collections.abc import Iterator

@@ -194,7 +194,9 @@ class People:
         if self._team is not None:
             for id in sorted(self._team.first_devices):
                 # A new node has never known anyone else by these handles.
-                self._name_from_roster(self._team, id, is_news=not self._is_first_start)
+                self._name_from_roster(
+                    self._team, id, warns_of_key_change=not self._is_first_start
+                )
         self._changed.clear()
 
     # --- Reading ----------------------------------------------------------------------
@@ -797,7 +799,7 @@ class People:
         self._team = RosterIndex(roster)
         affected = self._team.people_changed_since(previous)
         for id in affected:
-            self._name_from_roster(self._team, id, is_news=True)
+            self._name_from_roster(self._team, id, warns_of_key_change=True)
         devices = roster.devices.keys() ^ previous.devices.keys()
         pairs = roster.former_devices.keys() ^ previous.former_devices.keys()
         devices.update(device for _, device in pairs)
@@ -957,7 +959,7 @@ class People:
     # --- The roster -------------------------------------------------------------------
 
     def _name_from_roster(
-        self, team: RosterIndex, id: PersonId, *, is_news: bool
+        self, team: RosterIndex, id: PersonId, *, warns_of_key_change: bool
     ) -> None:
         """Give a person their handle from the roster, unless they have chosen one."""
         handle = team.admission_handle(id)
@@ -968,7 +970,9 @@ class People:
             return
         statement = self._roster_statement(id, handle)
         record = self._updated_record(known, team.first_devices[id], statement)
-        self._put(record if is_news else replace(record, has_changed_key=False))
+        self._put(
+            record if warns_of_key_change else replace(record, has_changed_key=False)
+        )
 
     def _roster_statement(self, id: PersonId, handle: str) -> NameStatement:
         kind = PersonKind.SERVER if self.is_server(id) else PersonKind.OWNER

@@ -10,7 +10,7 @@ If that goes unnoticed, or if the device's key is stolen, two different entries 
 signed with the same ID. The feed has then *forked*. Entries before the fork keep their
 IDs, and each continuation becomes a separate feed, called a *branch*. The ID of a
 branch is derived from its first batch (``branch_of``), so it is the same on every node
-regardless of which branch arrived first. Entries whose place in a forked feed is not
+regardless of which branch arrived first. Entries whose branch of a forked feed is not
 known yet are kept in a *provisional* branch.
 
 Entries that other nodes will always need go into a *permanent feed*, which accompanies

@@ -772,8 +772,8 @@ def handle_witness_request(
     member = state.members.get(request.name)
     if member is None or member.incarnation != request.incarnation:
         return _report_result(requester, gone=False)
-    # An earlier verdict may have been caused by a partition, so it is no evidence of a
-    # crash. It is no reason to cancel the peer's check either, so repeat the test.
+    # An earlier verdict may have been caused by a partition, so it does not prove a
+    # crash. Nor does it justify canceling the peer's check, so repeat the test.
     if not _can_check_for_crash(state, member) and not _is_presumed_dead(member):
         return _report_result(requester, gone=member.crash_confirmed)
 

@@ -49,14 +49,14 @@ MAX_REPLAYED = 4 * MAX_CLAIMS
 others from a push/pull."""
 
 
-def spread(state: MembershipState, news: list[Spread], now: float) -> list[Effect]:
+def spread(state: MembershipState, spreads: list[Spread], now: float) -> list[Effect]:
     """
     Queue claims and intents for the links, and for gossip if that is needed.
 
     The caller must start the gossip timer.
     """
     needs_gossip = _needs_gossip(state)
-    for each in news:
+    for each in spreads:
         message = each.message
         is_gossiped_now = needs_gossip and not each.is_gossiped
         if isinstance(message, UserMessage):

@@ -221,8 +221,8 @@ class Membership:
         returned = [
             each.name for each in follow_ups if isinstance(each, events.MemberReturned)
         ]
-        news = [each for each in follow_ups if isinstance(each, events.Spread)]
-        effects = flood.spread(state, news, now) if news else []
+        spreads = [each for each in follow_ups if isinstance(each, events.Spread)]
+        effects = flood.spread(state, spreads, now) if spreads else []
         if returned:
             effects += heal.handle_members_returned(state, returned, now)
         for each in follow_ups:

@@ -1,5 +1,5 @@
 """
-Find the place at which a conversation was closed, which is shared as an order key.
+Find the position at which a conversation was closed. It is shared as an order key.
 """
 
 from gossipchat.chat.model.bodies import HISTORY_KINDS

@@ -637,7 +637,7 @@ class FileStore:
 
     def _unprotected_bytes(self, purpose: SpacePurpose, *, is_kept: bool) -> int:
         """
-        Return how many bytes may be evicted regardless of who uploaded them.
+        Return how many bytes may be evicted regardless of their uploader.
 
         If ``is_kept`` is true, the result applies to our uploads and the replicas
         that we store for others. Otherwise it applies to cached and partial downloads.

@@ -364,8 +364,8 @@ def spans_to_undo(
     """
     spans = []
     for feed_row, epoch in feeds.fetchall():
-        kept = valid.get(to_unsigned(epoch), NO_RANGES)
-        for low, high in span(1, MAX_SEQ).minus(kept):
+        valid_ranges = valid.get(to_unsigned(epoch), NO_RANGES)
+        for low, high in span(1, MAX_SEQ).minus(valid_ranges):
             first, last, n = database.execute(query, (feed_row, low, high)).fetchone()
             if n is not None:
                 spans.append(DiscardedSpan(epoch=epoch, first=first, last=last, n=n))

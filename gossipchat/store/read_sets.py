@@ -1,7 +1,7 @@
 """
 Store which messages each local person has read, and which threads they follow.
 
-A place in the display order would not do, because after a partition, unread messages
+A position in the display order would not do, because after a partition, unread messages
 sort among those that have been read. Arrival numbers would mean nothing on the person's
 other devices. A *read set* is therefore kept as ranges of sequence numbers, for each
 feed in each timeline or thread. A person who skips nothing has one range for each.

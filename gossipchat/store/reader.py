@@ -312,8 +312,8 @@ class Reader:
         Return a page of messages in display order, oldest first.
 
         Each bound is exclusive. It can be a message's ID or position, a time in
-        Unix milliseconds, or None. A time stands for the place in the conversation at
-        which the displayed times pass it.
+        Unix milliseconds, or None. A time stands for the position in the conversation
+        at which the displayed times pass it.
 
         Args:
             conversation: The conversation.
@@ -634,8 +634,8 @@ class Reader:
         Find the text message that arrived most recently in a conversation.
 
         ``max_n`` and ``max_wall_ms``, if given, are upper bounds on its arrival number
-        and on its place in the conversation, given as a date (see ``history``). A late
-        message is within that bound only if it had arrived by the date.
+        and on its position in the conversation, given as a date (see ``history``). A
+        late message is within that bound only if it had arrived by the date.
 
         Returns:
             The message's arrival number and wall time, or 0 and None if there is none.

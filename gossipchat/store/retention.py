@@ -123,7 +123,7 @@ class Retention:
         for person in sorted(people, key=attrgetter("total"), reverse=True):
             if step.is_finished or person.total <= level:
                 break
-            # Arrival is no guide, because a newcomer fetches the newest batches first.
+            # Arrival order would mislead: a newcomer fetches the newest batches first.
             self._delete_batches(
                 step, person.devices, order="order_key", max_cost=person.total - level
             )

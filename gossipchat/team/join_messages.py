@@ -106,7 +106,7 @@ class JoinInquiry(_Message, frozen=True, kw_only=True, tag=1):
     device: Key
     signature: _Signature
     """The device's signature on ``inquiry_claim``. A used invite still answers the
-    device that used it, whose public key is no secret."""
+    device that used it, whose public key is not secret."""
 
 
 class JoinApplication(_Message, frozen=True, kw_only=True, tag=2):

@@ -50,7 +50,7 @@ class Request(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="
     """A request. Its tag is the name that identifies it on the wire."""
 
     access: ClassVar[Access]
-    """Who may send the request. There is no default, so that it is always a choice."""
+    """The rights that the request needs. Having no default forces a choice."""
 
     @classmethod
     def wire_name(cls) -> str:

@@ -24,7 +24,7 @@ MAX_SEEN = 200
 
 
 class UnreadCount(Result, frozen=True, kw_only=True):
-    """The unread messages before some place in a conversation."""
+    """The unread messages before some position in a conversation."""
 
     count: int
     """The number of messages. Counting stops at 100."""

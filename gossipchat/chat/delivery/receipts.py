@@ -341,7 +341,8 @@ class Receipts:
         """
         Query the members that have not yet responded to a receipt request.
 
-        The request completes once all have responded, or after the last attempt.
+        The request completes once every member has responded, or after the last
+        attempt.
         """
         tally = self.pending_requests.get(request_id)
         if tally is None:

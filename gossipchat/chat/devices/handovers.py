@@ -159,7 +159,7 @@ class Handovers:
         return self._state.clock.value
 
     def preferences_in(self, batch: Batch) -> Iterator[tuple[EntryId, SharedItem]]:
-        """Yield the preferences in a batch from an own device. This is thread-safe."""
+        """Yield the preferences in a batch from one of our devices, in any thread."""
         author = batch.feed.author
         for seq, entry in enumerate(batch.entries(), batch.first):
             if entry.kind == EntryKind.HANDOVER:

@@ -23,7 +23,7 @@ ConversationId = NewType("ConversationId", str)
 """The text form of a conversation. It never changes, and clients treat it as opaque."""
 
 MEMBERSHIP_NOTICE = (
-    "Everyone in the team can see who is in this room, but not what is said."
+    "Everyone in the team can see who is in this room, but not its messages."
 )
 """What clients tell a person who creates a private room."""
 

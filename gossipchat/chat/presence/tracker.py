@@ -64,7 +64,7 @@ class _Node(Struct):
 
 
 class PresenceTable:
-    """The table of who is online across the cluster."""
+    """The presence of every person in the cluster."""
 
     def __init__(self, state: ChatState) -> None:
         self._state = state

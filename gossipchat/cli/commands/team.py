@@ -324,17 +324,19 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     else:
         discarded = {_find_change(prefix, ids) for prefix in options.discard}
     changes = [change for change in review.changes if change.id not in discarded]
-    kept = [change for change in changes if change.is_kept]
+    approved = [change for change in changes if change.is_kept]
     too_recent = [change for change in changes if not change.is_kept]
 
     if review.warning:
         _confirm(review.warning, options)
-    _list_changes("These changes to the team stay in effect if you keep them:", kept)
+    _list_changes(
+        "These changes to the team stay in effect if you keep them:", approved
+    )
     _list_changes("These changes to the team are discarded:", too_recent)
     question = "Is that right?" if too_recent else "Keep them all?"
     if changes and _can_ask(options) and not click.confirm(question, True, err=True):
-        kept = [change for change in changes if _is_kept(change)]
-    return tuple(change.id for change in kept)
+        approved = [change for change in changes if _ask_to_keep(change)]
+    return tuple(change.id for change in approved)
 
 
 def _list_changes(heading: str, changes: list[schema.RosterChangeInfo]) -> None:
@@ -366,7 +368,7 @@ def _can_ask(options: _ReviewOptions) -> bool:
     return sys.stdin.isatty() and not options.yes
 
 
-def _is_kept(change: schema.RosterChangeInfo) -> bool:
+def _ask_to_keep(change: schema.RosterChangeInfo) -> bool:
     _say_change(change)
     return click.confirm("Keep this change?", default=None, err=True)
 

@@ -22,7 +22,7 @@ probably named by mistake."""
 
 def lock_pid_file(path: Path) -> None:
     """Lock the PID file that twistd has just written, until this process ends."""
-    # Some file systems have no locks, which is no reason to fail.
+    # Some file systems have no locks, and the node must start on them too.
     with suppress(OSError):
         try_lock(os.open(path, os.O_RDWR))
 

@@ -192,19 +192,19 @@ class KeyringManager(Struct):
         """
         self.revocations = revocations
         keys = () if self.ring is None else self.ring.keys
-        kept = self._drop(revocations.find_revoked([_id_of(key) for key in keys]))
+        remaining = self._drop(revocations.find_revoked([_id_of(key) for key in keys]))
         if self.has_only_removed_keys:
             raise StoreError(ONLY_REMOVED_KEYS)
-        if kept is not None:
-            self._try_to_write(kept)
+        if remaining is not None:
+            self._try_to_write(remaining)
 
     @deferred
     async def learn(self, ids: Collection[str]) -> None:
         """Apply revocations that another member has returned from our own feed."""
         async with self.lock:
-            kept = self._drop(ids)
-            if kept is not None:
-                await self.in_thread(self._try_to_write, kept)
+            remaining = self._drop(ids)
+            if remaining is not None:
+                await self.in_thread(self._try_to_write, remaining)
 
     @deferred
     async def perform(self, task: events.KeyTask) -> events.KeyTaskDone:
@@ -252,14 +252,14 @@ class KeyringManager(Struct):
         ring = self.ring
         if ring is None:
             return None
-        kept = [key for key in ring.keys if _id_of(key) not in ids]
-        self.has_only_removed_keys |= not kept
-        if not kept or len(kept) == len(ring.keys):
+        remaining = [key for key in ring.keys if _id_of(key) not in ids]
+        self.has_only_removed_keys |= not remaining
+        if not remaining or len(remaining) == len(ring.keys):
             return None
         log.warn("the keyring had a key that was removed earlier, and has dropped it")
-        ring.replace(kept)
+        ring.replace(remaining)
         self.on_change()
-        return kept
+        return remaining
 
     def _write(self, keys: Sequence[bytes]) -> None:
         if self.path is not None:

@@ -40,7 +40,8 @@ MAX_DELAY_MS = 300_000
 DELAY_FRACTION = 0.1
 """A message shows a partition if it was delayed by this part of the device's absence,
 within the limits above. A laptop that was shut all night may need a minute to find the
-network, and a "good morning" that is typed in that minute is no partition."""
+network, and a "good morning" that is typed in that minute does not show a
+partition."""
 
 DETECTION_MS = 30_000
 """Maximum time to notice that a device is unreachable. Devices that are lost within

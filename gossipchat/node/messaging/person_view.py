@@ -1051,7 +1051,7 @@ class PersonView:
             lambda reader: newest_order_key(reader, conversation)
         )
         key = self._preferences.bookmark_key(conversation)
-        # Without this, the place is found by its order key, as on other devices.
+        # Without this, the position is found by its order key, as on other devices.
         with suppress(StoreError):
             await self._messages.write(
                 partial(save_closing, key=key, n=newest, order_key=order_key)

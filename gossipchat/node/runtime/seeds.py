@@ -302,7 +302,7 @@ class AdvertisedAddress:
         Choose a new address whenever this host loses the advertised one.
 
         A host loses its address when, for example, a laptop moves to another network or
-        starts offline. A new default route, such as a VPN, is no reason to change an
+        starts offline. A new default route, such as a VPN, does not invalidate an
         address that still exists, because the members may not be on the new network.
         This coroutine runs until it is canceled.
         """

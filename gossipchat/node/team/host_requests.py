@@ -37,7 +37,7 @@ Response = TypeVar("Response")
 Request = TypeVar("Request", bound="HostRequest[Any]")
 
 PREFIX = b"gc-host1"
-"""Starts a host request, in the place where a join request has its invite's ID."""
+"""Starts a host request, at the offset where a join request has its invite's ID."""
 
 ATTEMPTS = 4
 RETRY_DELAY = 0.3

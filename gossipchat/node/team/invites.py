@@ -397,7 +397,7 @@ class InviteManager:
     def _inviter(self, hosted: PersonId | None) -> Inviter:
         team = self._member.team
         keys = self._hosted_keys(hosted) if self._hosted_keys and hosted else None
-        # Without the keys, the inviter is no device of that person, and so refuses.
+        # Without the keys, the inviter is not that person's device, and so refuses.
         key = self._member.transport.identity if keys is None else keys.signing_key
         return Inviter(roster=team.roster, key=key, person=hosted or team.person)
 

@@ -115,8 +115,8 @@ def describe_discarded(
     ordered = sorted(tallies.items(), key=lambda item: -item[1].count)
     groups = []
     for noun, tally in [*ordered, (_LATE, late)]:
-        place = f" in {_join(list(rooms))}" if noun is _MESSAGE else ""
-        text = noun.counted(tally.count) + place
+        location = f" in {_join(list(rooms))}" if noun is _MESSAGE else ""
+        text = noun.counted(tally.count) + location
         if tally.count:
             groups.append(DiscardedGroup(text, tally.first_ms, tally.last_ms))
     return groups
@@ -175,7 +175,7 @@ def describe_stranded(
     Args:
         nick: The person's nick.
         rooms: The rooms that they founded. Those that this node cannot read are None.
-        reader: Who is shown the warning. Only their own rooms are named.
+        reader: The person who sees the warning. Only their own rooms are named.
     """
     affected = [room for room in rooms if room is None or not room.is_stranded]
     if not affected:

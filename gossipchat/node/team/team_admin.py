@@ -295,7 +295,7 @@ class TeamAdmin:
         if keep is None:
             discard = self._signed_after(review, removal, since_ms)
         else:
-            discard = _not_kept(review, keep)
+            discard = _unapproved(review, keep)
         devices_after = await in_thread(editor.devices_after, edit, discard)
 
         discarded = []
@@ -447,7 +447,7 @@ class TeamAdmin:
                 suggested = self._signed_after(review, requested, since_ms)
                 return self._describe_review(review, suggested, deposed)
 
-        discard = _not_kept(review, keep or ())
+        discard = _unapproved(review, keep or ())
         if since_ms is not None:
             devices_after = await in_thread(editor.devices_after, edit, discard)
             logs = await self._rewind(editor, requested, devices_after, since_ms)
@@ -692,11 +692,11 @@ def _only_match(
     return matches[0]
 
 
-def _not_kept(
+def _unapproved(
     review: Iterable[RosterStatement], keep: Collection[str]
 ) -> set[StatementId]:
-    kept = set(keep)
-    return {item.id for item in review if item.id.hex() not in kept}
+    approved = set(keep)
+    return {item.id for item in review if item.id.hex() not in approved}
 
 
 def _leave_requests(roster: TeamRoster) -> dict[PersonId, tuple[CutoffTip, ...]]:

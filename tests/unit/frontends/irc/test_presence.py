@@ -190,7 +190,7 @@ def test_member_is_offered_to_continue_a_private_room_that_its_founder_leaves() 
     server = Server()
     anna = server.sign_in("anna")
     bert = server.sign_in("bert")
-    assert "but not what is said" in " ".join(anna.send("JOIN &family"))
+    assert "but not its messages" in " ".join(anna.send("JOIN &family"))
     anna.send("INVITE bert &family", "PRIVMSG &family :hello")
     bert.send("JOIN &family")
     assert commands(bert.send("CONTINUE &family")) == ["FAIL"]

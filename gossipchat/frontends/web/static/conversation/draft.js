@@ -5,7 +5,7 @@
  * another. An edit has separate text, so editing never overwrites a new message.
  */
 
-import { placeKey } from "../state/navigation.js";
+import { timelineKey } from "../state/navigation.js";
 import { load, onStoredByOtherTab, store } from "../state/storage.js";
 import { batch, signal } from "../vendor/preact.js";
 import { onMessage } from "./messages.js";
@@ -29,7 +29,7 @@ const drafts = new Map();
  * @param {string | null} [thread]
  */
 export function draftOf(conversationId, thread = null) {
-  const key = placeKey(conversationId, thread);
+  const key = timelineKey(conversationId, thread);
   const draft = drafts.get(key) ?? new Draft(conversationId, thread);
   drafts.set(key, draft);
   return draft;
@@ -47,7 +47,7 @@ export class Draft {
   /** Why the text was not sent, or what the last slash command printed. */
   notice = signal(/** @type {{text: string, isError: boolean} | null} */ (null));
 
-  #place;
+  #timelineKey;
 
   /**
    * @param {string} conversationId
@@ -56,7 +56,7 @@ export class Draft {
   constructor(conversationId, thread) {
     this.conversationId = conversationId;
     this.thread = thread;
-    this.#place = placeKey(conversationId, thread);
+    this.#timelineKey = timelineKey(conversationId, thread);
     this.restore();
   }
 
@@ -96,8 +96,8 @@ export class Draft {
   /** Read the draft from the browser's storage. */
   restore() {
     batch(() => {
-      this.editing.value = load(`editing ${this.#place}`);
-      this.replyingTo.value = load(`replying ${this.#place}`);
+      this.editing.value = load(`editing ${this.#timelineKey}`);
+      this.replyingTo.value = load(`replying ${this.#timelineKey}`);
       this.text.value = load(this.#textKey) ?? this.editing.peek()?.text ?? "";
     });
   }
@@ -122,7 +122,7 @@ export class Draft {
         isError: false,
       };
     }
-    store(`editing ${this.#place}`, message && { id: message.id, text: message.text });
+    store(`editing ${this.#timelineKey}`, message && { id: message.id, text: message.text });
     this.restore();
   }
 
@@ -133,7 +133,7 @@ export class Draft {
 
   /** @param {ReplyTarget | null} message */
   setReplyingTo(message) {
-    store(`replying ${this.#place}`, message && { id: message.id, sender: message.sender });
+    store(`replying ${this.#timelineKey}`, message && { id: message.id, sender: message.sender });
     this.setEditing(null);
   }
 
@@ -173,7 +173,7 @@ export class Draft {
 
   get #textKey() {
     const editing = this.editing.peek();
-    return editing ? `edit ${editing.id}` : `draft ${this.#place}`;
+    return editing ? `edit ${editing.id}` : `draft ${this.#timelineKey}`;
   }
 }
 

@@ -6,8 +6,8 @@ import { unreadIn } from "../state/conversations.js";
 import {
   currentScreen,
   isConversationVisible,
-  placeKey,
-  readingPlace,
+  readingKey,
+  timelineKey,
 } from "../state/navigation.js";
 import { Button } from "../ui/button.js";
 import { formatClock, formatCount, formatDay, safeName } from "../ui/format.js";
@@ -64,7 +64,7 @@ export function MessageList({ conversation, thread }) {
   });
   const firstNewId = useFirstNewId(conversation, thread, seen.isLooking);
   useReadingStatus(
-    placeKey(conversation.id, thread),
+    timelineKey(conversation.id, thread),
     seen.isLooking && timeline.hasNewest && isAtEnd,
   );
 
@@ -269,15 +269,15 @@ function useFirstNewId(conversation, thread, isLooking) {
 /**
  * Hold back the badge of a conversation whose messages are being seen.
  *
- * @param {string} id The `placeKey` of the list.
+ * @param {string} id The `timelineKey` of the list.
  * @param {boolean} isLookingAtEnd
  */
 function useReadingStatus(id, isLookingAtEnd) {
   const isReading = isLookingAtEnd && skipped.value.count === 0 && markedIds.value.length === 0;
   useLayoutEffect(() => {
-    readingPlace.value = isReading ? id : null;
+    readingKey.value = isReading ? id : null;
     return () => {
-      readingPlace.value = null;
+      readingKey.value = null;
     };
   }, [id, isReading]);
 }
@@ -292,9 +292,9 @@ function describeBelow(unread) {
 function PendingMessages({ conversationId, thread, timeline }) {
   timeline.revision.track();
   // A reply that was not sent also shows in the timeline, where the sidebar's warning leads.
-  /** @type {(place: {conversation: string, thread: string | null}, hasFailed: boolean) => boolean} */
-  const isShown = (place, hasFailed) =>
-    place.conversation === conversationId && (place.thread === thread || (hasFailed && !thread));
+  /** @type {(target: {conversation: string, thread: string | null}, hasFailed: boolean) => boolean} */
+  const isShown = (target, hasFailed) =>
+    target.conversation === conversationId && (target.thread === thread || (hasFailed && !thread));
   const entries = outbox.value.filter(
     (entry) =>
       isShown(entry, Boolean(entry.error)) && !entry.hasArrived && (entry.error || !entry.editing),

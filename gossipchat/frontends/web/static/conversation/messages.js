@@ -5,8 +5,8 @@ import { conversations, unreadIn } from "../state/conversations.js";
 import {
   currentConversation,
   currentThread,
-  placeKey,
   showConversation,
+  timelineKey,
 } from "../state/navigation.js";
 import { onPersonChanged, people } from "../state/people.js";
 import { showBackgroundError } from "../ui/toast.js";
@@ -22,7 +22,7 @@ const MAX_TIMELINES = 12;
 const RELOAD_DELAY_MS = 300;
 
 /**
- * The timelines by `placeKey`, starting with the least recently used.
+ * The timelines by `timelineKey`, starting with the least recently used.
  *
  * @type {Map<string, {conversationId: string, timeline: Timeline}>}
  */
@@ -88,7 +88,7 @@ export function onMessage(listener) {
  * @param {string | null} [thread]
  */
 export function timelineOf(conversationId, thread = null) {
-  const key = placeKey(conversationId, thread);
+  const key = timelineKey(conversationId, thread);
   const timeline =
     timelines.get(key)?.timeline ??
     new Timeline(
@@ -136,7 +136,7 @@ export async function firstUnread(room, thread) {
  */
 export async function jumpToUnread(conversationId, thread) {
   const first = await firstUnread(conversationId, thread).catch(showBackgroundError);
-  if (first && currentPlace() === placeKey(conversationId, thread))
+  if (first && currentKey() === timelineKey(conversationId, thread))
     await jumpToMessage(conversationId, first.id, thread);
 }
 
@@ -177,7 +177,7 @@ export async function jumpToLatest(conversationId, thread) {
   scrollRequest.value = { timeline, id: null };
 }
 
-const currentPlace = () => placeKey(currentConversation.peek()?.id ?? "", currentThread.peek());
+const currentKey = () => timelineKey(currentConversation.peek()?.id ?? "", currentThread.peek());
 
 /**
  * Leave out the messages of muted people, except in the direct conversation with them.
@@ -198,7 +198,7 @@ function isVisible(message) {
 /** Reload the open conversation, and forget the others. */
 function reloadTimelines() {
   for (const [key, { timeline }] of timelines) {
-    if (key === currentPlace()) timeline.reload().catch(showBackgroundError);
+    if (key === currentKey()) timeline.reload().catch(showBackgroundError);
     else timelines.delete(key);
   }
 }

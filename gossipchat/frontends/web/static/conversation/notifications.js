@@ -6,7 +6,7 @@
  */
 
 import { connectionState, follow, onConnect, refusal, request } from "../api/client.js";
-import { readingPlace } from "../state/navigation.js";
+import { readingKey } from "../state/navigation.js";
 import { preference } from "../state/preferences.js";
 import { updatePush } from "../state/push.js";
 import { workerRegistration } from "../state/worker.js";
@@ -174,6 +174,6 @@ effect(() => {
 });
 
 effect(() => {
-  const place = readingPlace.value;
-  if (place) closeNotifications(({ data }) => data === place);
+  const key = readingKey.value;
+  if (key) closeNotifications(({ data }) => data === key);
 });

@@ -69,7 +69,7 @@ export function useMessageQuery(key, fetchMessages) {
 /** @param {{message: Message}} props */
 export function MessageSummary({ message }) {
   const sender = { id: message.sender, nick: message.nick, name: message.name };
-  const place = message.room.startsWith("@")
+  const origin = message.room.startsWith("@")
     ? `with ${safeName(message.room)}`
     : `in ${safeName(message.room)}`;
   const fileName = safeName(message.attachment?.name ?? "");
@@ -80,7 +80,7 @@ export function MessageSummary({ message }) {
     <span class="message-summary grow">
       <span class="message-header">
         <${PersonName} person=${sender} />
-        <bdi class="small dim truncate">${message.thread ? `in a thread ${place}` : place}</bdi>
+        <bdi class="small dim truncate">${message.thread ? `in a thread ${origin}` : origin}</bdi>
         <time>${formatTime(message.time)}</time>
       </span>
       <span class="excerpt" dir="auto">${fileName}${fileName && text && " · "}${text}</span>

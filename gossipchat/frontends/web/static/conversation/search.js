@@ -32,21 +32,21 @@ export function openNewMessage() {
 function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
   const [query, setQuery] = useState(initialQuery);
   const words = query.trim();
-  const places = isPeopleOnly ? findPeople(words).slice(0, MAX_PEOPLE) : findConversations(words);
+  const matches = isPeopleOnly ? findPeople(words).slice(0, MAX_PEOPLE) : findConversations(words);
   const { messages, error, isLoading } = useMessageQuery(isPeopleOnly ? "" : words, () =>
     list("search", { words, limit: MAX_MESSAGES }),
   );
-  const count = places.length + messages.length;
+  const count = matches.length + messages.length;
   const listbox = useListbox({ count, resetKey: query, onChoose: choose });
 
   /** @param {number} index */
   function choose(index) {
     onClose();
-    const place = places[index];
-    const message = messages[index - places.length];
-    if (!place) showMessage(message);
-    else if (place.kind === "public") showConversation(place.id);
-    else openConversation(place.id);
+    const match = matches[index];
+    const message = messages[index - matches.length];
+    if (!match) showMessage(message);
+    else if (match.kind === "public") showConversation(match.id);
+    else openConversation(match.id);
   }
 
   function chooseSeveral() {
@@ -55,7 +55,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
   }
 
   const label = isPeopleOnly ? "Search people" : "Search messages, rooms and people";
-  const placeOptions = places.map(
+  const matchOptions = matches.map(
     (
       conversation,
       index,
@@ -67,7 +67,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
     (
       message,
       index,
-    ) => html`<div key=${message.id} class="option result" ...${listbox.optionProps(places.length + index)}>
+    ) => html`<div key=${message.id} class="option result" ...${listbox.optionProps(matches.length + index)}>
       <${MessageSummary} message=${message} />
     </div>`,
   );
@@ -84,7 +84,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
       ...${listbox.comboboxProps}
     />
     <div class="search-results" aria-label="Results" ...${listbox.listProps}>
-      <${Group} title=${isPeopleOnly ? "People" : "Rooms and people"} options=${placeOptions} />
+      <${Group} title=${isPeopleOnly ? "People" : "Rooms and people"} options=${matchOptions} />
       <${Group} title="Messages" options=${messageOptions} />
     </div>
     <p class="search-status dim" role="status">${count === 0 && (error ?? (isLoading ? "Searching…" : "No results"))}</p>

@@ -140,12 +140,12 @@ export function truncateSpans(spans, limits) {
    * @param {number} share The fraction of the remaining space that the text may use.
    */
   function take(text, share) {
-    const keptText = cutText(text, Math.ceil(characters * share));
-    const keptLines = keptText.split("\n", Math.ceil(lines * share));
-    const kept = keptLines.join("\n");
-    characters -= kept.length;
-    lines -= keptLines.length - 1;
-    return kept;
+    const fittingText = cutText(text, Math.ceil(characters * share));
+    const fittingLines = fittingText.split("\n", Math.ceil(lines * share));
+    const result = fittingLines.join("\n");
+    characters -= result.length;
+    lines -= fittingLines.length - 1;
+    return result;
   }
 
   /** @param {Span & {text: string}} span */
@@ -160,15 +160,15 @@ export function truncateSpans(spans, limits) {
 
   /** @type {(siblings: Span[]) => any[]} */
   function truncateAll(siblings) {
-    const kept = [];
+    const result = [];
     for (const span of siblings) {
       if (BLOCK_TYPES.includes(span.type)) lines -= 1;
       isTruncated ||= characters <= 0 || lines <= 0;
       if (isTruncated) break;
-      if ("children" in span) kept.push({ ...span, children: truncateAll(span.children) });
-      else kept.push(truncateText(span));
+      if ("children" in span) result.push({ ...span, children: truncateAll(span.children) });
+      else result.push(truncateText(span));
     }
-    return kept;
+    return result;
   }
 
   return { spans: /** @type {Span[]} */ (truncateAll(spans)), isTruncated };

@@ -11,9 +11,9 @@ import {
   isConversationSelected,
   isNetworkPanelOpen,
   openNetworkPanel,
-  placeKey,
   showConversationList,
   showMentions,
+  timelineKey,
 } from "../state/navigation.js";
 import { FirstRunGate, SignInPage } from "../team/first-run.js";
 import { DialogHost } from "../ui/dialog.js";
@@ -60,7 +60,7 @@ function Chat() {
       ${currentScreen.value === "mentions" && html`<${MentionsView} />`}
       ${currentScreen.value === "threads" && html`<${ThreadsView} />`}
       ${currentScreen.value === "partition" && html`<${PartitionView} />`}
-      ${isConversationSelected.value && html`<${ConversationView} key=${placeKey(conversation?.id ?? "", thread)} conversation=${conversation} thread=${thread} />`}
+      ${isConversationSelected.value && html`<${ConversationView} key=${timelineKey(conversation?.id ?? "", thread)} conversation=${conversation} thread=${thread} />`}
     </main>
     ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
     <${TabBar} screen=${screen} />

@@ -165,7 +165,7 @@ function CreateRoom({ initialName, onClose }) {
         ${visibility(false, "Public", "Everyone in your team can find and read it.")}
         ${visibility(true, "Private", "Encrypted. Only the people you invite can read it.")}
       </fieldset>
-      ${isPrivate && html`<p class="small dim">Everyone in the team can see who is in this room, but not what is said.</p>`}
+      ${isPrivate && html`<p class="small dim">Everyone in the team can see who is in this room, but not its messages.</p>`}
       <div class="dialog-actions">
         <${Button} onClick=${onClose}>Cancel<//>
         <${Button} type="submit" variant="primary" disabled=${!bareName || isBusy}>Create<//>

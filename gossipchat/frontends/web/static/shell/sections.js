@@ -2,7 +2,7 @@
 
 import { outbox } from "../conversation/outbox.js";
 import { conversations, conversationWith, unlisted } from "../state/conversations.js";
-import { currentConversation, placeKey, readingPlace } from "../state/navigation.js";
+import { currentConversation, readingKey, timelineKey } from "../state/navigation.js";
 import { people } from "../state/people.js";
 import { computed } from "../vendor/preact.js";
 
@@ -58,7 +58,7 @@ export const unreadConversations = computed(() =>
     .values()
     .filter(
       ({ id, is_listed, is_joined, unread }) =>
-        is_listed && is_joined && unread > 0 && id !== readingPlace.value,
+        is_listed && is_joined && unread > 0 && id !== readingKey.value,
     )
     .sort(
       (a, b) => Math.sign(b.mentions) - Math.sign(a.mentions) || (a.sort_key < b.sort_key ? -1 : 1),
@@ -69,7 +69,7 @@ export const unreadConversations = computed(() =>
 export const unreadThreads = computed(() =>
   conversations.values().flatMap(({ id, unread_threads: counts = {} }) =>
     Object.entries(counts)
-      .filter(([thread]) => placeKey(id, thread) !== readingPlace.value)
+      .filter(([thread]) => timelineKey(id, thread) !== readingKey.value)
       .map(([thread, unread]) => ({ conversationId: id, thread, unread })),
   ),
 );

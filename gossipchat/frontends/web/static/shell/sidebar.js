@@ -22,7 +22,7 @@ import {
   isConversationSelected,
   isPhone,
   openConversation,
-  readingPlace,
+  readingKey,
   showMentions,
   showThreads,
 } from "../state/navigation.js";
@@ -110,7 +110,7 @@ function Section({ title, action, onAction, items }) {
 function ConversationItem({ conversation }) {
   const { id, unread, is_muted: isMuted } = conversation;
   const isCurrent = currentConversation.value?.id === id && isConversationSelected.value;
-  const isUnread = unread > 0 && readingPlace.value !== id;
+  const isUnread = unread > 0 && readingKey.value !== id;
 
   function open() {
     openConversation(id);

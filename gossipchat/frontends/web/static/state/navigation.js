@@ -43,7 +43,7 @@ export const currentThread = signal(/** @type {string | null} */ (null));
  * @param {string} conversationId
  * @param {string | null} [thread]
  */
-export const placeKey = (conversationId, thread) =>
+export const timelineKey = (conversationId, thread) =>
   thread ? `${conversationId} ${thread}` : conversationId;
 
 export const currentConversation = computed(() => {
@@ -70,8 +70,8 @@ export const isConversationVisible = computed(() => {
   return currentScreen.value === "conversation" && !isNetworkPanelOpen.value;
 });
 
-/** The `placeKey` of the list whose end the user is looking at, unless they skipped something. */
-export const readingPlace = signal(/** @type {string | null} */ (null));
+/** The `timelineKey` of the list whose end the user sees, unless they skipped something. */
+export const readingKey = signal(/** @type {string | null} */ (null));
 
 /** @param {Message | null} [message] The message whose delivery to show. */
 export function openNetworkPanel(message = null) {

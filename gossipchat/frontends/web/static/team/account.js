@@ -156,12 +156,12 @@ export function AccountsDialog({ onClose }) {
     <${Button} type="submit" variant="primary">Add colleague<//>
   </form>`;
   /** @type {(id: string | null, label: string) => unknown} */
-  const place = (id, label) => html`<label class="check" key=${id}>
-    <input type="radio" name="place" checked=${server === id} onChange=${() => setServer(id)} />${label}
+  const hostOption = (id, label) => html`<label class="check" key=${id}>
+    <input type="radio" name="host" checked=${server === id} onChange=${() => setServer(id)} />${label}
   </label>`;
-  const places = html`<div class="stack" role="radiogroup" aria-label="Host">
-    ${servers.map(({ id, name }) => place(id, `On the server ${safeName(name)}`))}
-    ${place(null, "On this computer")}
+  const hostChoice = html`<div class="stack" role="radiogroup" aria-label="Host">
+    ${servers.map(({ id, name }) => hostOption(id, `On the server ${safeName(name)}`))}
+    ${hostOption(null, "On this computer")}
   </div>`;
   return html`<${Dialog} title="People without a computer" onClose=${onClose}>
     <div class="dialog-body stack">
@@ -170,7 +170,7 @@ export function AccountsDialog({ onClose }) {
         Their messages are stored ${server ? "there, so whoever runs the server" : "here, so you"} can
         read them, including direct messages and private rooms. gossipchat tells them so.
       <//>
-      ${canAddAccounts.value && servers.length > 0 && places}
+      ${canAddAccounts.value && servers.length > 0 && hostChoice}
       ${canAddAccounts.value ? form : html`<p class="dim">Only admins can add people, on their primary device.</p>`}
       <${ErrorMessage} text=${error ?? accounts.error} />
       <ul class="item-list accounts">${accounts.value?.map(row)}</ul>

@@ -156,7 +156,7 @@ function RosterChangeDialog(props) {
   const [recoveryKey, setRecoveryKey] = useState("");
   const [since, setSince] = useState(discards === "required" ? anHourAgo() : null);
   const [review, setReview] = useState(/** @type {RosterReview | null} */ (null));
-  const [kept, setKept] = useState(/** @type {string[]} */ ([]));
+  const [approved, setApproved] = useState(/** @type {string[]} */ ([]));
   // Counts the user's edits, so that the response to an earlier state of the form is ignored.
   const version = useRef(0);
   const { onSubmit, error } = useAction();
@@ -173,7 +173,7 @@ function RosterChangeDialog(props) {
       onClose();
     } else if (asked === version.current) {
       setReview(result);
-      setKept(result.changes.filter((change) => change.is_kept).map(({ id }) => id));
+      setApproved(result.changes.filter((change) => change.is_kept).map(({ id }) => id));
     }
   }
 
@@ -185,14 +185,14 @@ function RosterChangeDialog(props) {
   }
 
   /** @param {string[]} keep */
-  function changeKept(keep) {
+  function changeApproved(keep) {
     version.current += 1;
-    setKept(keep);
-    // Who else is affected depends on the changes that are kept.
+    setApproved(keep);
+    // The list of affected people depends on which changes the user approves.
     if (discards) ask({ keep, preview: true }).catch(showError);
   }
 
-  const submit = () => ask(review ? { keep: kept } : { preview: Boolean(discards) });
+  const submit = () => ask(review ? { keep: approved } : { preview: Boolean(discards) });
   const firstStep = discards ? "Continue" : action;
   const isDestructive = isDanger && (review || !discards);
   return html`<${Dialog} title=${title} class="roster-change" onClose=${onClose}>
@@ -200,7 +200,7 @@ function RosterChangeDialog(props) {
       <p>${explanation}</p>
       ${needsRecoveryKey && html`<${RecoveryKeyField} value=${recoveryKey} onValue=${setRecoveryKey} />`}
       ${discards && html`<${SinceField} isOptional=${discards === "optional"} value=${since} onValue=${changeSince} />`}
-      ${review && html`<${Review} review=${review} since=${since} kept=${kept} onKept=${changeKept} />`}
+      ${review && html`<${Review} review=${review} since=${since} approved=${approved} onApproved=${changeApproved} />`}
       <${ErrorMessage} text=${error} />
       <div class="dialog-actions">
         <${Button} autofocus=${!needsRecoveryKey} onClick=${onClose}>Cancel<//>
@@ -235,16 +235,17 @@ function SinceField({ isOptional, value, onValue }) {
  * @param {object} props
  * @param {RosterReview} props.review
  * @param {string | null} props.since
- * @param {string[]} props.kept
- * @param {(kept: string[]) => void} props.onKept
+ * @param {string[]} props.approved
+ * @param {(approved: string[]) => void} props.onApproved
  */
-function Review({ review, since, kept, onKept }) {
+function Review({ review, since, approved, onApproved }) {
   /** @param {RosterChangeInfo} change */
   function checkbox({ id, text, details, arrived }) {
-    const isKept = kept.includes(id);
-    const toggle = () => onKept(isKept ? kept.filter((other) => other !== id) : [...kept, id]);
+    const isApproved = approved.includes(id);
+    const toggle = () =>
+      onApproved(isApproved ? approved.filter((other) => other !== id) : [...approved, id]);
     return html`<label class="check" key=${id}>
-      <input type="checkbox" checked=${isKept} onChange=${toggle} />
+      <input type="checkbox" checked=${isApproved} onChange=${toggle} />
       <span>
         <span class="change-text">${safeName(text)}</span>
         ${arrived && html`<small>${formatTime(arrived)}</small>`}
@@ -258,7 +259,7 @@ function Review({ review, since, kept, onKept }) {
     <p class="small dim">
       Clear any that you don’t recognize. Clearing an invitation takes that person out of the team.
     </p>
-    ${review.changes.length > 1 && html`<${Button} onClick=${() => onKept([])}>Clear all<//>`}
+    ${review.changes.length > 1 && html`<${Button} onClick=${() => onApproved([])}>Clear all<//>`}
     ${review.changes.map(checkbox)}
   </fieldset>`;
   const consequence = (/** @type {string} */ text) => html`<li>${safeName(text)}</li>`;

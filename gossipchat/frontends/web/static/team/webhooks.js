@@ -66,8 +66,8 @@ function AddWebhookDialog({ room, isPrivate, onAdded, onClose }) {
   }
 
   /** @type {(name: string, label: string) => unknown} */
-  const place = (name, label) => html`<label class="check" key=${name}>
-    <input type="radio" name="place" checked=${server === name} onChange=${() => setServer(name)} />${label}
+  const hostOption = (name, label) => html`<label class="check" key=${name}>
+    <input type="radio" name="host" checked=${server === name} onChange=${() => setServer(name)} />${label}
   </label>`;
   const host = server ? `the server ${safeName(server)}` : "this computer";
   const form = html`<form class="dialog-body stack" onSubmit=${onSubmit(add)}>
@@ -77,8 +77,8 @@ function AddWebhookDialog({ room, isPrivate, onAdded, onClose }) {
       servers.length > 0 &&
       html`<fieldset class="review">
       <legend>Where should it run?</legend>
-      ${place("", "On this computer")}
-      ${servers.map(({ name }) => place(name, `On the server ${safeName(name)}`))}
+      ${hostOption("", "On this computer")}
+      ${servers.map(({ name }) => hostOption(name, `On the server ${safeName(name)}`))}
     </fieldset>`
     }
     ${
