@@ -20,11 +20,18 @@ from tests.e2e.soak.run import SoakOptions, run_soak
 
 pytestmark = pytest.mark.processes
 
+SHORT_RUN_SEED = 12
+"""The short run guards against regressions, so only the long runs try new faults."""
+
+
+@pytest.fixture(autouse=True)
+def require_nat() -> None:
+    if reason := nat_unavailable_reason():
+        pytest.skip(reason)
+
 
 @pytest.fixture
 def seed() -> int:
-    if reason := nat_unavailable_reason():
-        pytest.skip(reason)
     return int(os.environ.get("SOAK_SEED", SystemRandom().randrange(1 << 32)))
 
 
@@ -38,10 +45,10 @@ def run_and_check(options: SoakOptions) -> tuple[list[Event], list[Violation]]:
 
 @pytest.mark.minute
 def test_team_violates_no_guarantee_during_a_short_round_of_faults(
-    tmp_path: Path, seed: int
+    tmp_path: Path,
 ) -> None:
     events, violations = run_and_check(
-        SoakOptions(output=tmp_path, seed=seed, seconds=25)
+        SoakOptions(output=tmp_path, seed=SHORT_RUN_SEED, seconds=25)
     )
 
     assert not violations
