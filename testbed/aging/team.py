@@ -33,6 +33,7 @@ from gossipchat.effects import RequestRejected
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.log.chains import TipsByDevice
+from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS
 from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
@@ -154,7 +155,12 @@ class AgingTeam:
         self._founders = founders
         self._workers = workers or InlineExecutor()
         self._rng = Random(seed)
-        self._first_day_ms = int(time.time() * 1000) - (days + 1) * WORKING_DAY_MS
+        now_ms = int(time.time() * 1000)
+        # Nodes take any earlier date for a broken clock, so a team that is too old to
+        # fit after it has fewer days off.
+        longest_day_ms = (now_ms - MIN_PLAUSIBLE_WALL_MS) // (days + 1)
+        self._day_ms = min(WORKING_DAY_MS, longest_day_ms)
+        self._first_day_ms = now_ms - (days + 1) * self._day_ms
         self._network = Network(Random(self._rng.random()), self._first_day_ms)
         self._numbers = count(1)
         self._ids: dict[str, PersonId] = {}
@@ -193,7 +199,7 @@ class AgingTeam:
         """Live through the working days up to the given one."""
         while self.day < day:
             self.day += 1
-            morning_ms = self._first_day_ms + self.day * WORKING_DAY_MS
+            morning_ms = self._first_day_ms + self.day * self._day_ms
             self._network.wall_ms = max(self._network.wall_ms, morning_ms)
             self.switch_off()
             self.switch_on()
