@@ -62,6 +62,11 @@ indirect ping."""
 MAX_BACKGROUND_PROBES = 8
 """Maximum number of doubtful members that are probed at the same time."""
 
+ISOLATED_SEARCH_WIDTH = 4
+"""Number of successors that become doubtful if not even a helper responds to a probe.
+This node is then probably cut off. Widening the search step by step would cost it one
+failed probe after another, and each takes several seconds on an overloaded host."""
+
 ACCUSER_PERIOD = 8.0
 """Seconds for which a suspect in a failed group is left to its accuser. After that, any
 node that probes it verifies it too, because the accuser may have failed as well."""
@@ -364,12 +369,7 @@ def _handle_probe_timeout(
         return []
     has_stalled = state.pace.stalled_at > probe.started_at
     if has_stalled and not probe.answered and not probe.is_extended:
-        # The ack may have been lost while this host was suspended. Retry only once, or
-        # a node that stalls all the time would never finish a probe.
-        probe.is_extended = True
-        ping = replace(state.ping(probe.name), seq_no=probe.seq_no)
-        packet = _with_gossip(state, probe.address, ping)
-        return [packet, *_send_indirect_pings(state, probe, waited, now)]
+        return _retry_after_stall(state, probe, waited, now)
 
     is_background = state.probing.background.get(probe.name) is probe
     _end_probe(state, probe)
@@ -381,9 +381,29 @@ def _handle_probe_timeout(
         missing_nacks = max(0, probe.nacks_expected - probe.nacks_received)
         state.adjust_health_score(missing_nacks if probe.nacks_expected else 1)
         effects = [Count("probes.failed"), *_suspect(state, probe, now)]
-        # The search widens for as long as it finds more unreachable members.
-        _doubt_successors(state, count=2 if is_background else 1)
+        _doubt_successors(state, _search_width(probe, is_background=is_background))
     return effects + _start_waiting_probe(state, probe, now)
+
+
+def _retry_after_stall(
+    state: MembershipState, probe: ProbeRound, waited: float, now: float
+) -> list[Effect]:
+    """
+    Repeat a probe's pings, whose acks may have been lost while this host was suspended.
+
+    This happens only once, or a node that stalls all the time would never finish a
+    probe. The retry is not stretched, because the first attempt has already allowed for
+    this node's poor health.
+    """
+    probe.is_extended = True
+    remaining = waited
+    target = state.members.get(probe.name)
+    if target is not None:
+        timeout = round_trips.ack_timeout(state, target)
+        remaining = min(waited, _probe_duration(state, target, timeout, stretch=1))
+    ping = replace(state.ping(probe.name), seq_no=probe.seq_no)
+    packet = _with_gossip(state, probe.address, ping)
+    return [packet, *_send_indirect_pings(state, probe, remaining, now)]
 
 
 def _suspect(state: MembershipState, probe: ProbeRound, now: float) -> list[Effect]:
@@ -394,6 +414,14 @@ def _suspect(state: MembershipState, probe: ProbeRound, now: float) -> list[Effe
     # A verification spreads the suspicion once it has reached some other member. A node
     # that is cut off would otherwise accuse everyone when it reconnects.
     return without_spreading(effects) if state.needs_verification(target) else effects
+
+
+def _search_width(failed: ProbeRound, *, is_background: bool) -> int:
+    """Return how many more successors to probe after a probe has failed."""
+    if not failed.nacks_received:
+        return ISOLATED_SEARCH_WIDTH
+    # The search widens for as long as it finds more unreachable members.
+    return 2 if is_background else 1
 
 
 def _doubt_successors(state: MembershipState, count: int) -> None:

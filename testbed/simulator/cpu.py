@@ -35,6 +35,7 @@ class Cpu:
             waiting. Each wait is random.
         work: How much of each kind of work the host's processes have done.
         stalls: The number of stalls that were reported.
+        stalled_seconds: The total length of those stalls.
         dropped_datagrams: The datagrams for which the socket's buffer had no room.
         is_executing: Whether the process is handling one of its inputs right now.
     """
@@ -44,6 +45,7 @@ class Cpu:
         self.max_wait = 0.0
         self.work: Counter[Work] = Counter()
         self.stalls = 0
+        self.stalled_seconds = 0.0
         self.dropped_datagrams = 0
         self.is_executing = False
         self._host = host
@@ -149,6 +151,7 @@ class Cpu:
         if lateness > STALL_THRESHOLD and due >= self._last_stall_ended_at:
             self._last_stall_ended_at = now
             self.stalls += 1
+            self.stalled_seconds += lateness
             while self._datagrams:
                 self._read_datagram()
             self._on_stall(lateness)

@@ -30,7 +30,9 @@ DETECTION_DEADLINE = 20.0
 """Seconds within which a node must detect that a member is dead or unreachable."""
 
 ISOLATION_DEADLINE = 10.0
-"""Seconds within which an isolated node must stop listing any other member as alive."""
+"""Seconds within which an isolated node must stop listing any other member as alive.
+The protocol never counts a node's own stalls against other members, so they are left
+out here too. ``DETECTION_DEADLINE`` includes them, and thus limits the total."""
 
 TOLERATED_PAUSE = 9.5
 """Seconds for which a process can be paused without being declared dead. This is the
@@ -364,7 +366,9 @@ class InvariantChecker:
                 )
 
         is_isolated = reachable == [node]
-        if self._duration(("isolated", node), is_isolated) > ISOLATION_DEADLINE:
+        stalled = 0.0 if node.cpu is None else node.cpu.stalled_seconds
+        isolated_for = self._duration(("isolated", node), is_isolated, stalled=stalled)
+        if isolated_for > ISOLATION_DEADLINE:
             self._report(
                 Guarantee.HONEST_STATUS,
                 f"{node.name} is isolated but still lists {sorted(listed)} as alive",
@@ -406,12 +410,18 @@ class InvariantChecker:
             or network.rejects(node.hostname, other.hostname)
         )
 
-    def _duration(self, condition: Hashable, is_true: bool) -> float:
-        """Return how many seconds a condition has been continuously true."""
+    def _duration(
+        self, condition: Hashable, is_true: bool, *, stalled: float = 0.0
+    ) -> float:
+        """
+        Return how many seconds a condition has been continuously true.
+
+        ``stalled`` is a running total of seconds that do not count.
+        """
         if not is_true:
             self._true_since.pop(condition, None)
             return 0.0
-        now = self._cluster.scheduler.now
+        now = self._cluster.scheduler.now - stalled
         return now - self._true_since.setdefault(condition, now)
 
     def _report(self, guarantee: Guarantee, description: str) -> None:

@@ -6,7 +6,12 @@ from collections.abc import Mapping
 import pytest
 
 from gossipchat.membership.config import MembershipConfig
-from testbed.simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
+from testbed.simulator.invariants import (
+    DETECTION_DEADLINE,
+    ISOLATION_DEADLINE,
+    Guarantee,
+    InvariantChecker,
+)
 from testbed.simulator.nat_scenarios import NAT_SCRIPT, NatScenario
 from testbed.simulator.scenarios import THIRD_SCRIPT, Action, FaultScenario
 from testbed.simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
@@ -123,3 +128,21 @@ def test_checker_reports_unreachable_members_that_are_still_listed_as_alive(
     assert {violation.guarantee for violation in violations} <= {
         Guarantee.HONEST_STATUS
     }
+
+
+@pytest.mark.parametrize(
+    ("max_wait", "deadline"), [(0.0, ISOLATION_DEADLINE), (0.6, DETECTION_DEADLINE)]
+)
+def test_checker_gives_an_isolated_node_more_time_only_if_it_stalls(
+    max_wait: float, deadline: float
+) -> None:
+    cluster = start_cluster(1, size=3, membership_config=NO_FAILURE_DETECTION)
+    cluster.limit_cpu("n0", 0.1, max_wait=max_wait)
+    checker = InvariantChecker(cluster)
+    cluster.partition(["n0"], ["n1", "n2"])
+    checker.check_member_lists()
+
+    cluster.run(deadline + 0.1)
+    checker.check_member_lists()
+
+    assert any(each.description.startswith("n0 ") for each in checker.violations)

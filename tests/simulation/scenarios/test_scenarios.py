@@ -154,6 +154,13 @@ FILE_SCENARIO_REGRESSIONS = (
     17000710,
 )
 
+OVERLOAD_REGRESSIONS = (
+    # An isolated node needed three rounds of slow probes to suspect four members.
+    53000011,
+    # After a stall, a node in poor health waited for a whole stretched probe again.
+    54000028,
+)
+
 TEAM_SCRIPT_REGRESSIONS = (
     # A new device crashed before it had stored the full roster. It hid the messages of
     # the devices that it had forgotten, and the checker did not expect them to return.
@@ -193,6 +200,12 @@ def test_random_wrong_clocks_violate_no_guarantee(seed: int) -> None:
 @pytest.mark.full
 @seeds(6)
 def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(OverloadScenario(seed))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", OVERLOAD_REGRESSIONS)
+def test_overload_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(OverloadScenario(seed))
 
 

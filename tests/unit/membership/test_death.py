@@ -258,6 +258,8 @@ def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None
     assert node.membership.count_by_status()[Status.SUSPECT] > 1
 
     node.unresponsive -= {b.address_of(name) for name in (EVE, *names[:20])}
+    # Eve may be a suspect too, and would get no accusations until she refutes.
+    node.receive(b.signed_alive(EVE, incarnation=2))
     assert ClaimKind.SUSPECT in {kind for kind, _, _ in node.advance(2).flooded(to=EVE)}
 
 

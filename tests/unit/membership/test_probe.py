@@ -15,6 +15,7 @@ from gossipchat.membership.events import (
     StreamResponseReceived,
 )
 from gossipchat.membership.members import ring_position
+from gossipchat.membership.probe import ISOLATED_SEARCH_WIDTH
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import (
     Ack,
@@ -226,6 +227,17 @@ def test_local_stall_cancels_the_probe_in_progress() -> None:
     assert node.status_after(0.99, BOB) is Status.ALIVE
 
 
+def test_retry_after_a_stall_is_not_lengthened_by_a_poor_health_score() -> None:
+    node = Harness(b.quiet_config()).start(BOB)
+    node.receive(*(suspect(ME, incarnation) for incarnation in range(1, 20)))
+    node.advance_until_sent(Ping)
+    node.advance(1)
+
+    node.handle(Stalled(0.5))
+
+    assert node.advance_until(BOB, Status.SUSPECT, limit=20) == pytest.approx(7 + 1)
+
+
 def test_node_does_not_ack_pings_that_are_addressed_to_other_members() -> None:
     """
     The node acks pings with its own name or with no name. If a ping has a source
@@ -353,6 +365,20 @@ def test_every_other_probe_goes_to_the_next_alive_member_on_the_ring(
 
     assert set(targets[::2]) == {RING[successor_index]}
     assert len(set(targets[1::2])) == 9
+
+
+@pytest.mark.parametrize(("nacks", "width"), [(1, 1), (0, ISOLATED_SEARCH_WIDTH)])
+def test_failed_probe_is_followed_by_several_if_no_helper_responded(
+    nacks: int, width: int
+) -> None:
+    node = Harness(RING_CONFIG).start().add_nodes(*RING)
+    request = node.advance_until_sent(IndirectPing)
+    node.receive(*[Nack(request.seq_no)] * nacks)
+
+    node.advance_until(request.node, Status.SUSPECT, limit=5)
+
+    successors = [name for name in RING if name != request.node]
+    assert list(node.membership.state.probing.background) == successors[:width]
 
 
 def test_ring_predecessor_that_stops_probing_us_is_probed_with_backoff() -> None:
