@@ -68,6 +68,10 @@ HELPERS_PER_ATTEMPT = 2
 """Number of members that are asked to ping the suspect on each attempt after the
 first."""
 
+OLD_SUSPECT_PINGS = 5
+"""Number of pings that the whole cluster sends to a long-standing suspect per probe
+period. If every node sent one, an overloaded suspect would never catch up."""
+
 MIN_SUSPICION_AGE = 0.5
 """Seconds for which a member must have been suspect here for a flooded verdict to be
 accepted unchecked. A report that was held up by a partition arrives together with the
@@ -317,10 +321,16 @@ def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
     """
     Ping one long-standing suspect, in case we missed its refutation.
 
-    Call this once per probe period. The suspects are pinged round-robin.
+    Call this once per probe period. The suspects are pinged round-robin, and in a large
+    cluster only in some of the periods.
     """
-    cutoff = now - 2 * state.config.verification_window
     suspects = state.members.suspects
+    if not suspects:
+        return []
+    probability = OLD_SUSPECT_PINGS * len(suspects) / state.members.live_count
+    if probability < 1 and state.rng.random() > probability:
+        return []
+    cutoff = now - 2 * state.config.verification_window
     for suspect in suspects.values():
         if suspect.changed_at > cutoff or suspect.name in state.verifications:
             continue

@@ -172,12 +172,20 @@ def handle_member_responding(
     if not event.refuted:
         is_needed = is_small_cluster and not member.path_rtts
         return _start_measurement(state, member, now) if is_needed else []
+    if _has_stalled_recently(state, now):
+        # The cause is then probably load and not a slow path. A ping from every node
+        # would overload the member again, and lead to the next suspicion.
+        return []
     if not state.cooldowns.allows(("measure", member.name), MEASUREMENT_COOLDOWN, now):
         return []
     if is_small_cluster:
         return _start_measurement(state, member, now)
     delay = state.rng.uniform(0, SECONDS_PER_MEASURING_NODE * cluster_size)
     return [after(delay, _start_measurement, member)]
+
+
+def _has_stalled_recently(state: MembershipState, now: float) -> bool:
+    return state.pace.stalled_at > now - MEASUREMENT_COOLDOWN
 
 
 def _is_credible(state: MembershipState, member: MemberRecord, rtt: float) -> bool:
@@ -258,7 +266,7 @@ def _handle_ack(
     rtt = min(rtt, measurement.unconfirmed_rtt)
     has_slowed = bool(member.path_rtts) and not _is_credible(state, member, rtt)
     effects = _record(state, member, rtt)
-    if state.pace.stalled_at > now - MEASUREMENT_COOLDOWN:
+    if _has_stalled_recently(state, now):
         # This node's own load explains the delay, and a survey would add to it.
         return effects
     if has_slowed and state.cooldowns.allows("survey", MEASUREMENT_COOLDOWN, now):

@@ -16,6 +16,7 @@ from twisted.logger import capturedLogs
 from gossipchat.node.monitoring.log_events import EventLog
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK
+from testbed.simulator.trace import PACKET, Trace
 from testbed.simulator.work import Work
 from tests.simulation.builders import DEAD, members_reported_as, seeds
 
@@ -123,6 +124,23 @@ def test_nodes_that_are_short_of_cpu_time_detect_a_partition_and_recover() -> No
     cluster.run(5)
     assert cluster.membership_converged()
     assert not members_reported_as(cluster, DEAD, since=cluster.scheduler.now - 5)
+
+
+def test_paused_member_is_not_pinged_by_every_node_in_every_period() -> None:
+    """A member that is merely overloaded would never catch up with those pings."""
+    cluster = SimulatedCluster(1)
+    names = cluster.start_converged(24)
+    cluster.run(3)
+    cluster.pause("n0")
+    cluster.run(6)
+    trace = Trace(cluster)
+
+    cluster.run(3)
+
+    packets = [
+        step for step in trace.steps if (step.kind, step.target) == (PACKET, "n0")
+    ]
+    assert 0 < len(packets) < 3 * len(names) / 2
 
 
 @seeds(3)

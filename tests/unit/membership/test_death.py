@@ -14,7 +14,7 @@ from gossipchat.effects import (
 )
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.death import DEATH_CHECKS, PROMPTS
+from gossipchat.membership.death import DEATH_CHECKS, OLD_SUSPECT_PINGS, PROMPTS
 from gossipchat.membership.events import (
     OpenStream,
     SendPacket,
@@ -351,20 +351,22 @@ def test_exactly_four_nodes_verify_each_suspicion_without_coordinating() -> None
 
     bystander = next(node for node in nodes if node not in verifiers)
     assert len(bystander.advance(2.9).sent(Ping)) <= 3
-    assert len(bystander.advance(4).sent(Ping, to=BOB)) >= 3
+    assert bystander.advance(4).sent(Suspect, to=BOB)
 
 
 def test_long_standing_suspects_are_pinged_round_robin() -> None:
     config = replace(VERIFIER_CONFIG, probe_interval=1, max_verifications=0)
-    node = Harness(config, auto_ack=True).start().add_nodes(*b.numbered_names(100))
-    suspects = b.numbered_names(3)
+    # In a larger cluster, the node would skip some periods.
+    names = b.numbered_names(3 * OLD_SUSPECT_PINGS - 1)
+    node = Harness(config, auto_ack=True).start().add_nodes(*names)
+    suspects = names[:3]
     node.receive(*map(suspect, suspects))
     node.advance(4)
 
     effects = node.advance(6)
 
     for name in suspects:
-        assert suspect(name, by=ME) in effects.sent(Suspect, to=name)
+        assert effects.sent(Suspect, to=name).count(suspect(name, by=ME)) >= 2
 
 
 def test_verifications_beyond_the_limit_wait_for_their_turn() -> None:

@@ -5,7 +5,7 @@ from itertools import count
 
 import pytest
 
-from gossipchat.effects import LinkLost, LinkMade, SendOverLinks
+from gossipchat.effects import LinkLost, LinkMade, SendOverLinks, Stalled
 from gossipchat.membership import events
 from gossipchat.membership.events import OpenStream, Status, StreamFailed
 from gossipchat.membership.round_trips import (
@@ -150,6 +150,15 @@ def test_round_trip_measurements_after_repeated_refutations_are_rate_limited() -
         return len(node.receive(signed_alive(BOB, incarnation + 1)).sent(Ping))
 
     assert [pings_after_refutation(number) for number in (1, 2, 3)] == [1, 0, 0]
+
+
+def test_node_that_has_just_stalled_does_not_measure_a_member_that_refutes() -> None:
+    node = NodeWithPaths(bob=FAST)
+    node.run(1)
+    node.handle(Stalled(0.3))
+    node.receive(suspect(BOB))
+
+    assert not node.receive(signed_alive(BOB, incarnation=2)).sent(Ping)
 
 
 def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
