@@ -64,8 +64,10 @@ def draw_lines(
         xs, ys = zip(*points, strict=True)
         axes.plot(xs, ys, marker="o", label=label)
     if log_y:
-        axes.set_yscale("log")
+        axes.set_yscale("log", subs=[2, 5])
         axes.yaxis.set_major_formatter("{x:g}")
+        axes.yaxis.set_minor_formatter("{x:g}")
+        axes.grid(axis="y", which="minor", alpha=0.3)
     else:
         axes.set_ylim(bottom=0)
     if doubling_x:

@@ -29,6 +29,10 @@ STARTUP_TIMEOUT = 120.0
 STARTUP_TIMEOUT_PER_MEMBER = 4.0
 """Seconds to wait for each member of a batch, if that adds up to a longer timeout."""
 
+STARTUP_TIMEOUT_PER_EARLIER_MEMBER = 1.0
+"""Additional seconds for each member of the earlier batches. They all handle each join,
+on the same CPUs."""
+
 POLL_INTERVAL = 0.1
 """Maximum seconds between two checks of a condition."""
 
@@ -240,7 +244,6 @@ class ProcessCluster:
                 host.add_neighbors(hosts)
 
         started_at = time.monotonic()
-        timeout = max(STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self._batch_size)
         seed = self.members[0]
         for first in range(0, self.size, self._batch_size):
             if first > 0 and self._between_batches is not None:
@@ -253,6 +256,7 @@ class ProcessCluster:
                 if member is seed and self._batch_size < self.size:
                     # Otherwise the first batch would be delayed until it retries.
                     self._connect(seed)
+            timeout = self._batch_timeout(earlier_members=first)
             has_converged = partial(self._list_each_other, running)
             if not self.watch(timeout, until=has_converged):
                 raise RuntimeError(
@@ -260,6 +264,10 @@ class ProcessCluster:
                     f" converged after {timeout:.0f} s"
                 )
         self.startup_time = time.monotonic() - started_at
+
+    def _batch_timeout(self, earlier_members: int) -> float:
+        timeout = max(STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self._batch_size)
+        return timeout + STARTUP_TIMEOUT_PER_EARLIER_MEMBER * earlier_members
 
     def _list_each_other(self, members: Sequence[Member]) -> bool:
         """

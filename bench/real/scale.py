@@ -28,7 +28,7 @@ from bench.harness.loopback import supported_scenarios
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
-from bench.harness.systems import System
+from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, WITHOUT_CHAT, System
 from bench.harness.usage import Usage, cpu_seconds
 from bench.harness.workload import run_workload
 from bench.real.crash_detection import measure_fault
@@ -61,7 +61,9 @@ QUIET_WINDOW = 1.0
 TIMEOUT = 60.0
 """Seconds to wait for a cluster to converge again, or for its gossip to stop."""
 
-MAX_PARTITION_DURATION = 40.0
+MAX_PARTITION_DURATION = 120.0
+"""Seconds after which a partition ends even if some members have not detected it. With
+128 members on two CPUs, detection already takes the three systems 20 to 40 s."""
 
 SENDER_COUNT = 2
 MESSAGE_RATE = 1.0
@@ -92,6 +94,13 @@ METRICS = {
     "false_positives": ("False reports of a death, summed over all members", ".0f"),
 }
 """The label and number format of each metric. Lower is better for all of them."""
+
+CHART_LABELS = {
+    WITHOUT_CHAT.name: "gossipchat without chat",
+    GOSSIPCHAT.name: "gossipchat with chat",
+    SERF.name: "Serf",
+    KINSHIP.name: "kinship",
+}
 
 NOTES = f"""
 The best figure in each row is bold. All members share the host's CPUs. Times to start
@@ -471,10 +480,14 @@ def format_report(results: Sequence[ScaleResult], *, gradual: bool = False) -> s
 def draw_chart(name: str, results: Sequence[ScaleResult]) -> None:
     """Draw each system's median time to recover against the size of the cluster."""
     measured = [result for result in results if "partition_healed" in result.metrics]
+    by_system = group_by(measured, lambda run: run.system)
     curves = {}
-    for system, runs in group_by(measured[::-1], lambda run: run.system).items():
-        times = {run.size: run.metrics["partition_healed"] for run in runs}
-        label = system
+    # A fixed order gives each system the same color, however the runs were combined.
+    for system in dict.fromkeys([*CHART_LABELS, *by_system]):
+        if system not in by_system:
+            continue
+        times = {run.size: run.metrics["partition_healed"] for run in by_system[system]}
+        label = CHART_LABELS.get(system, system)
         if inf in times.values():
             label += f" ({TIMEOUT:g} s is a timeout)"
         curves[label] = [(size, min(times[size], TIMEOUT)) for size in sorted(times)]
@@ -483,7 +496,7 @@ def draw_chart(name: str, results: Sequence[ScaleResult]) -> None:
             name,
             title="Time until all members list each other after a partition",
             curves=curves,
-            x_label="Members",
+            x_label="Members, all on one host",
             y_label="Seconds (median, lower is better)",
             log_y=True,
             doubling_x=True,
