@@ -344,7 +344,9 @@ class FakeNode(InlineNode):
         self.has_left = False
 
         self._start_chat()
-        self.invites = InviteManager(self.member, self.revocations, self.people.all)
+        self.invites = InviteManager(
+            self.member, self.revocations, self.people.table.all
+        )
         self.enrollment = Enrollment(
             self.member, None, self.member.settings, self._count_restart
         )

@@ -101,12 +101,12 @@ class Caller(ClusterCaller):
     @property
     def person(self) -> Person:
         """The person that the connection acts as."""
-        return self.node.people.get(self._person_id)
+        return self.node.people.table.get(self._person_id)
 
     @property
     def device(self) -> AuthorKey:
         """The device that signs what the connection's person writes."""
-        return self.node.people.hosted_device(self._person_id) or self.member.key
+        return self.node.people.table.hosted_device(self._person_id) or self.member.key
 
     def require_own_computer(self, action: str, command: str) -> None:
         """Refuse a session on another device something that would outlast it."""
@@ -193,7 +193,7 @@ class Caller(ClusterCaller):
 
     def resolve_person(self, text: str) -> Person:
         """Look up a person by nick or ID, ignoring a leading ``@``."""
-        return self.node.people.resolve(text.removeprefix("@"))
+        return self.node.people.table.resolve(text.removeprefix("@"))
 
     def conversation(self, text: str) -> Conversation:
         """

@@ -15,12 +15,12 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.modes import describe_rule_change
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
+from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
 from gossipchat.node.attachments.file_links import FileLink
 from gossipchat.node.messaging.mention_warnings import has_at_sign
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.messaging.threads import ListedThread
-from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.times import iso_time
 from gossipchat.types import EntryId
 
@@ -72,7 +72,7 @@ def renderer_for(caller: Caller, *, is_following: bool = False) -> "MessageRende
         return caller.node.file_links.path(link, name)
 
     return MessageRenderer(
-        view, caller.node.people, file_url, is_following=is_following
+        view, caller.node.people.table, file_url, is_following=is_following
     )
 
 
@@ -99,7 +99,7 @@ class MessageRenderer:
     def __init__(
         self,
         view: PersonView,
-        people: PeopleService,
+        people: People,
         file_url: Callable[[EntryId, str], str] = lambda message, name: "",
         *,
         is_following: bool = False,

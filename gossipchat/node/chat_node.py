@@ -149,10 +149,10 @@ class ChatNode:
         Raises:
             RefusedError: The person does not use this node, or has been removed.
         """
-        access = Access(person, self.people, self.room_service)
+        access = Access(person, self.people.table, self.room_service)
         access.require_active()
         if person not in self._views:
-            is_guest = self.people.get(person).kind is PersonKind.GUEST
+            is_guest = self.people.table.get(person).kind is PersonKind.GUEST
             preferences = self._preferences.of(person, is_guest=is_guest)
             self._views[person] = PersonView(self, access, preferences, self._reactor)
         return self._views[person]
@@ -162,7 +162,14 @@ class ChatNode:
         self._preferences.write_newcomer(data_dir, person, now_ms)
 
     def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
-        """Keep the preferences of a person for whom chat has just been given keys."""
+        """
+        Start syncing a newly hosted person's preferences with their other devices.
+
+        Args:
+            person: The person whose hosted device has just been added to this node.
+            is_newcomer: Whether the person is new to the team, so that its earlier
+                history does not count as unread.
+        """
         self._share_preferences(person)
         if is_newcomer:
             self._preferences.start_newcomer(person, self.partitions.wall_ms())
@@ -275,7 +282,7 @@ class ChatNode:
             member.settings.data / "partitions.json",
             wall_ms=wall_ms,
             local_key=member.key,
-            node_of=self.people.node_of,
+            node_of=self.people.table.node_of,
             hosted_devices=self.people.hosted_devices,
             last_n=stored.last_n,
         )
@@ -462,7 +469,7 @@ class ChatNode:
     def _person_changed(self, change: PersonChanged) -> None:
         self._follow_devices()
         person = change.person.id
-        if not Access(person, self.people, self.room_service).is_active:
+        if not Access(person, self.people.table, self.room_service).is_active:
             self._views.pop(person, None)
             if person in self._shared_preferences:
                 # The hosted device is not on the roster yet, or no longer.

@@ -232,17 +232,19 @@ class Webhooks:
                 await self._view(webhook.bot).join_private_room(room.room)
 
     def _private_room(self, webhook: Webhook) -> PrivateRoomView | None:
-        if self._people.local_account(webhook.bot) is None:
+        if self._people.table.local_account(webhook.bot) is None:
             return None
         return find_private_room(self._view(webhook.bot), webhook.destination)
 
     def _require_room(self, webhook: Webhook) -> Room:
         """Return the room that a webhook posts to, or raise ``RefusedError``."""
-        if self._people.local_account(webhook.bot) is None:
+        if self._people.table.local_account(webhook.bot) is None:
             raise RefusedError("the webhook's bot has been removed")
-        if self._people.get(webhook.creator).is_removed:
+        if self._people.table.get(webhook.creator).is_removed:
             raise RefusedError("the webhook's creator has been removed from the team")
-        if webhook.creator_device in self._people.former_devices_of(webhook.creator):
+        if webhook.creator_device in self._people.table.former_devices_of(
+            webhook.creator
+        ):
             raise RefusedError("the device that added the webhook has been removed")
         if not webhook.destination.private_id:
             return PublicRoom(room_name(webhook.destination.name))

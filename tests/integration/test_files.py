@@ -89,7 +89,7 @@ class FileTests(NodeTestCase):
         cara = cara_service.node
         dora = bert.view(bert.people.create(PersonKind.ACCOUNT, "dora").id)
         await wait_until_all_alive(anna, bert, cara)
-        await wait_until(lambda: anna.people.find("dora"))
+        await wait_until(lambda: anna.people.table.find("dora"))
         sender = owner_of(anna)
         room = await sender.create_private_room("plans")
         await sender.send(room, Invitation(person=dora.id))

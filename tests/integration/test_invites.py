@@ -217,8 +217,8 @@ class InviteTests(NodeTestCase):
         self.assertEqual(login and login.person, owner)
         for node in (anna.node, bert.node):
             self.assertEqual(await wait_for_history(node, 1), ["hello"])
-        await wait_until(lambda: anna.node.people.get(owner).name == "Bert Berg")
-        self.assertEqual(anna.node.people.get(owner).nick, "bertie")
+        await wait_until(lambda: anna.node.people.table.get(owner).name == "Bert Berg")
+        self.assertEqual(anna.node.people.table.get(owner).nick, "bertie")
 
     async def test_joiner_waits_for_an_offline_inviter_and_can_cancel(self) -> None:
         team = TeamBuilder.of("anna", "hub")

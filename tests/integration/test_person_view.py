@@ -87,7 +87,9 @@ class ViewTestCase(NodeTestCase):
         """Start the nodes of Anna and Bert, and wait until each knows the other."""
         anna = await self.start_node("anna")
         bert = await self.start_node("bert", f"--seed={anna.member.address}")
-        await wait_until(lambda: anna.people.find("bert") and bert.people.find("anna"))
+        await wait_until(
+            lambda: anna.people.table.find("bert") and bert.people.table.find("anna")
+        )
         return anna, bert
 
 
@@ -456,7 +458,7 @@ class AccessTests(ViewTestCase):
         direct = anna.direct(bert.id)
         await say(bert, direct, "secret from bert")
         berts_node.people.rename(bert.id, "bert_away")
-        await wait_until(lambda: annas_node.people.find("bert_away"))
+        await wait_until(lambda: annas_node.people.table.find("bert_away"))
 
         for kind in (PersonKind.GUEST, PersonKind.ACCOUNT):
             namesake = Eavesdropper(add_person(annas_node, "bert", kind))

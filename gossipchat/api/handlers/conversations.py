@@ -138,7 +138,7 @@ def _mute_list(caller: Caller) -> schema.MuteList:
     names = [
         view.name_of(target)
         if isinstance(target, Conversation)
-        else f"@{caller.node.people.get(target).nick}"
+        else f"@{caller.node.people.table.get(target).nick}"
         for target in view.muted()
     ]
     return schema.MuteList(muted=tuple(sorted(names)))
@@ -331,7 +331,7 @@ def _member_info(caller: Caller, member: RoomMember) -> schema.RoomMemberInfo:
         rank = schema.Rank.OPERATOR
     else:
         rank = schema.Rank.MEMBER
-    person = caller.node.people.get(member.person)
+    person = caller.node.people.table.get(member.person)
     return schema.RoomMemberInfo(
         id=member.person,
         nick=person.nick,
@@ -355,7 +355,7 @@ async def mode(caller: Caller, request: schema.ModeRequest) -> schema.RoomModes:
         await view.send(target, changes, request.token)
 
     rules = view.rules(target)
-    people = caller.node.people
+    people = caller.node.people.table
 
     def nicks(ids: Iterable[PersonId]) -> tuple[str, ...]:
         return tuple(sorted(people.get(person).nick for person in ids))

@@ -42,7 +42,9 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
             id=key.hex(),
             name=people.node_name(key),
             is_primary=key == person.primary_device,
-            host=None if people.node_of(key) == key else people.node_of(key).hex(),
+            host=None
+            if people.table.node_of(key) == key
+            else people.table.node_of(key).hex(),
         )
         for key in person.devices
     )
@@ -64,7 +66,7 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
         is_removed=person.is_removed,
         has_changed_key=person.is_unconfirmed_by(reader),
     )
-    presence = people.presence(person.id)
+    presence = people.presence.get(person.id)
     if presence is None:
         return info
     return replace(
@@ -82,17 +84,17 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
 def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
     people = caller.node.people
     if request.online:
-        initial = [presence.person for presence in people.online()]
+        initial = [presence.person for presence in people.presence.all()]
     else:
-        initial = [person.id for person in people.all()]
+        initial = [person.id for person in people.table.all()]
 
     def render(update: _PersonUpdate) -> schema.PersonInfo:
         person, reason = update
-        return replace(person_info(caller, people.get(person)), reason=reason)
+        return replace(person_info(caller, people.table.get(person)), reason=reason)
 
     def watch(queue: Callable[[_PersonUpdate], None]) -> Unsubscribe:
         def handle_person(person: PersonId) -> None:
-            if not request.online or people.presence(person) is not None:
+            if not request.online or people.presence.get(person) is not None:
                 queue((person, None))
 
         return call_all(
@@ -158,13 +160,13 @@ def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification
     If the request sets ``accept``, the person's changed key is first marked as trusted.
     """
     people = caller.node.people
-    person = people.resolve_for_verification(request.user.removeprefix("@"))
+    person = people.table.resolve_for_verification(request.user.removeprefix("@"))
     if request.accept:
         person = people.accept_key(person.id, by=caller.person.id)
     return schema.Verification(
         person=person_info(caller, person),
-        safety_number=people.safety_number(person.id),
-        own_safety_number=people.safety_number(caller.person.id),
+        safety_number=people.table.safety_number(person.id),
+        own_safety_number=people.table.safety_number(caller.person.id),
     )
 
 
@@ -206,7 +208,7 @@ async def _remove_account(
     caller: Caller, request: schema.RemoveAccountRequest
 ) -> schema.Done:
     node = caller.node
-    person = node.people.get(_account(caller, request.account))
+    person = node.people.table.get(_account(caller, request.account))
     if node.hosting is not None and person.kind is PersonKind.OWNER:
         await node.hosting.remove_person(person)
     else:
@@ -224,7 +226,11 @@ async def _set_password(
 
 async def _set_password_of(caller: Caller, person: PersonId, password: str) -> None:
     node = caller.node
-    if node.host and person != caller.person.id and node.people.hosted_device(person):
+    if (
+        node.host
+        and person != caller.person.id
+        and node.people.table.hosted_device(person)
+    ):
         validate_password(password)
         node.host.allow_admin_sign_in(person)
     await node.accounts.set_password(person, password, creator=caller.session)
@@ -234,7 +240,7 @@ def list_sessions(
     caller: Caller, request: schema.SessionsRequest
 ) -> list[schema.SessionInfo]:
     """Return the sessions of the caller or of the requested account."""
-    person = caller.node.people.get(_account(caller, request.account))
+    person = caller.node.people.table.get(_account(caller, request.account))
     return [
         schema.SessionInfo(
             id=session.id,
@@ -273,7 +279,7 @@ async def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLin
     person = _account(caller, request.account)
     hosting = caller.node.hosting
     if hosting is not None and person != caller.person.id:
-        if caller.node.people.hosted_device(person) is None:
+        if caller.node.people.table.hosted_device(person) is None:
             caller.require_own_computer("create this link", "web --account NICK")
         return _link_info(await hosting.sign_in_other(person, caller.session))
     url = caller.node.web_url
@@ -357,7 +363,7 @@ async def _link_computer(
     caller: Caller, request: schema.LinkComputerRequest
 ) -> schema.InviteCode:
     person = caller.person.id
-    if caller.node.people.hosted_device(person) is None:
+    if caller.node.people.table.hosted_device(person) is None:
         raise RefusedError(
             "this is only for hosted people; on your own computer, run `gossipchat"
             " invite --device`"
@@ -417,7 +423,7 @@ def _account(caller: Caller, name: str | None) -> PersonId:
     if name is None:
         return caller.person.id
     # A local handle is unambiguous here, even if someone on another node claims it.
-    person = caller.node.people.find_local(name) or caller.resolve_person(name)
+    person = caller.node.people.table.find_local(name) or caller.resolve_person(name)
     if person.id != caller.person.id:
         caller.require(schema.Access.OWNER, "manage another person's account")
     return person.id

@@ -146,10 +146,10 @@ def _describe(
         schema.WebhookInfo(
             id=webhook.id,
             room=_name_of(caller, webhook.destination),
-            nick=people.get(webhook.bot).nick,
+            nick=people.table.get(webhook.bot).nick,
             node=host.name,
             created=iso_time(webhook.created_ms),
-            created_by=people.get(webhook.creator).nick,
+            created_by=people.table.get(webhook.creator).nick,
             problem=listed.problems.get(webhook.id, ""),
         )
         for webhook in listed.webhooks
@@ -201,7 +201,7 @@ async def _invite(caller: Caller, room: PrivateRoom, bot: PersonId) -> None:
         members = () if details is None else details.members
         return [member for member in members if member.person == bot]
 
-    await _wait_briefly(caller, lambda: bool(caller.node.people.devices_of(bot)))
+    await _wait_briefly(caller, lambda: bool(caller.node.people.table.devices_of(bot)))
     if not membership():
         await caller.view.send(room, Invitation(person=bot))
     await caller.node.webhooks.accept_invitations()

@@ -175,7 +175,7 @@ async def _find_conversation(caller: Caller, text: str) -> str:
         return positions[text]
 
     names = [item.name for item in listed]
-    if person := caller.node.people.find(text):
+    if person := caller.node.people.table.find(text):
         names.append(f"@{person.nick}")
     wanted = text.casefold()
     exact = {name for name in names if name[1:].casefold() == wanted}
@@ -648,18 +648,18 @@ async def who(call: CommandCall) -> InputResult:
     match caller.conversation(target):
         case PublicRoom() as room:
             nicks = [
-                caller.node.people.get(presence.person).nick
-                for presence in caller.node.people.in_room(room.name)
+                caller.node.people.table.get(presence.person).nick
+                for presence in caller.node.people.presence.in_room(room.name)
                 if presence.reachable
             ]
             online = {
                 presence.person
-                for presence in caller.node.people.online()
+                for presence in caller.node.people.presence.all()
                 if presence.reachable
             }
             offline = [
                 person.nick
-                for person in caller.node.people.all()
+                for person in caller.node.people.table.all()
                 if person.kind is not schema.PersonKind.BOT
                 and person.id != caller.person.id
                 and person.id not in online
@@ -669,7 +669,7 @@ async def who(call: CommandCall) -> InputResult:
             members = conversations.private_room_info(caller, room)
             return _show(*descriptions.describe_private_room(members))
         case DirectConversation() as direct:
-            person = caller.node.people.get(direct.other(caller.person.id))
+            person = caller.node.people.table.get(direct.other(caller.person.id))
             info = people.person_info(caller, person)
             return _show(*descriptions.describe_person(info))
 

@@ -79,7 +79,7 @@ class UserDirectory:
 
     def find_user(self, nick: str) -> User | None:
         """Look up an online user by nick, ignoring case."""
-        person = self.people.find(nick)
+        person = self.people.table.find(nick)
         return None if person is None else self.users.get(person.id)
 
     def user(self, id: PersonId) -> User:
@@ -90,7 +90,7 @@ class UserDirectory:
 
     def nick_of(self, id: PersonId) -> str:
         """Return the nick by which clients know a person."""
-        return (self.users.get(id) or self.people.get(id)).nick
+        return (self.users.get(id) or self.people.table.get(id)).nick
 
     def describe(self, id: PersonId, presence: Presence | None) -> User:
         """
@@ -115,7 +115,7 @@ class UserDirectory:
     def charge(self, user: User) -> bool:
         """Count a user toward the memory limit, and return whether they fit."""
         self.memory.release(user.id)
-        if not user.is_online or self.people.local_account(user.id) is not None:
+        if not user.is_online or self.people.table.local_account(user.id) is not None:
             return True
         size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
         if not self.memory.admits(size):
@@ -220,7 +220,7 @@ class UserDirectory:
         del self.local_users[user.id]
         user.stop_following()
         user.session.end(quit_reason[:MAX_REASON_CHARACTERS])
-        if user.profile.is_guest and not self.people.get(user.id).is_removed:
+        if user.profile.is_guest and not self.people.table.get(user.id).is_removed:
             self.people.remove(user.id)
 
     def subscribe(self, user: LocalUser, room: Room) -> None:

@@ -103,7 +103,7 @@ class EventPump:
             self._node.watch(MessagesDiscarded, self._queue_discarded),
         ]
         self._tail.start(self._wake)
-        for presence in self._node.people.online():
+        for presence in self._node.people.presence.all():
             self._queue_presence(presence)
 
     def stop(self) -> None:
@@ -152,7 +152,7 @@ class EventPump:
         return self._node.people.uses_this_node(id)
 
     def _deliver_user(self, id: PersonId, presence: Presence | None) -> None:
-        presence = presence or self._node.people.presence(id)
+        presence = presence or self._node.people.presence.get(id)
         if presence is None and id in self._directory.users:
             # The person has just gone offline. That update follows, with its reason.
             return

@@ -180,12 +180,14 @@ class MessageRelay:
         if isinstance(room, PrivateRoom):
             self._private_rooms.rejoin_sender(message, users)
         elif (
-            self._node.people.node_of(message.id.author) != self._node.member.key
+            self._node.people.table.node_of(message.id.author) != self._node.member.key
             and message.kind in WRITTEN_KINDS
         ):
             self._presence.send_provisional_join(message, room)
         clients = [client for user in users for client in user.clients]
-        announce_if_moved(self._node.people.get(message.sender), clients, room.name)
+        announce_if_moved(
+            self._node.people.table.get(message.sender), clients, room.name
+        )
         always_echo = isinstance(body, Topic | ModeChanges)
         _deliver(message, rendered, clients, origin, always_echo=always_echo)
 

@@ -366,7 +366,7 @@ def _render_rule_change(
     sender_nick = envelope.source.partition("!")[0]
     match body:
         case ModeChanges():
-            words = format_mode_changes(body.changes, directory.people).split()
+            words = format_mode_changes(body.changes, directory.people.table).split()
             return envelope.single_line("MODE", *words) if words else None
         case Kick():
             nick = directory.nick_of(body.person)

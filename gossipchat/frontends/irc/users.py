@@ -85,7 +85,7 @@ def describe_user(
         presence: The person's presence, or None if they are offline.
         default_real_name: The real name to show if the person has no display name.
     """
-    person = people.get(id)
+    person = people.table.get(id)
     device = person.devices[0] if person.devices else UNKNOWN_DEVICE
     if presence is None:
         node = people.node_name(device)

@@ -176,7 +176,7 @@ class AttachmentRoutes:
         exists.
         """
         if link.credential is None:
-            is_valid = self._node.people.presence(link.person) is not None
+            is_valid = self._node.people.presence.get(link.person) is not None
         else:
             is_valid = self._node.accounts.is_credential_valid(link.credential)
         if not is_valid:

@@ -83,7 +83,7 @@ class ChatService(MemberService):
         node = self.node
         if self._new_server is not None:
             self._show_server_code(self._new_server)
-        elif node.people.get(node.people.owner).kind is PersonKind.SERVER:
+        elif node.people.table.get(node.people.owner).kind is PersonKind.SERVER:
             return
         elif node.web_url is not None and self._process.prints_to_terminal:
             secret = node.accounts.create_sign_in_link(node.people.owner)

@@ -14,10 +14,10 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.errors import RefusedError
+from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
 from gossipchat.node.messaging.groups import Groups
 from gossipchat.node.messaging.rooms import RoomService
-from gossipchat.node.people.directory import PeopleService
 from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
 from gossipchat.types import AuthorKey
 
@@ -35,9 +35,7 @@ class Access:
     node's owner has no special rights.
     """
 
-    def __init__(
-        self, person: PersonId, people: PeopleService, rooms: RoomService
-    ) -> None:
+    def __init__(self, person: PersonId, people: People, rooms: RoomService) -> None:
         self.person = person
         self._people = people
         self._rooms = rooms
@@ -66,7 +64,7 @@ class Access:
             return True
         if isinstance(conversation, DirectConversation):
             return self.person in conversation.people
-        return self._rooms.may_read(self.person, conversation)
+        return self._rooms.access.may_read(conversation, self.person)
 
     def can_see(self, message: ChatMessage) -> bool:
         """Return whether the person may read a message."""
@@ -93,7 +91,7 @@ class Access:
         """
         if not isinstance(conversation, PrivateRoom):
             return 0
-        return self._rooms.history_start(self.person, conversation)
+        return self._rooms.access.history_start(conversation, self.person)
 
     def require_active(self) -> None:
         """Raise ``RefusedError`` if the person has been removed."""
@@ -118,7 +116,7 @@ class Access:
     def readable(self) -> Readable:
         """Return a query scope that covers all messages that the person may read."""
         self.require_active()
-        rooms = self._rooms.private_rooms(self.person)
+        rooms = self._rooms.access.readable_rooms(self.person)
         parts = map(self._readable_part, rooms)
         return Readable(
             person=self.person,
@@ -162,8 +160,8 @@ class Access:
                 first_order_key=self.start_of(room),
                 end_order_key=end_order_key,
             )
-            for room, end_order_key in self._rooms.earlier_rooms(
-                self.person, conversation
+            for room, end_order_key in self._rooms.access.earlier_rooms(
+                conversation, self.person
             )
         ]
 

@@ -271,8 +271,10 @@ class ConversationList:
         is_archived = False
         is_moderator = False
         if isinstance(conversation, Room) and not is_group(conversation):
-            is_archived = self._rooms.rules(conversation).is_archived
-            is_moderator = self._rooms.is_operator(self._access.person, conversation)
+            is_archived = self._rooms.moderation.rules(conversation).is_archived
+            is_moderator = self._rooms.moderation.is_operator(
+                self._access.person, conversation
+            )
         unread = counted.unread
         unread_threads = unread.threads
         if is_muted or is_archived:
@@ -313,7 +315,7 @@ class ConversationList:
     ) -> bool:
         conversation = unread.query.conversation
         if isinstance(conversation, PrivateRoom):
-            room = self._rooms.view(self._access.person, conversation)
+            room = self._rooms.access.view(conversation, self._access.person)
             if room is None or room.state not in (RoomState.INVITED, RoomState.JOINED):
                 return False
         if is_open or max(unread.mentions, default=0) > (closed_at or 0):

@@ -17,18 +17,16 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.errors import RefusedError
+from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.node.async_utils import Signal
 from gossipchat.node.messaging.rooms import RoomService
-from gossipchat.node.people.directory import PeopleService
 
 
 class Groups:
     """One local person's groups. Every set of people here includes that person."""
 
-    def __init__(
-        self, person: PersonId, people: PeopleService, rooms: RoomService
-    ) -> None:
+    def __init__(self, person: PersonId, people: People, rooms: RoomService) -> None:
         self._person = person
         self._people = people
         self._rooms = rooms
@@ -75,7 +73,7 @@ class Groups:
 
         A room that this name does not lead to has a note after it.
         """
-        people = _members_of(self._rooms.view(self._person, room))
+        people = _members_of(self._rooms.access.view(room, self._person))
         nicks = [self._people.get(id).nick for id in people - {self._person}]
         name = "@" + (",@".join(sorted(nicks, key=str.casefold)) or "nobody")
         return name if room in self._rooms_of(people) else f"{name} (former group)"
@@ -93,7 +91,7 @@ class Groups:
         """Return all rooms of the group that a room is in, or else the conversation."""
         if not isinstance(conversation, PrivateRoom) or not is_group(conversation):
             return [conversation]
-        people = _members_of(self._rooms.view(self._person, conversation))
+        people = _members_of(self._rooms.access.view(conversation, self._person))
         rooms: list[Conversation] = list(self._rooms_of(people))
         return rooms if conversation in rooms else [conversation]
 
@@ -105,7 +103,9 @@ class Groups:
         # must be among them, because the founder decides who can read it later.
         views = [
             view
-            for view in self._rooms.namesakes(self._person, group_room_name(people))
+            for view in self._rooms.access.namesakes(
+                group_room_name(people), self._person
+            )
             if _members_of(view) == people and not view.is_stranded
         ]
         return [view.room for view in sorted(views, key=lambda view: view.id)]

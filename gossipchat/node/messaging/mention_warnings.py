@@ -7,8 +7,8 @@ from gossipchat.chat.model.markup.mentions import nicks_in, unknown_nicks
 from gossipchat.chat.model.spans import AT_SIGNS, Mention, Text, walk
 from gossipchat.errors import AmbiguousHandleError, UnknownPersonError
 from gossipchat.identity.handles import MAX_HANDLE_CHARACTERS
+from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
-from gossipchat.node.people.directory import PeopleService
 from gossipchat.types import escape_invisible
 
 MAX_LISTED = 3
@@ -23,7 +23,7 @@ def has_at_sign(text: str) -> bool:
 
 
 def describe_missed_mentions(
-    text: str, people: PeopleService, is_reader: Callable[[PersonId], bool]
+    text: str, people: People, is_reader: Callable[[PersonId], bool]
 ) -> str:
     """
     Explain which ``@`` mentions in a text notify nobody, or return an empty string.
@@ -60,7 +60,7 @@ def describe_missed_mentions(
     return "; ".join(clauses)
 
 
-def _why_unknown(nick: str, people: PeopleService) -> str:
+def _why_unknown(nick: str, people: People) -> str:
     try:
         return f"their nick is @{escape_invisible(people.resolve(nick).nick)}"
     except AmbiguousHandleError:

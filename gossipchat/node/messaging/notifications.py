@@ -17,6 +17,7 @@ from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.errors import GossipChatError
+from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, deferred
 from gossipchat.node.messaging.access import Access
@@ -24,7 +25,6 @@ from gossipchat.node.messaging.conversations import ConversationList
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.reading import Reading
 from gossipchat.node.people.choices import NOTIFY
-from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.do_not_disturb import DoNotDisturb
 from gossipchat.node.people.preferences import Preferences
 from gossipchat.store.reader import Reader
@@ -46,7 +46,7 @@ class PersonNotifications:
         self,
         reactor: IReactorTime,
         *,
-        people: PeopleService,
+        people: People,
         messages: MessageService,
         access: Access,
         preferences: Preferences,

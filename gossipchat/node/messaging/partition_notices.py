@@ -14,6 +14,7 @@ from twisted.logger import Logger
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import GossipChatError, RefusedError
+from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.messaging.access import Access
@@ -21,7 +22,6 @@ from gossipchat.node.messaging.conversations import ConversationList
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.partitions import Partition, PartitionLog
 from gossipchat.node.messaging.reading import Reading
-from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.preferences import Preferences
 from gossipchat.store.partition_messages import count_by_sender, has_unread, read_page
 from gossipchat.store.rows import Level
@@ -74,7 +74,7 @@ class PersonPartitions:
         partitions: PartitionLog,
         reactor: IReactorTime,
         *,
-        people: PeopleService,
+        people: People,
         messages: MessageService,
         access: Access,
         preferences: Preferences,

@@ -168,7 +168,7 @@ class PersonView:
         self.partitions = PersonPartitions(
             node.partitions,
             reactor,
-            people=node.people,
+            people=node.people.table,
             messages=self._messages,
             access=access,
             preferences=preferences,
@@ -178,7 +178,7 @@ class PersonView:
         self.do_not_disturb = DoNotDisturb(self.id, preferences.choices, reactor)
         self.notifications = PersonNotifications(
             reactor,
-            people=node.people,
+            people=node.people.table,
             messages=self._messages,
             access=access,
             preferences=preferences,
@@ -202,7 +202,7 @@ class PersonView:
         """
         The ``Person`` that this view belongs to, with their current nick and name.
         """
-        return self._node.people.get(self.id)
+        return self._node.people.table.get(self.id)
 
     def conversation(self, text: str) -> Conversation:
         """
@@ -217,7 +217,7 @@ class PersonView:
             self._access.require(parsed)
             return parsed
         if "," not in parsed:
-            return self.direct(self._node.people.resolve(parsed).id)
+            return self.direct(self._node.people.table.resolve(parsed).id)
         people = self._access.groups.people_in(parsed)
         if len(people) <= 2:
             return DirectConversation.between(min(people), max(people))
@@ -522,7 +522,7 @@ class PersonView:
         """Say so if a hiding above the order key's ceiling has won over ours."""
         moderator = (await self.require_message(target)).hidden_by
         if moderator is not None:
-            nick = self._node.people.get(moderator).nick
+            nick = self._node.people.table.get(moderator).nick
             raise RefusedError(
                 f"the message is still hidden, because {nick} has hidden it again, or"
                 f" has forged a change that sorts after all others; {UNDO_HINT}"
@@ -550,7 +550,7 @@ class PersonView:
                 "a group has no operators, and its people cannot be changed; write to"
                 " the people that you want, or create a private room"
             )
-        if self._node.people.is_local_device_removed:
+        if self._node.people.table.is_local_device_removed:
             raise RefusedError(
                 "this device has been removed from the team, so nobody would receive"
                 " the message"
@@ -567,7 +567,7 @@ class PersonView:
         return self._rooms.send(request)
 
     def _not_own(self, action: str, message: ChatMessage) -> RefusedError:
-        nick = self._node.people.get(message.sender).nick
+        nick = self._node.people.table.get(message.sender).nick
         return RefusedError(
             f"message {message.id} was sent by {nick}; only they can {action} it"
         )
@@ -759,9 +759,11 @@ class PersonView:
         if parsed.conversation is not None:
             conversation = self.conversation(parsed.conversation)
         scopes = self._scopes(conversation)
-        sender = self._node.people.resolve(parsed.sender).id if parsed.sender else None
+        sender = (
+            self._node.people.table.resolve(parsed.sender).id if parsed.sender else None
+        )
         unwanted = parsed.excluded_sender
-        excluded = self._node.people.resolve(unwanted).id if unwanted else None
+        excluded = self._node.people.table.resolve(unwanted).id if unwanted else None
         limit = min(limit, MAX_PAGE_SIZE)
         page = await self._read(
             lambda reader: [
@@ -831,7 +833,7 @@ class PersonView:
         if not isinstance(conversation, PrivateRoom):
             return True
         # Former members can still read a room's history, but see no members.
-        room = self._rooms.view(self.id, conversation)
+        room = self._rooms.access.view(conversation, self.id)
         members = room.members if room else ()
         return any(member.person == typing.person for member in members)
 
@@ -905,7 +907,9 @@ class PersonView:
             known = rooms.get(room) or RoomSummary(room=room)
             rooms[room] = replace(known, topic=await self._rooms.topic(room))
         return [
-            replace(rooms[room], is_archived=self._rooms.rules(room).is_archived)
+            replace(
+                rooms[room], is_archived=self._rooms.moderation.rules(room).is_archived
+            )
             for room in sorted(rooms, key=lambda room: room.name)
             if self.can_read(room) and not is_group(room)
         ]
@@ -921,17 +925,17 @@ class PersonView:
     def rules(self, room: Room) -> RoomRules:
         """Return a room's modes, operators and ban lists."""
         self._access.require(room)
-        return self._rooms.rules(room)
+        return self._rooms.moderation.rules(room)
 
     def is_operator(self, room: Room) -> bool:
         """Return whether the person may moderate a room."""
         self._access.require(room)
-        return self._rooms.is_operator(self.id, room)
+        return self._rooms.moderation.is_operator(self.id, room)
 
     def may_appoint(self, room: Room) -> bool:
         """Return whether the person may make someone the operator of a public room."""
         self._access.require(room)
-        return self._rooms.may_appoint(self.id, room)
+        return self._rooms.moderation.may_appoint(self.id, room)
 
     def parse_modes(self, room: Room, text: str) -> ModeChanges:
         """Parse an IRC mode change such as ``+mo bert`` into a body for ``send``."""
@@ -941,7 +945,7 @@ class PersonView:
     def invitations(self) -> list[PublicRoom]:
         """Return the public rooms to which the person has been invited."""
         self._access.require_active()
-        return self._rooms.invitations(self.id)
+        return self._rooms.stored_rules.invitations(self.id)
 
     # --- Private rooms ----------------------------------------------------------------
 
@@ -982,12 +986,12 @@ class PersonView:
     def private_rooms(self) -> list[PrivateRoom]:
         """Return the private rooms that the person may read."""
         self._access.require_active()
-        return self._rooms.private_rooms(self.id)
+        return self._rooms.access.readable_rooms(self.id)
 
     def private_room(self, room: PrivateRoom) -> PrivateRoomView | None:
         """Describe a private room, or return None if the person may not read it."""
         self._access.require_active()
-        return self._rooms.view(self.id, room)
+        return self._rooms.access.view(room, self.id)
 
     def watch_private_rooms(
         self, watcher: Callable[[PrivateRoom], None]
@@ -1102,7 +1106,7 @@ class PersonView:
             if isinstance(target, Conversation):
                 name = self.name_of(target)
             else:
-                name = self._node.people.get(target).nick
+                name = self._node.people.table.get(target).nick
             raise RefusedError(f"{name} is not muted")
         await self._set_muted(target, is_muted=False)
 
@@ -1155,10 +1159,10 @@ class PersonView:
                 return person in conversation.people
             if not isinstance(conversation, PrivateRoom):
                 return True
-            room = self._rooms.view(self.id, conversation)
+            room = self._rooms.access.view(conversation, self.id)
             return room is None or any(each.person == person for each in room.members)
 
-        return describe_missed_mentions(text, self._node.people, is_reader)
+        return describe_missed_mentions(text, self._node.people.table, is_reader)
 
     def is_mention(self, message: ChatMessage) -> bool:
         """

@@ -38,7 +38,6 @@ from gossipchat.chat.model.rules import (
     RoomRules,
     RuleKey,
 )
-from gossipchat.chat.private_rooms.room_access import RoomAccess
 from gossipchat.chat.private_rooms.room_actions import changes_members
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.identity.person import PersonId
@@ -77,42 +76,33 @@ class RoomService:
         member: The running member, whose chat state machine must exist.
         messages: Reads and sends messages.
         reactor: The reactor.
+
+    Attributes:
+        access: What local people can see of private rooms.
+        moderation: Each room's rules, and who may moderate it.
+        stored_rules: The rules of all rooms, for queries that span several.
     """
 
     def __init__(
         self, member: RunningMember, messages: MessageService, reactor: Any
     ) -> None:
+        chat = member.peer.chat
+        self.access = chat.room_actions.access
+        self.moderation = chat.moderation
+        self.stored_rules = chat.rules
         self._member = member
         self._messages = messages
         self._reactor = reactor
         self._started_at: float = reactor.seconds()
         self._changes_in_progress: dict[PrivateRoom, Signal[None]] = {}
 
-    @property
-    def _access(self) -> RoomAccess:
-        return self._member.peer.chat.room_actions.access
-
-    # --- Rules ------------------------------------------------------------------------
-
-    def rules(self, room: Room) -> RoomRules:
-        """Return a room's modes, operators and ban lists."""
-        return self._member.peer.chat.moderation.rules(room)
-
-    def is_operator(self, person: PersonId, room: Room) -> bool:
-        """Return whether a person has the powers of an operator in a room."""
-        return self._member.peer.chat.moderation.is_operator(person, room)
-
-    def may_appoint(self, person: PersonId, room: Room) -> bool:
-        """Return whether a person may make someone the operator of a public room."""
-        return self._member.peer.chat.moderation.may_appoint(person, room)
-
-    def invitations(self, person: PersonId) -> list[PublicRoom]:
-        """Return the public rooms to which a person has been invited."""
-        return self._member.peer.chat.rules.invitations(person)
+    # --- Reading ----------------------------------------------------------------------
 
     def parse_modes(self, room: Room, text: str) -> ModeChanges:
         """Parse an IRC mode change such as ``+mo bert``, or raise ``UsageError``."""
-        return parse_mode_changes(text, self._member.peer.chat.people, self.rules(room))
+        return parse_mode_changes(
+            text, self._member.peer.chat.people, self.moderation.rules(room)
+        )
 
     @deferred
     async def topic(self, room: Room) -> str:
@@ -134,37 +124,9 @@ class RoomService:
         )
         candidates = [(message.order_key, message.text) for message in latest]
         if isinstance(room, PrivateRoom):
-            candidates.append(self._access.snapshot_topic(room))
+            candidates.append(self.access.snapshot_topic(room))
         _, topic = max(candidates, default=(0, ""))
         return topic
-
-    # --- Reading private rooms --------------------------------------------------------
-
-    def private_rooms(self, person: PersonId) -> list[PrivateRoom]:
-        """Return the private rooms that a local person may read, sorted by name."""
-        return self._access.readable_rooms(person)
-
-    def view(self, person: PersonId, room: PrivateRoom) -> PrivateRoomView | None:
-        """Return a person's view of a private room, or None if they have no access."""
-        return self._access.view(room, person)
-
-    def namesakes(self, person: PersonId, name: RoomName) -> list[PrivateRoomView]:
-        """Return a person's rooms that have a name, with or without a suffix."""
-        return self._access.namesakes(name, person)
-
-    def may_read(self, person: PersonId, room: PrivateRoom) -> bool:
-        """Return whether a local person may read a private room."""
-        return self._access.may_read(room, person)
-
-    def history_start(self, person: PersonId, room: PrivateRoom) -> int:
-        """Return the order key from which a person may read a private room."""
-        return self._access.history_start(room, person)
-
-    def earlier_rooms(
-        self, person: PersonId, room: PrivateRoom
-    ) -> list[tuple[PrivateRoom, int]]:
-        """Return the rooms that a room continues. See ``RoomAccess.earlier_rooms``."""
-        return list(self._access.earlier_rooms(room, person))
 
     def member_counts(self) -> dict[Room, int]:
         """
@@ -199,7 +161,7 @@ class RoomService:
             RefusedError: The person is already in a room with this name, or the name
                 would need a suffix and ``allow_suffix`` is false.
         """
-        namesake = self.view(person, PrivateRoom(new_private_room_name(name)))
+        namesake = self.access.view(PrivateRoom(new_private_room_name(name)), person)
         if namesake is not None and namesake.state is RoomState.JOINED:
             raise RefusedError(
                 f"you already have a room named {namesake.room.name}; choose a"
@@ -226,7 +188,7 @@ class RoomService:
         for invitee in invitees:
             # An error must not leave behind a room with only some of the people.
             self._member.peer.chat.room_actions.check_invitable(person, invitee)
-        for view in self.namesakes(person, name):
+        for view in self.access.namesakes(name, person):
             members = [member.person for member in view.members]
             is_founder = members[:1] == [person] and not view.is_stranded
             if is_founder and people.issuperset(members):
@@ -292,7 +254,7 @@ class RoomService:
             RefusedError: The person is not a member, or the founder still is.
         """
         async with self._changing(room, person):
-            view = self.view(person, room)
+            view = self.access.view(room, person)
             if view is None or not view.is_stranded:
                 raise RefusedError(
                     f"{room.name} still has its founder, so it cannot be continued"
@@ -324,7 +286,11 @@ class RoomService:
             name = old.room.name.partition("~")[0]
             new_room = await self._create(person, name, continues=old.id)
         operators = [member.person for member in members if member.is_operator]
-        rules = list(_missing_rules(self.rules(old.room), self.rules(new_room)))
+        rules = list(
+            _missing_rules(
+                self.moderation.rules(old.room), self.moderation.rules(new_room)
+            )
+        )
         await self._move(person, old.room, new_room, invitees, operators, rules)
         return new_room
 
@@ -355,13 +321,13 @@ class RoomService:
             await self.send(request)
 
     def _ever_invited(self, room: PrivateRoom) -> list[PersonId]:
-        return list(self._access.known(room).roster.decisions)
+        return list(self.access.known(room).roster.decisions)
 
     def _is_founder(self, person: PersonId, room: PrivateRoom) -> bool:
-        return self._access.known(room).roster.role_of(person) is TeamRank.OWNER
+        return self.access.known(room).roster.role_of(person) is TeamRank.OWNER
 
     def _has_joined(self, person: PersonId, room: PrivateRoom) -> bool:
-        view = self.view(person, room)
+        view = self.access.view(room, person)
         return view is not None and view.state is RoomState.JOINED
 
     def send(self, request: SendRequest) -> Deferred[EntryId]:
@@ -376,7 +342,7 @@ class RoomService:
             return self._restrict_topic(room, request)
         if not isinstance(room, PrivateRoom):
             return self._messages.send_once(request)
-        successor = self._access.successor(room, request.sender)
+        successor = self.access.successor(room, request.sender)
         has_moved = successor and self._has_joined(request.sender, successor)
         if successor and has_moved and not request.body.kind.has(Trait.CLEANUP):
             # A reply to an earlier message could otherwise reach someone who has been
@@ -392,7 +358,7 @@ class RoomService:
 
     def _restricts_topic(self, room: PublicRoom, body: SendableBody) -> bool:
         """Return whether a message turns on mode ``+t`` in one of a team's rooms."""
-        if not isinstance(body, ModeChanges) or self.rules(room).has("t"):
+        if not isinstance(body, ModeChanges) or self.moderation.rules(room).has("t"):
             return False
         is_in_team = self._member.peer.chat.people.roster is not None
         return is_in_team and ModeChange(mode="t", is_set=True) in body.changes
@@ -436,7 +402,7 @@ class RoomService:
         This runs before the new room is created, so that an error leaves no partial
         result.
         """
-        known, _ = self._access.require_member(room, person)
+        known, _ = self.access.require_member(room, person)
         people = self._member.peer.chat.people
         for id in invitees:
             invitee = people.get(id)
@@ -462,7 +428,7 @@ class RoomService:
         """
         await self._wait_for_changes(room)
         # Someone outside the room must not be able to delay its messages.
-        self._access.require_member(room, person)
+        self.access.require_member(room, person)
         self._changes_in_progress[room] = Signal()
         try:
             yield
@@ -483,8 +449,8 @@ class RoomService:
         member's entries remain valid. Entries that had not arrived yet would be left
         out, and so become invalid.
         """
-        authors = self._access.member_devices(room)
-        if self._access.member_nodes(room) - {self._member.key}:
+        authors = self.access.member_devices(room)
+        if self.access.member_nodes(room) - {self._member.key}:
             await self._wait_for_inventories()
         await self._wait_for_entries(authors)
 

@@ -22,13 +22,13 @@ from __future__ import annotations
 
 import secrets
 import textwrap
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Set
 from contextlib import suppress
 from enum import StrEnum
 from hashlib import scrypt, sha256
 from hmac import compare_digest
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, NewType, Protocol
+from typing import Any, Literal, NamedTuple, NewType
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -36,9 +36,10 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.errors import RefusedError, StoreError, UsageError
 from gossipchat.identity.people import IS_A_SERVER
-from gossipchat.identity.person import AccountId, Person, PersonId, PersonKind
+from gossipchat.identity.person import Person, PersonId, PersonKind
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
+from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.team.typed_text import decode_typed, encode_typed
 
@@ -129,27 +130,6 @@ class SignInLink(NamedTuple):
     creator: str | None
 
 
-class PeopleRegistry(Protocol):
-    """The part of ``node.people.directory`` that accounts need."""
-
-    owner: PersonId
-
-    def get(self, person: PersonId, /) -> Person:
-        """Return a person, or a placeholder if the ID is unknown."""
-
-    def all(self) -> Iterable[Person]:
-        """Return every known person."""
-
-    def local_account(self, person: PersonId, /) -> AccountId | None:
-        """Return a person's account on this node, if they have one."""
-
-    def create(self, kind: PersonKind, handle: str, name: str = "") -> Person:
-        """Create a person on this node."""
-
-    def remove(self, person: PersonId, /) -> object:
-        """Mark a person on this node as removed."""
-
-
 class _Password(Struct, frozen=True, kw_only=True):
     handle: str
     """The handle at the time the password was set. It remains valid as a user name, so
@@ -197,7 +177,7 @@ class Accounts:
     def __init__(
         self,
         data_dir: Path,
-        people: PeopleRegistry,
+        people: PeopleService,
         revocations: Revocations,
         in_thread: Callable[..., Deferred[Any]],
         wall_ms: Callable[[], int],
@@ -222,7 +202,9 @@ class Accounts:
 
     def all(self) -> list[Person]:
         """Return the accounts on this node, without its owner, bots and guests."""
-        return [person for person in self._people.all() if self._is_account(person)]
+        return [
+            person for person in self._people.table.all() if self._is_account(person)
+        ]
 
     @deferred
     async def add(
@@ -256,8 +238,8 @@ class Accounts:
     @deferred
     async def remove(self, person: PersonId) -> None:
         """Remove an account or a bot, and end its sessions. Its messages remain."""
-        described = self._people.get(person)
-        is_local = self._people.local_account(person) is not None
+        described = self._people.table.get(person)
+        is_local = self._people.table.local_account(person) is not None
         if not is_local or described.kind not in (PersonKind.ACCOUNT, PersonKind.BOT):
             # An earlier attempt may have removed the account without saving that.
             await self._revocations.flush()
@@ -275,7 +257,9 @@ class Accounts:
         self, person: PersonId, password: str, *, creator: str | None = None
     ) -> None:
         """Set a person's password, and disconnect the clients that used the old one."""
-        hashed = await self._hash(self._people.get(person).handle, password, creator)
+        hashed = await self._hash(
+            self._people.table.get(person).handle, password, creator
+        )
         self._require_can_sign_in(person)
         previous = self._passwords.get(person)
         self._passwords[person] = hashed
@@ -553,19 +537,19 @@ class Accounts:
     def _can_sign_in(self, person: PersonId) -> bool:
         if person == self._people.owner:
             # A removed owner still has to sign in to see the removal and to leave.
-            return self._people.get(person).kind is not PersonKind.SERVER
-        described = self._people.get(person)
+            return self._people.table.get(person).kind is not PersonKind.SERVER
+        described = self._people.table.get(person)
         return (
-            self._people.local_account(person) is not None
+            self._people.table.local_account(person) is not None
             and described.kind in (PersonKind.OWNER, PersonKind.ACCOUNT)
             and not described.is_removed
         )
 
     def _require_can_sign_in(self, person: PersonId) -> None:
         if not self._can_sign_in(person):
-            if self._people.get(person).kind is PersonKind.SERVER:
+            if self._people.table.get(person).kind is PersonKind.SERVER:
                 raise RefusedError(IS_A_SERVER)
-            nick = self._people.get(person).nick
+            nick = self._people.table.get(person).nick
             raise RefusedError(
                 f"{nick} has no account on this node; `gossipchat account add`"
                 " creates one"
@@ -603,7 +587,7 @@ class Accounts:
         for person_id, password in self._passwords.items():
             if not self._can_sign_in(person_id):
                 continue
-            person = self._people.get(person_id)
+            person = self._people.table.get(person_id)
             if wanted in (person.handle.casefold(), person.nick.casefold()):
                 return person_id
             if wanted == password.handle.casefold():

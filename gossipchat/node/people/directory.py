@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
@@ -32,6 +32,7 @@ from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import AuthorKey, NodeName, RoomName
 
 if TYPE_CHECKING:
+    from gossipchat.chat.delivery.moderation import Moderation
     from gossipchat.chat.machine import Chat
 
 Watchable = TypeVar("Watchable", PersonChanged, ServerChanged, Presence, Kicked)
@@ -48,8 +49,8 @@ class PeopleService:
     """
     Everyone that this node knows, and the sessions of those who use this node.
 
-    Changes take effect immediately. The methods without further description are those
-    of ``identity.people.People``.
+    Read ``table`` and ``presence`` directly, but make changes only through this class,
+    which has them saved and published. Changes take effect immediately.
 
     Args:
         chat: The chat state machine.
@@ -59,6 +60,8 @@ class PeopleService:
 
     Attributes:
         owner: The ID of the person who runs this node.
+        table: Everyone's nick, devices and keys.
+        presence: Who is online, and in which public rooms.
     """
 
     def __init__(
@@ -69,7 +72,8 @@ class PeopleService:
         member_name: Callable[[AuthorKey], NodeName | None],
     ) -> None:
         self._chat = chat
-        self._people = chat.people
+        self.table = chat.people
+        self.presence = chat.presence
         self._feed = feed
         self._now = now
         self._member_name = member_name
@@ -83,46 +87,6 @@ class PeopleService:
 
     # --- Reading ----------------------------------------------------------------------
 
-    def get(self, id: PersonId) -> Person:
-        """Return a person, or a placeholder without devices if the ID is unknown."""
-        return self._people.get(id)
-
-    def all(self) -> list[Person]:
-        """Return everyone except removed people and offline guests, sorted by nick."""
-        return self._people.all()
-
-    @property
-    def nicks(self) -> Mapping[str, PersonId]:
-        """Everyone's ID, by casefolded nick."""
-        return self._people.nicks
-
-    def find(self, nick: str) -> Person | None:
-        """Return the person who is shown with exactly this nick, ignoring case."""
-        return self._people.find(nick)
-
-    def find_local(self, handle: str) -> Person | None:
-        """
-        Find a person on this node by handle, even if their nick has a conflict suffix.
-        """
-        return self._people.find_local(handle)
-
-    def resolve(self, nick: str) -> Person:
-        """Look up a person by nick or ID, or raise ``RefusedError``."""
-        return self._people.resolve(nick)
-
-    def resolve_for_verification(self, nick: str) -> Person:
-        """
-        Look up a person by nick in order to compare safety numbers.
-
-        If several people share the handle, as after a reinstall, this prefers the
-        person on this node, and otherwise the person whose key has changed.
-        """
-        return self._people.resolve_for_verification(nick)
-
-    def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
-        """Return the person who uses an account on a device."""
-        return self._people.person_on(device, account)
-
     def host_nick(self, person: Person) -> str | None:
         """
         Name whoever else can read a person's conversations because they host them.
@@ -131,11 +95,11 @@ class PeopleService:
         is None if the person uses only their own computers.
         """
         if person.kind is PersonKind.OWNER:
-            nodes = [self.node_of(device) for device in person.devices]
+            nodes = [self.table.node_of(device) for device in person.devices]
             hosts = [node for node in nodes if node not in person.devices]
         else:
             hosts = list(person.devices[:1])
-        owners = (self.get(self.person_on(host, OWNER)) for host in hosts)
+        owners = (self.table.get(self.table.person_on(host, OWNER)) for host in hosts)
         names = (
             f"the server {owner.nick}"
             if owner.kind is PersonKind.SERVER
@@ -144,55 +108,22 @@ class PeopleService:
         )
         return " and ".join(dict.fromkeys(names)) or None
 
-    def node_of(self, device: AuthorKey) -> AuthorKey:
-        """Return the node that runs or ran a device: its host, or the device itself."""
-        return self._people.node_of(device)
-
     def hosted_devices(self) -> dict[AuthorKey, tuple[AuthorKey, ...]]:
         """Return the team's hosted devices, each with all devices of its person."""
-        roster = self._people.roster
+        roster = self.table.roster
         if roster is None:
             return {}
         return {
-            device: self.devices_of(person)
+            device: self.table.devices_of(person)
             for device, person in roster.devices.items()
             if device in roster.hosts
         }
 
     def uses_this_node(self, id: PersonId) -> bool:
         """Return whether this node is or hosts one of a person's devices."""
-        return self._chat.handovers.local_key in map(self.node_of, self.devices_of(id))
-
-    def hosted_device(self, id: PersonId) -> AuthorKey | None:
-        """Return the current device that this node hosts for a person, if any."""
-        return self._people.hosted_device(id)
-
-    def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
-        """Return a person's devices. An unknown person has none."""
-        return self._people.devices_of(id)
-
-    def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
-        """
-        Return the keys of a person's former devices, which are no longer on the roster.
-        """
-        return self._people.former_devices_of(id)
-
-    @property
-    def is_local_device_removed(self) -> bool:
-        """Whether this node has been removed from its team."""
-        return self._people.is_local_device_removed
-
-    def local_account(self, id: PersonId) -> AccountId | None:
-        """Return a person's account on this node, or None if remote or removed."""
-        return self._people.local_account(id)
-
-    def server_profiles(self) -> dict[PersonId, ServerProfile]:
-        """Return what each current or former server has last announced, by its ID."""
-        return self._people.server_profiles()
-
-    def safety_number(self, id: PersonId) -> str:
-        """Return a person's safety number."""
-        return self._people.safety_number(id)
+        return self._chat.handovers.local_key in map(
+            self.table.node_of, self.table.devices_of(id)
+        )
 
     def node_name(self, device: AuthorKey) -> NodeName:
         """
@@ -200,27 +131,15 @@ class PeopleService:
 
         A hosted device has the name of its host.
         """
-        device = self.node_of(device)
-        name = self._member_name(device) or self._people.device_name(device)
+        device = self.table.node_of(device)
+        name = self._member_name(device) or self.table.device_name(device)
         if name is not None:
             return NodeName(name)
-        return self._chat.presence.node_name(device)
-
-    def presence(self, id: PersonId) -> Presence | None:
-        """Return a person's presence, or None if they are offline."""
-        return self._chat.presence.get(id)
-
-    def online(self) -> list[Presence]:
-        """Return the presence of everyone who is online."""
-        return self._chat.presence.all()
+        return self.presence.node_name(device)
 
     def has_sessions(self) -> bool:
         """Return whether any person is currently online through this node."""
         return bool(self._sessions)
-
-    def in_room(self, room: RoomName) -> list[Presence]:
-        """Return the presence of everyone who is in a public room."""
-        return self._chat.presence.in_room(room)
 
     def watch(
         self, kind: type[Watchable], watcher: Callable[[Watchable], None]
@@ -241,7 +160,7 @@ class PeopleService:
                 this kind.
         """
         account = AccountId(secrets.token_hex(ACCOUNT_ID_BYTES))
-        person = self._people.create(account, kind, handle, name)
+        person = self.table.create(account, kind, handle, name)
         self._feed(PeopleEdited())
         return person
 
@@ -255,10 +174,10 @@ class PeopleService:
             UsageError: The handle is invalid.
             HandleTakenError: The handle belongs to someone who is not a bot.
         """
-        person = self._people.find_local(handle)
+        person = self.table.find_local(handle)
         if person is None:
-            shown = self._people.find(handle)
-            if shown is None or self.local_account(shown.id) is None:
+            shown = self.table.find(handle)
+            if shown is None or self.table.local_account(shown.id) is None:
                 return self.create(PersonKind.BOT, handle)
             person = shown
         if person.id != self.owner and person.kind is not PersonKind.BOT:
@@ -287,7 +206,7 @@ class PeopleService:
                 f"you are changing your name too often; try again in {wait:.1f} s",
                 retry_after=wait,
             )
-        person = self._people.rename(id, handle, name)
+        person = self.table.rename(id, handle, name)
         if id != self.owner:
             limiter.spend(self._now())
             self._rename_limiters[id] = limiter
@@ -296,13 +215,13 @@ class PeopleService:
 
     def announce(self, profile: ServerProfile) -> None:
         """As a server, publish a profile unless it is the current one."""
-        self._people.announce(profile)
-        if self._people.has_changes:
+        self.table.announce(profile)
+        if self.table.has_changes:
             self._feed(PeopleEdited())
 
     def remove(self, id: PersonId) -> None:
         """Remove an account, bot or guest, end its sessions, and release its handle."""
-        self._people.remove(id)
+        self.table.remove(id)
         self.take_offline(id)
 
     def take_offline(self, id: PersonId) -> None:
@@ -313,7 +232,7 @@ class PeopleService:
 
     def count_admin_sign_in(self, id: PersonId) -> None:
         """Announce that an admin has been given a way to sign in as a hosted person."""
-        self._people.count_admin_sign_in(id)
+        self.table.count_admin_sign_in(id)
         self._feed(PeopleEdited())
 
     def accept_key(self, id: PersonId, by: PersonId) -> Person:
@@ -322,7 +241,7 @@ class PeopleService:
 
         The owner's decision applies to everyone on this node.
         """
-        person = self._people.accept_key(id, by)
+        person = self.table.accept_key(id, by)
         self._feed(PeopleEdited())
         return person
 
@@ -338,8 +257,8 @@ class PeopleService:
             RefusedError: The person is not on this node, or too many people are online.
         """
         state = SessionState(username=username)
-        state = self._chat.presence.validate_session(id, state)
-        session = OnlineSession(self, id, state)
+        state = self.presence.validate_session(id, state)
+        session = OnlineSession(self, self._chat.moderation, id, state)
         self._sessions.setdefault(id, []).append(session)
         self._publish(id)
         return session
@@ -368,11 +287,8 @@ class PeopleService:
         self, session: OnlineSession, state: SessionState, reason: str | None = None
     ) -> None:
         if self._is_open(session):
-            session.state = self._chat.presence.validate_session(session.person, state)
+            session.state = self.presence.validate_session(session.person, state)
             self._publish(session.person, reason)
-
-    def _check_join(self, person: PersonId, room: Room, key: str | None) -> None:
-        self._chat.moderation.check_join(person, room, key)
 
     def _end(self, session: OnlineSession, reason: str | None) -> None:
         if not self._is_open(session):
@@ -400,9 +316,14 @@ class OnlineSession:
     """
 
     def __init__(
-        self, service: PeopleService, person: PersonId, state: SessionState
+        self,
+        service: PeopleService,
+        moderation: Moderation,
+        person: PersonId,
+        state: SessionState,
     ) -> None:
         self._service = service
+        self._moderation = moderation
         self.person = person
         self.state = state
 
@@ -420,7 +341,7 @@ class OnlineSession:
         """
         if room.name in self.rooms:
             return
-        self._service._check_join(self.person, room, key)
+        self._moderation.check_join(self.person, room, key)
         if isinstance(room, PublicRoom):
             rooms = (*self.rooms, room.name)
             self._service._update(self, replace(self.state, rooms=rooms))

@@ -443,7 +443,7 @@ class Enrollment:
         node = self._node
         if self._chat is None:
             return OwnerName(handle=node.settings.nick or suggest_handle(node.name))
-        owner = self._chat.people.get(self._chat.people.owner)
+        owner = self._chat.people.table.get(self._chat.people.owner)
         return OwnerName(handle=owner.handle, display_name=owner.name)
 
     def _write_owner(

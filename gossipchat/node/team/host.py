@@ -122,7 +122,7 @@ class HostingNode(Protocol):
     web_access: WebAccess | None
 
     def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
-        """Keep the preferences of a person for whom chat has just been given keys."""
+        """Start syncing a newly hosted person's preferences with their devices."""
 
     def forget_hosted(self, person: PersonId) -> Deferred[None]:
         """Delete the sessions and preferences of a person's former hosted device."""

@@ -76,7 +76,7 @@ class Hosting:
         hosts = self._roster.hosts
         return [
             person
-            for person in self._people.all()
+            for person in self._people.table.all()
             if person.devices and all(device in hosts for device in person.devices)
         ]
 
@@ -189,7 +189,7 @@ class Hosting:
         await self._edit(RosterEdit(person=proof.person, link=(proof,), handle=handle))
         with suppress(RefusedError):  # The person exists, whatever happens here.
             await self._requests.ask(host, Welcome(person=proof.person, name=name))
-        return self._people.get(proof.person)
+        return self._people.table.get(proof.person)
 
     @deferred
     async def remove_person(self, person: Person) -> None:
@@ -206,7 +206,7 @@ class Hosting:
     @deferred
     async def sign_in_other(self, person: PersonId, session: str | None) -> HostedLink:
         """Return a sign-in link for a person who has never had a computer."""
-        require_phone_only(self._roster, self._people.get(person))
+        require_phone_only(self._roster, self._people.table.get(person))
         (host,) = self._require_hosts(person)
         request = CreateLink(person=person)
         return await self._requests.ask(host, request, session=session)
@@ -214,7 +214,7 @@ class Hosting:
     @deferred
     async def waiting_computer(self, person: PersonId) -> DeviceProof:
         """Return the computer that a person without one has asked to link."""
-        nick = self._people.get(person).nick
+        nick = self._people.table.get(person).nick
         hosts = self._require_hosts(person)
         if len(hosts) < len(self._roster.people[person].devices):
             raise RefusedError(f"{nick} has a computer, and can link others from there")
@@ -277,7 +277,9 @@ class Hosting:
     def _require_hosts(self, person: PersonId) -> list[AuthorKey]:
         hosts = _hosts_of(self.hosted_devices(person))
         if not hosts:
-            raise RefusedError(f"{self._people.get(person).nick} has no hosted device")
+            raise RefusedError(
+                f"{self._people.table.get(person).nick} has no hosted device"
+            )
         return hosts
 
     def _require_may_link(self) -> DeviceProof:
@@ -309,7 +311,7 @@ class Hosting:
                 "only your primary device can add people; `gossipchat people` shows"
                 " which one that is"
             )
-        handles = [person.handle for person in self._people.all()]
+        handles = [person.handle for person in self._people.table.all()]
         if is_handle_taken(self._roster, handle, handles):
             raise HandleTakenError(
                 f"someone in the team already has the nick {handle}, or one that looks"

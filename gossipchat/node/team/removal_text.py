@@ -235,7 +235,7 @@ def _describe_hosted(
     people: PeopleService, devices: Sequence[AuthorKey], text: RosterText
 ) -> Iterator[str]:
     hosted: dict[AuthorKey, list[str]] = {device: [] for device in devices}
-    for person in people.all():
+    for person in people.table.all():
         if person.kind is not PersonKind.OWNER and person.devices[0] in hosted:
             suffix = " (a bot)" if person.kind is PersonKind.BOT else ""
             hosted[person.devices[0]].append(person.nick + suffix)

@@ -141,7 +141,7 @@ class RosterText:
 
     def nick(self, person: PersonId, given_handle: str = "") -> str:
         """Return a person's nick, even if they were never on this node's roster."""
-        known = self._people.get(person)
+        known = self._people.table.get(person)
         if known.kind is PersonKind.SERVER:
             return f"the server {known.nick}"
         if known.devices or known.is_removed:

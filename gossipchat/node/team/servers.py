@@ -83,8 +83,10 @@ class Servers:
         team = self._member.peer.team
         if team is None or not team.roster.servers:
             return []
-        profiles = self._people.server_profiles()
-        names = {id: self._people.get(id).handle for id in team.roster.servers.values()}
+        profiles = self._people.table.server_profiles()
+        names = {
+            id: self._people.table.get(id).handle for id in team.roster.servers.values()
+        }
         name_counts = Counter(names.values())
         live = {self._member.key, *self._member.peer.membership.live_keys()}
         servers = []
@@ -138,7 +140,10 @@ class Servers:
 
     def warnings(self) -> list[str]:
         """Return the servers' warnings if this node's person is an admin."""
-        if self._people.get(self._people.owner).role not in (Role.OWNER, Role.ADMIN):
+        if self._people.table.get(self._people.owner).role not in (
+            Role.OWNER,
+            Role.ADMIN,
+        ):
             return []
         return [
             f"the server {server.name} reports: {text}"
@@ -160,7 +165,9 @@ class Servers:
             routing.is_relayed and not routing.relay_names()
         )
         if is_cut_off:
-            texts = [each.address for each in self._people.server_profiles().values()]
+            texts = [
+                each.address for each in self._people.table.server_profiles().values()
+            ]
         addresses = []
         for text in dict.fromkeys(filter(None, texts)):
             with suppress(UsageError):
@@ -184,7 +191,7 @@ class Servers:
                 web_url=web_url() or "",
                 warnings=tuple(map(_shorten, warnings[:MAX_SERVER_WARNINGS])),
             )
-            if not self._people.is_local_device_removed:
+            if not self._people.table.is_local_device_removed:
                 self._people.announce(profile)
             await self._set_tag(STORE_TAG, None if can_store() else "failing")
             await self._set_tag(IPV6_TAG, self._further_ipv6_address())

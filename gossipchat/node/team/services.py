@@ -45,7 +45,7 @@ class TeamServices:
             self.invites = InviteManager(
                 member,
                 chat.revocations,
-                chat.people.all,
+                chat.people.table.all,
                 chat.host.keys_of if chat.host else None,
             )
         self.enrollment = Enrollment(member, chat, configured, restart)

@@ -189,9 +189,9 @@ class TeamAdmin:
         if matches:
             return _only_match(text, matches, describe=self._people.node_name)
         names = ", ".join(map(self._people.node_name, current)) or "none"
+        nick = self._people.table.get(person).nick
         raise RefusedError(
-            f"{self._people.get(person).nick} has no device named {short_repr(text)};"
-            f" their devices are: {names}"
+            f"{nick} has no device named {short_repr(text)}; their devices are: {names}"
         )
 
     def void_changes(self) -> list[DescribedChange]:
@@ -320,9 +320,14 @@ class TeamAdmin:
         rooms = self._member.peer.chat.private_rooms
         people = self._people
         for person in sorted(leaving):
-            devices = (*people.devices_of(person), *people.former_devices_of(person))
+            devices = (
+                *people.table.devices_of(person),
+                *people.table.former_devices_of(person),
+            )
             founded = list(map(rooms.summary_of, rooms.founded_by(devices)))
-            yield from describe_stranded(people.get(person).nick, founded, people.owner)
+            yield from describe_stranded(
+                people.table.get(person).nick, founded, people.owner
+            )
 
     def edit_to_repeat(self, change: str) -> RosterEdit:
         """

@@ -173,7 +173,7 @@ def test_say_stores_the_message_and_returns_its_id() -> None:
         "seq": message.id.seq,
     }
     assert message.conversation.id == "#lobby"
-    assert node.people.get(message.sender).nick == "al"
+    assert node.people.table.get(message.sender).nick == "al"
     assert (message.kind, message.text) == ("say", "hello")
 
 

@@ -106,7 +106,7 @@ async def test_nick_and_token_options_are_passed_to_the_node(
 
     assert first.rows == second.rows
     (message,) = served.node.stored_messages
-    assert (served.node.people.get(message.sender).nick, message.kind) == (
+    assert (served.node.people.table.get(message.sender).nick, message.kind) == (
         "zoe",
         "emote",
     )

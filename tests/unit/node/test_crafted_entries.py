@@ -125,7 +125,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
             order_key=entry.order_key,
             wall_ms=entry.wall_ms,
             conversation=LOBBY,
-            sender=node.people.person_on(key_of("mallory"), OWNER),
+            sender=node.people.table.person_on(key_of("mallory"), OWNER),
             body=Say(text=f"branch {branch}"),
         )
         stored = StoredBatch(batch=batch, messages=(message,))
@@ -139,7 +139,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
 def test_reaction_to_an_id_shared_by_forked_messages_does_not_end_the_stream() -> None:
     node, target = node_with_an_ambiguous_target()
     node.receive_batch(crafted(node, Reaction(target=target, emoji="x"), epoch=51))
-    renderer = MessageRenderer(node.owner, node.people)
+    renderer = MessageRenderer(node.owner, node.people.table)
 
     reaction = node.stored_messages[-1]
     (rendered,) = outcome(maybeDeferred(renderer.render_with_update, reaction))

@@ -68,11 +68,13 @@ def test_old_message_has_its_senders_name_after_years_of_other_guests() -> None:
     )
     later = range(2, MAX_REMOTE_PEOPLE + MAX_RECALLED_PEOPLE)
     team.receive(*(name(number, PersonKind.GUEST) for number in later))
-    assert people.get(first_guest).handle != "p1", "the guest must be only on disk"
+    assert people.table.get(first_guest).handle != "p1", (
+        "the guest must be only on disk"
+    )
 
     (shown,) = team.wait(team.alice.history(LOBBY))
 
-    assert people.get(shown.sender).nick == "p1"
+    assert people.table.get(shown.sender).nick == "p1"
     assert len(read_people(team.node.store.reader.database)) < MAX_REMOTE_PEOPLE
 
 
@@ -130,4 +132,4 @@ def test_bot_can_be_removed_like_an_account() -> None:
 
     team.wait(team.node.accounts.remove(bot.id))
 
-    assert team.node.people.get(bot.id).is_removed
+    assert team.node.people.table.get(bot.id).is_removed

@@ -819,7 +819,7 @@ def test_person_is_listed_once_and_is_online_while_any_of_their_devices_is(
 
     bert.see(laptop)
     bert.see(phone)
-    (listed,) = bert.people.online()
+    (listed,) = bert.people.presence.all()
     assert (listed.rooms, listed.away) == ((LOBBY.name, OPS.name), None)
 
     bert.see(laptop, is_reachable=False)

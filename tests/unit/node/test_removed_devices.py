@@ -75,7 +75,7 @@ def digest_of(node: TeamNode) -> bytes:
 
 
 def nicks(node: TeamNode) -> list[str]:
-    return [person.nick for person in node.people.all()]
+    return [person.nick for person in node.people.table.all()]
 
 
 # --- Replication ----------------------------------------------------------------------
@@ -399,7 +399,7 @@ def visible_state(node: TeamNode, team: InlineTeam) -> dict[str, object]:
     history = api.items_of("history", room="#lobby")
     listed = {each["name"]: each for each in api.items_of("conversations")}
     modes = api.call("mode", room="#lobby")
-    carl = node.people.get(team.builder.person("carl"))
+    carl = node.people.table.get(team.builder.person("carl"))
     return {
         "texts": [each["text"] for each in history],
         "reactions": [each["reactions"] for each in history if "reactions" in each],
@@ -411,7 +411,7 @@ def visible_state(node: TeamNode, team: InlineTeam) -> dict[str, object]:
         "mentions": listed["#lobby"]["mentions"],
         "modes": (modes["modes"], len(modes.get("banned", ()))),
         "name": (carl.nick, carl.name),
-        "has bot": node.people.find("ransombot") is not None,
+        "has bot": node.people.table.find("ransombot") is not None,
     }
 
 
@@ -457,12 +457,12 @@ def test_removal_discards_later_entries_everywhere_and_after_a_restart(
     bert = team["bert"]
     before = visible_state(bert, team)
     assert all(before[aspect] != UNDONE[aspect] for aspect in UNDONE)
-    assert bert.people.presence(team.builder.person("carl")) is not None
+    assert bert.people.presence.get(team.builder.person("carl")) is not None
 
     team.announce("bert")
 
     assert visible_state(bert, team) == UNDONE
-    assert bert.people.presence(team.builder.person("carl")) is None
+    assert bert.people.presence.get(team.builder.person("carl")) is None
     bert.restart()
     assert visible_state(bert, team) == UNDONE
     assert (

@@ -743,7 +743,7 @@ def test_reconnect_restores_presence_and_delivers_each_message_once() -> None:
         "<bob> sent meanwhile",
     ]
     assert stored_texts(ui.node)[-1] == "typed meanwhile"
-    presence = ui.node.people.presence(ui.node.owner.id)
+    presence = ui.node.people.presence.get(ui.node.owner.id)
     assert presence is not None
     assert (list(presence.rooms), presence.away) == (["#lobby"], "lunch")
 

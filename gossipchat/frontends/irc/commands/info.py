@@ -123,7 +123,7 @@ def version(call: Call) -> None:
 def admin(call: Call) -> None:
     """Handle ``ADMIN [<server>]``."""
     if _require_this_server(call):
-        owner = call.people.get(call.people.owner)
+        owner = call.people.table.get(call.people.owner)
         call.reply("256", call.network.server_name, "Administrative info")
         call.reply("257", f"Node: {call.node.member.name}")
         call.reply("258", "Each node is administered by the person who runs it")

@@ -86,7 +86,7 @@ def _send_mode_list(call: Call, room: Room, letter: str) -> None:
         setter = call.network.server_name
         if mask.sender is not None:
             setter = call.directory.nick_of(mask.sender)
-        argument = mode_argument(mask, call.people)
+        argument = mode_argument(mask, call.people.table)
         call.reply(item_number, room.name, argument, setter, set_at)
     call.reply(end_number, room.name, end_text)
 

@@ -248,7 +248,7 @@ async def _change_nick(call: Call, new_nick: str) -> None:
         return
     login = call.client.login
     if login is not None and login.person != call.user.id:
-        holder = call.people.find(new_nick)
+        holder = call.people.table.find(new_nick)
         if holder is not None and holder.id == login.person:
             await switch_person(call, login)
             return

@@ -91,7 +91,7 @@ def switch_hint(call: Call, login: Login) -> str:
     """
     if call.client.user is None or not call.user.profile.is_guest:
         return ""
-    account = call.people.get(login.person)
+    account = call.people.table.get(login.person)
     if account.handle.casefold() == call.user.profile.person.handle.casefold():
         return ""
     return f"You are a guest until you type /nick {account.nick}"
@@ -107,7 +107,7 @@ async def sign_in_again(call: Call, login: Login) -> None:
     if call.client.is_closed:
         return
     current = call.user.profile
-    account = call.people.get(login.person)
+    account = call.people.table.get(login.person)
     has_same_handle = account.handle.casefold() == current.person.handle.casefold()
     if account.id != current.id and (has_same_handle or not current.is_guest):
         await switch_person(call, login)
@@ -116,7 +116,7 @@ async def sign_in_again(call: Call, login: Login) -> None:
     if not current.is_guest:
         return
     directory = call.directory
-    guest = directory.describe(current.id, call.people.presence(current.id))
+    guest = directory.describe(current.id, call.people.presence.get(current.id))
     directory.put_user(guest)
     reply = Reply(guest.source, "ACCOUNT", [guest.account])
     directory.send_to_observers(guest, reply, "account-notify", include_self=True)
@@ -159,7 +159,7 @@ async def catch_up(call: Call) -> None:
         return
     if user.profile.nick != user.profile.person.handle:
         call.add(suffix_notice(network.server_name, user.profile))
-    for person in call.people.all():
+    for person in call.people.table.all():
         announce_if_moved(person, [client])
 
     # Take the positions before the first await, because live delivery has started.
@@ -193,7 +193,10 @@ def _go_online(call: Call, person: PersonId, username: str) -> LocalUser:
     people = call.people
     session = people.go_online(person, username=username)
     profile = describe_user(
-        people, person, people.presence(person), default_real_name=call.client.real_name
+        people,
+        person,
+        people.presence.get(person),
+        default_real_name=call.client.real_name,
     )
     if person in call.directory.users:
         call.directory.put_user(profile)

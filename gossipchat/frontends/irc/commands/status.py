@@ -72,7 +72,7 @@ async def handle_status_query(call: Call, text: str) -> None:
 
 async def _set_muted(call: Call, nick: str, *, is_muted: bool) -> str:
     try:
-        person = call.people.resolve(nick)
+        person = call.people.table.resolve(nick)
         await (call.view.mute if is_muted else call.view.unmute)(person.id)
     except UsageError as exc:
         return str(exc)
@@ -83,15 +83,15 @@ def _verify(call: Call, argument: str) -> list[str]:
     nick, _, option = argument.strip().partition(" ")
     people = call.people
     try:
-        person = people.resolve_for_verification(nick)
+        person = people.table.resolve_for_verification(nick)
     except UsageError as exc:
         return [str(exc)]
     if option.strip() == "accept":
         accepted = people.accept_key(person.id, by=call.view.id)
         return [f"You accepted the key of {accepted.nick}."]
     return [
-        f"Safety number of {person.nick}: {people.safety_number(person.id)}",
-        f"Your safety number: {people.safety_number(call.view.id)}",
+        f"Safety number of {person.nick}: {people.table.safety_number(person.id)}",
+        f"Your safety number: {people.table.safety_number(call.view.id)}",
     ]
 
 

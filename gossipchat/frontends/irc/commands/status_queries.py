@@ -41,7 +41,7 @@ async def _pin(call: Call, link: str, *, is_pinned: bool) -> list[str]:
 
 async def _link(call: Call, argument: str) -> list[str]:
     target, _, nick = argument.partition(" ")
-    sender = call.people.resolve(nick).id if nick else None
+    sender = call.people.table.resolve(nick).id if nick else None
     recent = await call.view.span(
         _conversation(call, target),
         after=None,

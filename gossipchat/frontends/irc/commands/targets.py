@@ -93,9 +93,9 @@ def resolve_person(call: Call, nick: str) -> Person:
         UnknownPersonError: Nobody has the nick any longer, or nobody ever had it.
         AmbiguousHandleError: Several people claim the nick.
     """
-    person = call.people.resolve(nick)
+    person = call.people.table.resolve(nick)
     is_guest = person.kind is PersonKind.GUEST
-    if person.is_removed or (is_guest and call.people.presence(person.id) is None):
+    if person.is_removed or (is_guest and call.people.presence.get(person.id) is None):
         raise UnknownPersonError(f"no user named {nick}")
     return person
 
@@ -121,7 +121,7 @@ def reject_nick(call: Call, nick: str, error: BaseException) -> None:
 def require_member(call: Call, room: Room, nick: str) -> PersonId | None:
     """Look up a room member by nick, or send an error and return None."""
     # A removed account can still be listed in a private room, and can be kicked.
-    person = call.people.find(nick) if isinstance(room, PrivateRoom) else None
+    person = call.people.table.find(nick) if isinstance(room, PrivateRoom) else None
     person = person or require_person(call, nick)
     if person is None:
         return None
@@ -139,7 +139,7 @@ def parse_target(call: Call, target: str) -> Conversation | None:
         return room if room is not None and call.view.can_read(room) else None
     try:
         # A person who has been removed still has a history.
-        return call.view.direct(call.people.resolve(target).id)
+        return call.view.direct(call.people.table.resolve(target).id)
     except UsageError:
         return None
 

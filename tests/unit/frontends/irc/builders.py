@@ -155,7 +155,7 @@ class Server:
 
     def account(self, nick: str) -> PersonView:
         """Return the view of a local person, creating an account if necessary."""
-        person = self.node.people.find_local(nick)
+        person = self.node.people.table.find_local(nick)
         return self.node.view((person or result_of(self.node.accounts.add(nick))).id)
 
     def sign_in(self, nick: str, *capabilities: str, device: str = "") -> FakeClient:

@@ -29,7 +29,7 @@ def test_client_without_an_account_is_rejected_by_default(first_line: str) -> No
 
     assert commands(replies) == ["464", "ERROR"]
     assert "/irc" in replies[-1]
-    assert server.node.people.find("eve") is None
+    assert server.node.people.table.find("eve") is None
 
 
 def test_guest_is_admitted_only_with_the_correct_server_password() -> None:
@@ -61,7 +61,7 @@ def test_account_signs_in_under_its_own_nick(lines: list[str]) -> None:
     replies = FakeClient(server).send(*lines, "USER x 0 * :x")
 
     assert any(line.startswith(":irc.test 001 carl ") for line in replies)
-    assert server.node.people.get(carl.id) == carl
+    assert server.node.people.table.get(carl.id) == carl
     (session,) = server.node.accounts.sessions(carl.id)
     assert session.is_connected
 
@@ -116,7 +116,7 @@ def test_guest_is_labeled_in_whois_and_is_removed_when_they_quit(
     server: Server,
 ) -> None:
     eve = server.register("eve")
-    person = server.node.people.resolve("eve")
+    person = server.node.people.table.resolve("eve")
     assert person.kind is PersonKind.GUEST
     whois = server.sign_in("anna").send("WHOIS eve")
     assert " eve ~eve " in whois[0]
@@ -126,8 +126,8 @@ def test_guest_is_labeled_in_whois_and_is_removed_when_they_quit(
     eve.send("QUIT")
     server.register("eve")
 
-    assert server.node.people.get(person.id).is_removed
-    assert server.node.people.resolve("eve").id != person.id
+    assert server.node.people.table.get(person.id).is_removed
+    assert server.node.people.table.resolve("eve").id != person.id
 
 
 def test_nick_command_renames_the_person_in_all_of_their_clients(
@@ -164,7 +164,7 @@ def test_guest_who_registers_an_account_is_signed_in_and_stays_in_their_rooms() 
 
     assert [line for line in replies if " NICK " in line][-1].endswith(":eve")
     (account,) = server.node.accounts.all()
-    (presence,) = server.node.people.online()
+    (presence,) = server.node.people.presence.all()
     assert (presence.person, presence.rooms) == (account.id, ("#lobby",))
     result_of(server.node.accounts.remove(account.id))
     assert eve.is_closed
@@ -224,7 +224,7 @@ def test_client_is_disconnected_if_its_login_expires_or_is_revoked_before_regist
     client.send(*REGISTER_AS_EVE)
 
     assert client.is_closed
-    assert server.node.people.online() == []
+    assert server.node.people.presence.all() == []
 
 
 @pytest.mark.parametrize("action", ["remove account", "revoke session"])
@@ -258,7 +258,7 @@ def test_client_that_loses_access_neither_reads_nor_writes_again(
 
     assert commands(client.continue_reading()) == ["ERROR"]
     assert server.stored_texts == ["queued", "later"]
-    assert server.node.people.presence(carl.id) is None
+    assert server.node.people.presence.get(carl.id) is None
 
 
 def test_revoking_one_session_leaves_the_others_connected(server: Server) -> None:

@@ -105,7 +105,7 @@ def test_client_beyond_the_connection_limit_is_disconnected_at_registration(
     client = FakeClient(server)
 
     assert commands(client.send(*REGISTER_AS_EVE)) == ["ERROR"]
-    assert not server.node.people.online()
+    assert not server.node.people.presence.all()
 
 
 def test_server_password_guesses_are_limited_across_connections() -> None:
