@@ -9,6 +9,8 @@ from gossipchat.api.dispatch import HasRights
 from gossipchat.api.handlers import cluster
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import JsonObject
+from gossipchat.api.requests import invites as invite_requests
+from gossipchat.api.requests.base import Request
 from gossipchat.errors import RefusedError
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.runtime.member import RunningMember
@@ -19,9 +21,11 @@ NO_CHAT = (
 )
 
 INVITE_REQUESTS = frozenset(
-    ["accept", "create_team", "invite", "invites", "leave_team", "revoke_invite"]
+    request.wire_name()
+    for request in Request.subtypes()
+    if request.__module__ == invite_requests.__name__
 )
-"""The requests of ``handlers.invites``. With them, any node can enter a team."""
+"""The requests of ``handlers.invites``, which is loaded only when one arrives."""
 
 
 class MemberApi:

@@ -5,14 +5,13 @@ They are defined in ``gossipchat.api.requests``. Their names follow the names on
 wire, so use them with this module's name: ``schema.SayRequest``.
 """
 
-from collections.abc import Iterator
-
 from gossipchat.api.requests.base import *
 from gossipchat.api.requests.base import Request
 from gossipchat.api.requests.cluster import *
 from gossipchat.api.requests.commands import *
 from gossipchat.api.requests.conversations import *
 from gossipchat.api.requests.files import *
+from gossipchat.api.requests.invites import *
 from gossipchat.api.requests.messages import *
 from gossipchat.api.requests.notifications import *
 from gossipchat.api.requests.people import *
@@ -36,14 +35,5 @@ from gossipchat.identity.person import PersonKind as PersonKind
 from gossipchat.status import *
 from gossipchat.team.admission_mode import AdmissionMode as AdmissionMode
 
-
-def _request_types(base: type[Request]) -> Iterator[type[Request]]:
-    for subclass in base.__subclasses__():
-        # A class that only holds shared fields has no tag of its own.
-        if subclass.wire_name() != subclass.__name__:
-            yield subclass
-        yield from _request_types(subclass)
-
-
-REQUESTS = {request.wire_name(): request for request in _request_types(Request)}
+REQUESTS = {request.wire_name(): request for request in Request.subtypes()}
 """Every type of request, by name."""

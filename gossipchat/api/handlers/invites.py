@@ -9,7 +9,7 @@ from twisted.python.failure import Failure
 from gossipchat.api.cluster_caller import ClusterCaller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.qr import qr_rows
-from gossipchat.api.requests import team as schema
+from gossipchat.api.requests import invites as schema
 from gossipchat.api.requests.base import Done, Result
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.errors import RefusedError

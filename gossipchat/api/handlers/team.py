@@ -265,5 +265,5 @@ def _change_info(change: DescribedChange) -> schema.RosterChangeInfo:
         signing_key=change.statement.signer.hex(),
         details=change.details,
         arrived=None if change.arrived_ms is None else iso_time(change.arrived_ms),
-        is_kept=change.is_kept,
+        is_approved=change.is_approved,
     )

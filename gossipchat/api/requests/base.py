@@ -1,5 +1,6 @@
 """The base classes of requests and results, and the types of common fields."""
 
+from collections.abc import Iterator
 from enum import IntEnum
 from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
@@ -56,6 +57,15 @@ class Request(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="
     def wire_name(cls) -> str:
         """Return the value of the request's ``do`` field."""
         return str(cls.__struct_config__.tag)
+
+    @classmethod
+    def subtypes(cls) -> Iterator[type["Request"]]:
+        """Yield the requests that derive from this class, in all imported modules."""
+        for subclass in cls.__subclasses__():
+            # A class that only holds shared fields has no tag of its own.
+            if subclass.wire_name() != subclass.__name__:
+                yield subclass
+            yield from subclass.subtypes()
 
     @classmethod
     def result_type(cls) -> Any:

@@ -188,7 +188,7 @@ def confirm_and_remove(
     preview = session.client.request(replace(request, preview=True))
     keep = _review(preview, options)
     request = replace(request, keep=keep)
-    if keep != tuple(change.id for change in preview.changes if change.is_kept):
+    if keep != tuple(change.id for change in preview.changes if change.is_approved):
         preview = session.client.request(replace(request, preview=True))
     for line in _describe_removal(preview, request.since):
         _say(line)
@@ -324,8 +324,8 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     else:
         discarded = {_find_change(prefix, ids) for prefix in options.discard}
     changes = [change for change in review.changes if change.id not in discarded]
-    approved = [change for change in changes if change.is_kept]
-    too_recent = [change for change in changes if not change.is_kept]
+    approved = [change for change in changes if change.is_approved]
+    too_recent = [change for change in changes if not change.is_approved]
 
     if review.warning:
         _confirm(review.warning, options)

@@ -88,7 +88,7 @@ class DescribedChange(NamedTuple):
     text: str
     details: str = ""
     arrived_ms: int | None = None
-    is_kept: bool = True
+    is_approved: bool = True
     """Whether the change stays in effect unless the user decides otherwise."""
 
 
@@ -565,7 +565,7 @@ class TeamAdmin:
                 text=text.statement(item),
                 details=text.details(item),
                 arrived_ms=self._team.arrival_of(item.id),
-                is_kept=item.id not in discard,
+                is_approved=item.id not in discard,
             )
             for item in review
         ]

@@ -173,7 +173,7 @@ function RosterChangeDialog(props) {
       onClose();
     } else if (asked === version.current) {
       setReview(result);
-      setApproved(result.changes.filter((change) => change.is_kept).map(({ id }) => id));
+      setApproved(result.changes.filter((change) => change.is_approved).map(({ id }) => id));
     }
   }
 
