@@ -480,7 +480,7 @@ class FileUsage(NamedTuple):
     max_bytes: int = 0
     evictions: int = 0
     """The number of files that have been evicted since startup."""
-    kept_bytes: int = 0
+    persistent_bytes: int = 0
     """The part of ``used_bytes`` that is this node's uploads and replicas, including
     the replicas that are still arriving."""
 
@@ -491,7 +491,7 @@ class FileUsage(NamedTuple):
 
         The status then shows a warning. Until then, only downloads are evicted.
         """
-        return self.kept_bytes > self.max_bytes * FILES_NEARLY_FULL
+        return self.persistent_bytes > self.max_bytes * FILES_NEARLY_FULL
 
 
 class DurationHistogram(NamedTuple):

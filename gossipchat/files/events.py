@@ -27,7 +27,7 @@ class FileStored(Struct, frozen=True):
     """A complete file is on disk: it was just uploaded, or was found at startup."""
 
     file: FileRef
-    is_kept: bool
+    is_persistent: bool
     """True for our own upload or a replica (a backup copy for another member), and
     False for a cached download."""
     replicas: tuple[AuthorKey, ...] = ()

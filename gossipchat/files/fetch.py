@@ -179,7 +179,7 @@ class FileFetch:
 
     def handle_report(self, peer: AuthorKey, copy_state: CopyState) -> None:
         """Record whether a member has the file."""
-        if copy_state not in (CopyState.CACHED, CopyState.KEPT):
+        if copy_state not in (CopyState.CACHED, CopyState.PERSISTENT):
             self.drop(peer)
         elif self._asked_at.pop(peer, None) is not None:
             self._sources[peer] = _Source()

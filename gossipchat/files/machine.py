@@ -160,7 +160,9 @@ class FileTransfers:
         file = event.file
         match event:
             case events.FileStored():
-                self._store(file, event.replicas, now, is_kept=event.is_kept)
+                self._store(
+                    file, event.replicas, now, is_persistent=event.is_persistent
+                )
             case events.FileWanted() | events.FileDamaged() if file in self._damaged:
                 self._repair(file)
             case events.FileWanted() if file not in self._stored:
@@ -189,7 +191,9 @@ class FileTransfers:
                 download = self._downloads.handle_finished(file)
                 if download is not None:
                     self._damaged.discard(file)
-                    self._store(file, (), now, is_kept=download.is_stored_as_replica)
+                    self._store(
+                        file, (), now, is_persistent=download.is_stored_as_replica
+                    )
                     self._tell_requesters(download, self._stored[file], now)
             case events.DownloadFailed():
                 download = self._downloads.handle_failed(event)
@@ -205,10 +209,10 @@ class FileTransfers:
         replicas: tuple[AuthorKey, ...],
         now: float,
         *,
-        is_kept: bool,
+        is_persistent: bool,
     ) -> None:
-        if is_kept or is_uploaded_here(self._members, file):
-            self._stored[file] = CopyState.KEPT
+        if is_persistent or is_uploaded_here(self._members, file):
+            self._stored[file] = CopyState.PERSISTENT
             self._replicas.add(file, replicas, now)
         else:
             self._stored.setdefault(file, CopyState.CACHED)
@@ -221,7 +225,7 @@ class FileTransfers:
 
     def _repair(self, file: FileRef) -> None:
         is_ours = is_uploaded_here(self._members, file)
-        is_replica = self._stored[file] is CopyState.KEPT and not is_ours
+        is_replica = self._stored[file] is CopyState.PERSISTENT and not is_ours
         self._downloads.want(file, is_replica=is_replica)
 
     def _tell_requesters(
@@ -259,7 +263,7 @@ class FileTransfers:
         copy_state = self._stored.get(file, CopyState.ABSENT)
         if file in self._damaged:
             copy_state = CopyState.CACHED
-        elif query.keep and copy_state is not CopyState.KEPT:
+        elif query.as_replica and copy_state is not CopyState.PERSISTENT:
             is_accepted = self._accept_replica(peer, file)
             # A cached copy stays available to a member that is fetching the file too.
             if is_accepted and copy_state is CopyState.ABSENT:

@@ -37,7 +37,7 @@ class CopyState(IntEnum):
     """The member has agreed to store a replica, and will report when it is on disk."""
     CACHED = 3
     """The member can serve the file, but does not promise to keep it."""
-    KEPT = 4
+    PERSISTENT = 4
     """The member has the file on disk, as its uploader or as a replica."""
 
 
@@ -58,7 +58,7 @@ class _FileMessage(_Message, frozen=True):
 class FileQuery(_FileMessage, frozen=True, tag=0):
     """Ask a member whether it has a file. It responds with a ``FileReport``."""
 
-    keep: bool = False
+    as_replica: bool = False
     """Whether the member should fetch the file and keep it as a replica."""
 
 

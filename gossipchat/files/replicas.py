@@ -169,7 +169,7 @@ class ReplicaPlanner:
         was_replica = peer in placement.replicas
         if not was_replica and peer not in placement.candidates:
             return
-        if report.copy_state is CopyState.KEPT:
+        if report.copy_state is CopyState.PERSISTENT:
             placement.candidates.pop(peer, None)
             placement.replicas[peer] = now
             if not was_replica:
@@ -257,7 +257,7 @@ class ReplicaPlanner:
             if candidacy.has_refused:
                 continue
             # An overdue member is still asked, but is no longer counted on.
-            self._channels.send(peer, FileQuery(file, keep=True), now)
+            self._channels.send(peer, FileQuery(file, as_replica=True), now)
             if now < candidacy.expires_at(file):
                 expected += 1
         return expected

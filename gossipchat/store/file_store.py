@@ -61,13 +61,13 @@ were left for the final sync, the sync of a message could have to wait behind it
 
 _UPLOADER_NAME = re.compile(r"[0-9a-f]{64}")
 _FILE_NAME = re.compile(
-    r"([0-9a-f]{64})-(0|[1-9][0-9]{0,9})-([0-9a-f]{32}|)\.(partial|cached|kept)"
+    r"([0-9a-f]{64})-(0|[1-9][0-9]{0,9})-([0-9a-f]{32}|)\.(partial|cached|persistent)"
 )
 
 
 class FileRole(StrEnum):
     """
-    The state of a file on disk: partial, cached, or stored for the long term.
+    The state of a file on disk: partial, cached or persistent.
 
     The value is also the extension of the file's name.
     """
@@ -75,7 +75,7 @@ class FileRole(StrEnum):
     PARTIAL = "partial"
     CACHED = "cached"
     """A local user has downloaded the file."""
-    KEPT = "kept"
+    PERSISTENT = "persistent"
     """This node uploaded the file, or stores a replica of it for the uploader."""
 
 
@@ -222,7 +222,7 @@ class FileStore:
         """Each uploader's files, starting with the least recently used."""
         self._charges: Counter[AuthorKey] = Counter()
         self._used_bytes = 0
-        self._kept_bytes = 0
+        self._persistent_bytes = 0
         self._count = 0
         self._evictions = 0
         self._drafts: set[FileDraft] = set()
@@ -238,7 +238,7 @@ class FileStore:
             used_bytes=self._used_bytes,
             max_bytes=self._config.max_bytes,
             evictions=self._evictions,
-            kept_bytes=self._kept_bytes,
+            persistent_bytes=self._persistent_bytes,
         )
 
     def get(self, file: FileRef) -> DiskFile | None:
@@ -310,7 +310,7 @@ class FileStore:
 
         Call ``release`` after trying to send the message that the file is attached to.
         """
-        stored = DiskFile(file=file, role=FileRole.KEPT, lock=b"")
+        stored = DiskFile(file=file, role=FileRole.PERSISTENT, lock=b"")
         with _explaining_errors(self._directory):
             directory = self._subdirectory(file.uploader.hex())
             draft.writer.close()  # Windows cannot rename an open file.
@@ -375,11 +375,11 @@ class FileStore:
         """Sync a download whose blocks have all been written, and close it."""
         writer = self._download(file)
         stored = self._files[file.uploader][file]
-        is_kept = is_replica or stored.role is FileRole.KEPT
+        is_persistent = is_replica or stored.role is FileRole.PERSISTENT
         with _explaining_errors(self._directory):
             sync_file(writer.fd)
             self.close_download(file)
-            role = FileRole.KEPT if is_kept else FileRole.CACHED
+            role = FileRole.PERSISTENT if is_persistent else FileRole.CACHED
             self._rename(stored, replace(stored, role=role))
 
     def close_download(self, file: FileRef) -> None:
@@ -389,7 +389,7 @@ class FileStore:
             writer.close()
         if file in self._arriving_replicas:
             self._arriving_replicas.remove(file)
-            self._kept_bytes -= charge_for(file)
+            self._persistent_bytes -= charge_for(file)
 
     def _create_download(
         self, file: FileRef, lock: bytes, purpose: SpacePurpose
@@ -404,7 +404,7 @@ class FileStore:
         self._add(stored)
         if purpose is SpacePurpose.REPLICA:
             self._arriving_replicas.add(file)
-            self._kept_bytes += charge_for(file)
+            self._persistent_bytes += charge_for(file)
         return b"\1" * file.chunk_count
 
     def _download(self, file: FileRef) -> _Writer:
@@ -488,7 +488,7 @@ class FileStore:
         with _explaining_errors(self._directory):
             path.unlink(missing_ok=True)
         self._count -= 1
-        self._kept_bytes -= _kept_charge(stored)
+        self._persistent_bytes -= _persistent_charge(stored)
         self._charge(file.uploader, -charge_for(file))
         del self._files[file.uploader][file]
         if not self._files[file.uploader]:
@@ -505,7 +505,7 @@ class FileStore:
         """
         other = self.get(stored.file)
         with suppress(OSError, StoreError):
-            if other is not None and stored.role is not FileRole.KEPT:
+            if other is not None and stored.role is not FileRole.PERSISTENT:
                 self._path_of(stored).unlink()
                 return
             self.remove(stored.file)
@@ -515,7 +515,7 @@ class FileStore:
         file = stored.file
         self._files.setdefault(file.uploader, {})[file] = stored
         self._count += 1
-        self._kept_bytes += _kept_charge(stored)
+        self._persistent_bytes += _persistent_charge(stored)
         self._charge(file.uploader, charge_for(file))
 
     def _charge(self, uploader: AuthorKey, amount: int) -> None:
@@ -529,7 +529,7 @@ class FileStore:
         self._close_reader(old.file)  # Windows cannot rename an open file.
         move_file(self._path_of(old), path)
         self._files[new.file.uploader][new.file] = new
-        self._kept_bytes += _kept_charge(new) - _kept_charge(old)
+        self._persistent_bytes += _persistent_charge(new) - _persistent_charge(old)
         sync_directory(path.parent)
 
     def _path_of(self, stored: DiskFile) -> Path:
@@ -603,25 +603,28 @@ class FileStore:
         """
         Yield the files that may be evicted to make room for a new one, in order.
 
-        Cached and partial downloads come first, followed by *kept* files.
+        Cached and partial downloads come first, followed by *persistent* files.
 
-        Kept files are our own uploads and the replicas that we store for other
+        Persistent files are our own uploads and the replicas that we store for other
         members. In each group, the uploader who uses the most space loses a file first.
         A new replica never evicts the files of an uploader who uses less space, so a
         member who floods the cluster with uploads soon evicts only their own files.
 
         A local user's upload or download can also evict any cached or partial download.
-        Their download can evict any kept file too, but only while kept files fill
-        more than half of the quota. Without that limit, one huge file that everyone
-        opens would displace every copy of every other file.
+        Their download can evict any persistent file too, but only while persistent
+        files fill more than half of the quota. Without that limit, one huge file that
+        everyone opens would displace every copy of every other file.
         """
         charges = self._charges + Counter({uploader: charge})
-        # A kept file may be the last copy, so the user must have been warned.
+        # A persistent file may be the last copy, so the user must have been warned.
         groups = (False, True) if self.usage().is_nearly_full else (False,)
-        for is_kept in groups:
-            unprotected_bytes = self._unprotected_bytes(purpose, is_kept=is_kept)
+        for is_persistent in groups:
+            unprotected_bytes = self._unprotected_bytes(
+                purpose, is_persistent=is_persistent
+            )
             queues = {
-                owner: self._evictable(owner, is_kept=is_kept) for owner in self._files
+                owner: self._evictable(owner, is_persistent=is_persistent)
+                for owner in self._files
             }
             while queues:
                 owner = max(queues, key=charges.__getitem__)
@@ -635,25 +638,27 @@ class FileStore:
                     unprotected_bytes -= charge_for(victim.file)
                     yield victim
 
-    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_kept: bool) -> int:
+    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_persistent: bool) -> int:
         """
         Return how many bytes may be evicted regardless of their uploader.
 
-        If ``is_kept`` is true, the result applies to our uploads and the replicas
+        If ``is_persistent`` is true, the result applies to our uploads and the replicas
         that we store for others. Otherwise it applies to cached and partial downloads.
         """
-        if not is_kept:
+        if not is_persistent:
             return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes
         if purpose is not SpacePurpose.DOWNLOAD:
             return 0
-        return self._kept_bytes - self._config.max_bytes // 2
+        return self._persistent_bytes - self._config.max_bytes // 2
 
-    def _evictable(self, owner: AuthorKey, *, is_kept: bool) -> Iterator[DiskFile]:
-        is_own = is_kept and self._node_of(owner) == self._local_key
+    def _evictable(
+        self, owner: AuthorKey, *, is_persistent: bool
+    ) -> Iterator[DiskFile]:
+        is_own = is_persistent and self._node_of(owner) == self._local_key
         for stored in self._files[owner].values():
             is_only_copy = is_own and not stored.has_copies
             is_busy = stored.file in self._downloads
-            if (stored.role is FileRole.KEPT) == is_kept and not (
+            if (stored.role is FileRole.PERSISTENT) == is_persistent and not (
                 is_only_copy or is_busy
             ):
                 yield stored
@@ -678,8 +683,8 @@ def charge_for(file: FileRef) -> int:
     return max(file.stored_bytes, MIN_CHARGE)
 
 
-def _kept_charge(stored: DiskFile) -> int:
-    return charge_for(stored.file) if stored.role is FileRole.KEPT else 0
+def _persistent_charge(stored: DiskFile) -> int:
+    return charge_for(stored.file) if stored.role is FileRole.PERSISTENT else 0
 
 
 @contextmanager

@@ -73,7 +73,7 @@ class SimulatedFiles:
         rest, file = encryptor.finish()
         self.contents[file] = stored + rest
         self.complete[file] = True
-        self._node.handle(events.FileStored(file, is_kept=True))
+        self._node.handle(events.FileStored(file, is_persistent=True))
         return file
 
     def want(self, file: FileRef) -> None:
@@ -118,9 +118,9 @@ class SimulatedFiles:
         """
         Report each complete file to the node after it starts, as the real store does.
         """
-        for file, is_kept in self.complete.items():
+        for file, is_persistent in self.complete.items():
             replicas = self.replicas.get(file, ())
-            self._node.handle(events.FileStored(file, is_kept, replicas))
+            self._node.handle(events.FileStored(file, is_persistent, replicas))
 
     # --- The store --------------------------------------------------------------------
 

@@ -99,7 +99,7 @@ PACKETS: list[memberlist.Message] = [
 ]
 
 TRANSFERS: list[files.TransferMessage] = [
-    files.FileQuery(file=FILE, keep=True),
+    files.FileQuery(file=FILE, as_replica=True),
     files.PathReady(),
     files.RelayedMessage(origin=ANNA, target=BERT, message=files.PathReady()),
     files.RelayFailure(target=BERT),

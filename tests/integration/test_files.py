@@ -34,7 +34,7 @@ def files_on(node: ChatNode) -> list[Path]:
 
 def count_from(uploader: ChatNode, node: ChatNode) -> int:
     """Count one uploader's complete files that are stored on a node."""
-    paths = (path for path in files_on(node) if path.suffix == ".kept")
+    paths = (path for path in files_on(node) if path.suffix == ".persistent")
     return sum(path.parent.name == uploader.member.key.hex() for path in paths)
 
 

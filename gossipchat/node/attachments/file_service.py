@@ -573,7 +573,7 @@ class FileService:
         self._driver.feed(events.DownloadFailed(file, reason))
 
     def _handle_eviction(self, evicted: DiskFile) -> None:
-        if evicted.role is FileRole.KEPT:
+        if evicted.role is FileRole.PERSISTENT:
             self._store.remember([PersistEviction(evicted.file)])
         self._withdraw(evicted.file, is_evicted=True)
         self._orphaned_at.pop(evicted.file, None)
@@ -647,10 +647,10 @@ class FileService:
             return
         self._recorded.add(file)
         if stored.role is not FileRole.PARTIAL:
-            is_kept = stored.role is FileRole.KEPT
-            replicas = record.replicas if is_kept else ()
+            is_persistent = stored.role is FileRole.PERSISTENT
+            replicas = record.replicas if is_persistent else ()
             self._stored[file] = replicas
-            self._driver.feed(events.FileStored(file, is_kept, replicas))
+            self._driver.feed(events.FileStored(file, is_persistent, replicas))
             self._report(file)
 
     def _withdraw(self, file: FileRef, *, is_evicted: bool) -> None:

@@ -62,7 +62,7 @@ def test_replicated_file_survives_node_failures_and_corrupt_chunks(lab: Lab) -> 
     wait_until_safe(sender, message_id)
     sender.kill()
     for node, offset in [(first, 100_000), (second, 900_000)]:
-        (path,) = node.data_dir.glob("files/*/*.kept")
+        (path,) = node.data_dir.glob("files/*/*.persistent")
         stored = bytearray(path.read_bytes())
         stored[offset] ^= 1
         path.write_bytes(stored)

@@ -611,7 +611,7 @@ def test_member_cannot_make_every_node_store_a_replica_of_its_file() -> None:
     file = upload_safely(attacker, size=10)
 
     for node in others:
-        RawPeer(attacker, node).send(FileQuery(file, keep=True))
+        RawPeer(attacker, node).send(FileQuery(file, as_replica=True))
     cluster.run(20)
 
     assert len(replicas(cluster, file)) == 8

@@ -340,7 +340,7 @@ def test_file_is_stored_before_its_message_and_deleted_if_the_message_is_lost(
 
     assert len(anna.driver.stalled) == 1
     assert [path.suffix for path in stored_files(anna.member.settings.data)] == [
-        ".kept"
+        ".persistent"
     ]
     anna.restart()
     assert count_files(anna) == 0

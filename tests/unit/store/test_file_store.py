@@ -101,7 +101,9 @@ def test_partial_download_resumes_after_a_restart_and_corruption_is_not_served(
     disk.store.finish_download(file, is_replica=True)
     disk.restart()
 
-    assert disk.store.get(file) == DiskFile(file=file, role=FileRole.KEPT, lock=LOCK)
+    assert disk.store.get(file) == DiskFile(
+        file=file, role=FileRole.PERSISTENT, lock=LOCK
+    )
     assert disk.store.read_range(file, KEY, 65_000, 70_000) == content[65_000:135_000]
     (path,) = disk.directory.glob("*/*")
     assert path.stat().st_mode & 0o777 == 0o600
