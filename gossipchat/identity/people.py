@@ -759,11 +759,8 @@ class People:
         Apply the name statement in a log entry, unless a later one is already known.
         """
         device = entry.author
-        id = self._writer_of(device, statement.account, statement.person)
-        if id is None or (self._team is None and statement.person is not None):
-            return
-        has_wrong_kind = self.is_server(id) != (statement.kind is PersonKind.SERVER)
-        if has_wrong_kind or self.is_disqualified(statement, device):
+        id = self._subject_of(statement, device)
+        if id is None:
             return
         known = self._records.get(id) or self._recalled.get(id)
         if known is None or self._supersedes(statement, known.statement):
@@ -781,6 +778,18 @@ class People:
         self._put(record)
         if id == self.owner:
             self._handle_owner_named(record.statement, is_local=is_local)
+
+    def _subject_of(
+        self, statement: NameStatement, device: AuthorKey
+    ) -> PersonId | None:
+        """Return whom a statement names, or None if the device may not name them."""
+        id = self._writer_of(device, statement.account, statement.person)
+        if id is None or (self._team is None and statement.person is not None):
+            return None
+        has_wrong_kind = self.is_server(id) != (statement.kind is PersonKind.SERVER)
+        if has_wrong_kind or self.is_disqualified(statement, device):
+            return None
+        return id
 
     def _handle_owner_named(self, statement: NameStatement, *, is_local: bool) -> None:
         if is_local:

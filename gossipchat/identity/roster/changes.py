@@ -179,12 +179,14 @@ def sign_grant(
     former = _departed_devices(roster, outcome, targets, tips)
     former += _lapsed_records(approved, outcome)
     former = _revise(former, roster, outcome, revise, tips, rank)
-    statement = draft
-    if former:
-        body = _with_former(body, former, may_truncate=may_truncate)
-        statement = RosterStatement.sign(roster.team, key, body)
+    if not former:
+        _require_space(roster, draft)
+        return draft
+
+    body = _with_former(body, former, may_truncate=may_truncate)
+    statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
-    if former and not is_stepping_down:
+    if not is_stepping_down:
         # Check the final statement as well. At the largest statement number, conflicts
         # are decided by hash, and its hash differs from the draft's.
         outcome = evaluate(roster.team, [*roster.retained.values(), statement])
