@@ -19,7 +19,6 @@ Example:
 
 import argparse
 import os
-import subprocess
 import sys
 import time
 from collections.abc import Callable, Sequence
@@ -27,8 +26,10 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass
 from multiprocessing import get_context
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 from bench.harness import crowd, options
+from bench.harness.labs import open_lab
 from bench.harness.local_node import (
     STALL_THRESHOLD_MS,
     iterate_until,
@@ -81,15 +82,13 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def measure(size: int, idle_time: float) -> list[TaskCost]:
     """Run all tasks on a new node in a cluster of ``size`` members, including it."""
-    with running_reactor(), running_node() as node:
+    with open_lab() as lab, running_reactor(), running_node() as node:
         socket_path = Path(node.member.settings.data) / "api.sock"
         frontend = SocketFrontend(ChatApi(node), socket_path, reactor)
         frontend.startService()
         command = [sys.executable, "-m", crowd.__name__, str(size - 1)]
         command += [*map(str, node.member.address), str(socket_path.parent)]
-        with subprocess.Popen(
-            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        ) as process:
+        with lab.spawn(*command, stdin=PIPE, output=PIPE) as process:
             try:
                 return _Session(node, process, size).run(idle_time)
             finally:
@@ -100,9 +99,7 @@ def measure(size: int, idle_time: float) -> list[TaskCost]:
 class _Session:
     """A runner for the benchmark's tasks on one real node with fake ``Crowd`` peers."""
 
-    def __init__(
-        self, node: ChatNode, process: "subprocess.Popen[str]", size: int
-    ) -> None:
+    def __init__(self, node: ChatNode, process: Popen[bytes], size: int) -> None:
         assert process.stdin is not None
         assert process.stdout is not None
         self._node = node
@@ -112,7 +109,7 @@ class _Session:
         self._state = node.member.peer.membership.state
 
     def run(self, idle_time: float) -> list[TaskCost]:
-        host, port = self._replies.readline().split()
+        host, port = self._replies.readline().decode().split()
         os.set_blocking(self._replies.fileno(), False)
 
         costs = [self._measure("Alone, for 1 s", _elapsed(1))]
@@ -141,15 +138,23 @@ class _Session:
         """
         Send a command to the ``Crowd`` process, and measure the load on the node.
         """
-        print(command, file=self._commands, flush=True)
+        self._commands.write(f"{command}\n".encode())
+        self._commands.flush()
         has_replied = False
 
         def is_finished() -> bool:
             nonlocal has_replied
-            has_replied = has_replied or bool(self._replies.readline())
+            has_replied = has_replied or self._read_reply()
             return has_replied and condition() and not self._state.work.jobs
 
         return self._measure(task, is_finished)
+
+    def _read_reply(self) -> bool:
+        """Return whether the ``Crowd`` has finished a command. Raise if it failed."""
+        output = self._replies.read()
+        if output and output != b"done\n":
+            raise RuntimeError(f"the crowd failed: {output.decode()}")
+        return bool(output)
 
     def _measure(self, task: str, is_finished: Callable[[], bool]) -> TaskCost:
         counters = self._node.member.transport.counters

@@ -37,7 +37,10 @@ def saturated(members: Sequence[Member]) -> Iterator[None]:
                 os.sched_setaffinity(int(thread.name), cpus)
                 os.setpriority(os.PRIO_PROCESS, int(thread.name), LOWEST_PRIORITY)
 
-    with subprocess.Popen([sys.executable, "-c", BUSY_LOOP]) as process:
+    lab = members[0].lab
+    with lab.spawn(
+        sys.executable, "-c", BUSY_LOOP, output=subprocess.DEVNULL
+    ) as process:
         try:
             os.sched_setaffinity(process.pid, cpus)
             yield
