@@ -22,7 +22,7 @@ from typing import Any
 
 from bench.harness import options
 from bench.harness.connections import request_from_node
-from bench.harness.history import add_histories_option, write_team
+from bench.harness.history import TeamSize, add_histories_option, write_team
 from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
@@ -68,9 +68,7 @@ def measure(version: System, messages: int, histories: Path | None) -> Results:
             version,
             node.data_dir,
             lab.home / "unused",
-            people=PEOPLE,
-            messages=messages,
-            per_day=MESSAGES_PER_DAY,
+            TeamSize(people=PEOPLE, messages=messages, per_day=MESSAGES_PER_DAY),
             cache=histories,
         )
         node.launch()

@@ -24,7 +24,7 @@ from itertools import pairwise
 
 from bench.harness import options
 from bench.harness.connections import request_from_node
-from bench.harness.history import add_histories_option, write_team
+from bench.harness.history import TeamSize, add_histories_option, write_team
 from bench.harness.labs import open_lab
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
@@ -79,9 +79,11 @@ def measure(version: System, args: Namespace) -> Result:
             version,
             sender.data_dir,
             newcomer.data_dir,
-            people=args.people,
-            messages=args.messages,
-            per_day=_messages_per_day(args),
+            TeamSize(
+                people=args.people,
+                messages=args.messages,
+                per_day=_messages_per_day(args),
+            ),
             cache=args.histories,
         )
         sender.launch()

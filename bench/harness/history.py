@@ -7,6 +7,7 @@ import time
 from argparse import ArgumentParser
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import NamedTuple
 
 from bench.harness.systems import REPOSITORY_ROOT, System
 
@@ -54,6 +55,15 @@ RC1_GENERATOR = "211644df:tests/e2e/harness/history.py"
 """The Git object of a generator for the formats of 1.0.0rc1, which has none."""
 
 
+class TeamSize(NamedTuple):
+    """The size of a generated team and of its history."""
+
+    people: int
+    messages: int
+    per_day: int
+    """The number of messages that the whole team writes in a day."""
+
+
 def write_history(version: System, data_dir: Path, messages: int) -> None:
     """Write messages from 20 authors, who sign them in batches of eight."""
     command = [version.executable("python"), "-c", WRITE_HISTORY_SCRIPT]
@@ -76,10 +86,8 @@ def write_team(
     version: System,
     member_dir: Path,
     newcomer_dir: Path,
+    size: TeamSize,
     *,
-    people: int,
-    messages: int,
-    per_day: int,
     cache: Path | None,
 ) -> int:
     """
@@ -93,16 +101,14 @@ def write_team(
         The time of the last message, in milliseconds since the Unix epoch.
     """
     if cache is None:
-        return _generate(version, member_dir, newcomer_dir, people, messages, per_day)
-    team = cache.absolute() / f"{version.name} {people} {messages} {per_day}"
+        return _generate(version, member_dir, newcomer_dir, size)
+    team = cache.absolute() / " ".join(map(str, (version.name, *size)))
     # This file is written last, so an interrupted run leaves nothing that is reused.
     end_file = team / "end_ms"
     if not end_file.exists():
         shutil.rmtree(team, ignore_errors=True)
         team.mkdir(parents=True)
-        end_ms = _generate(
-            version, team / "member", team / "newcomer", people, messages, per_day
-        )
+        end_ms = _generate(version, team / "member", team / "newcomer", size)
         end_file.write_text(str(end_ms), encoding="ascii")
     shutil.copytree(team / "member", member_dir, dirs_exist_ok=True)
     shutil.copytree(team / "newcomer", newcomer_dir, dirs_exist_ok=True)
@@ -110,16 +116,11 @@ def write_team(
 
 
 def _generate(
-    version: System,
-    member_dir: Path,
-    newcomer_dir: Path,
-    people: int,
-    messages: int,
-    per_day: int,
+    version: System, member_dir: Path, newcomer_dir: Path, size: TeamSize
 ) -> int:
     end_ms = int(time.time() * 1000)
     command = [version.executable("python"), "-c", WRITE_TEAM_SCRIPT]
-    command += map(str, (member_dir, newcomer_dir, people, messages, per_day, end_ms))
+    command += map(str, (member_dir, newcomer_dir, *size, end_ms))
     with TemporaryDirectory() as modules:
         if version.checkout and not (version.checkout / "testbed").is_dir():
             generator = subprocess.check_output(
