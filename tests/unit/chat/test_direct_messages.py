@@ -37,13 +37,16 @@ from tests.unit.chat.builders import (
     ANN,
     BOB,
     CARL,
-    ChatHarness,
+    catch_up,
+    chat_node,
     key_of,
     of_type,
     owner_of,
     raw_entry,
+    rejection_of,
     say,
 )
+from tests.unit.store.room_nodes import Node
 
 ANN_CIPHER, BOB_CIPHER, CARL_CIPHER = map(cipher_of, (ANN, BOB, CARL))
 ANN_KEY, BOB_KEY, CARL_KEY = map(key_of, (ANN, BOB, CARL))
@@ -57,12 +60,12 @@ ROOM_ONLY_BODIES = (
 )
 
 
-def acquainted_nodes() -> tuple[ChatHarness, ChatHarness]:
+def acquainted_nodes() -> tuple[Node, Node]:
     """Start Ann's and Bob's nodes, and let them learn each other's names."""
-    ann = ChatHarness(ANN, name="ann").start()
-    bob = ChatHarness(BOB, name="bob").start()
-    ann.catch_up(bob)
-    bob.catch_up(ann)
+    ann = chat_node()
+    bob = chat_node("bob")
+    catch_up(ann, bob)
+    catch_up(bob, ann)
     return ann, bob
 
 
@@ -71,17 +74,17 @@ def test_direct_message_is_visible_only_to_sender_and_recipient(
     kind: type[Say | Emote | Notice],
 ) -> None:
     ann, bob = acquainted_nodes()
-    carl = ChatHarness(CARL)
+    carl = chat_node("carl")
     body = kind(text="psst")
 
     ann.feed(say(body, ANN_AND_BOB))
-    bob.catch_up(ann)
-    carl.catch_up(ann)
+    catch_up(bob, ann)
+    catch_up(carl, ann)
 
-    assert b"psst" not in ann.published[-1].encoded
-    assert carl.messages == []
+    assert b"psst" not in ann.batches()[-1].encoded
+    assert carl.delivered == []
     for node in (ann, bob):
-        (message,) = node.messages
+        (message,) = node.delivered
         assert message.conversation == ANN_AND_BOB
         assert message.sender == ann.owner
         assert message.body == body
@@ -97,9 +100,9 @@ def test_longest_text_fits_in_a_direct_message_with_all_optional_fields() -> Non
     text = mentions + "x" * (MAX_TEXT_BYTES - len(mentions.encode()))
 
     ann.feed(say(text, ANN_AND_BOB, tags="x" * 4094, token="🦆" * 64))
-    bob.catch_up(ann)
+    catch_up(bob, ann)
 
-    (message,) = bob.messages
+    (message,) = bob.delivered
     assert isinstance(message.body, Say)
     assert message.body.text == text
     assert len(message.body.mentions) == MAX_MENTIONS
@@ -110,33 +113,35 @@ def test_room_only_message_type_is_neither_sent_nor_shown_as_a_direct_message(
     body: SendableBody,
 ) -> None:
     ann, bob = acquainted_nodes()
-    assert "direct message" in ann.rejection(body, ANN_AND_BOB)
+    assert "direct message" in rejection_of(ann, body, ANN_AND_BOB)
 
     plaintext = encode(MessagePayload(body=body, to=bob.owner))
     encrypted = ANN_CIPHER.encrypt(plaintext, readers(BOB))
     entry = raw_entry(EntryKind.DIRECT_MESSAGE, encrypted)
-    bob.receive(Author(ANN, 1).compose([entry]))
-    assert bob.messages == []
+    bob.receive_together(Author(ANN, 1).compose([entry]))
+    assert bob.delivered == []
 
 
 def test_person_cannot_write_to_a_conversation_between_other_people() -> None:
     ann, bob = acquainted_nodes()
     others = DirectConversation.between(bob.owner, owner_of(CARL))
-    assert "other people" in ann.rejection("hi", others)
+    assert "other people" in rejection_of(ann, "hi", others)
 
 
 def test_direct_message_copied_into_another_nodes_log_is_not_shown_as_theirs() -> None:
     ann, bob = acquainted_nodes()
     ann.feed(say("psst", ANN_AND_BOB))
-    original = ann.published[-1].entries()[-1]
+    original = ann.batches()[-1].entries()[-1]
 
-    bob.receive(Author(CARL, 1).compose([raw_entry(original.kind, original.body)]))
+    bob.receive_together(
+        Author(CARL, 1).compose([raw_entry(original.kind, original.body)])
+    )
 
-    assert bob.messages == []
+    assert bob.delivered == []
 
 
 def test_direct_message_to_an_unknown_person_is_rejected() -> None:
-    assert "no key is known" in ChatHarness().start().rejection("hi", ANN_AND_BOB)
+    assert "no key is known" in rejection_of(chat_node(), "hi", ANN_AND_BOB)
 
 
 def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion() -> (
@@ -145,27 +150,27 @@ def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion
     ann, _ = acquainted_nodes()
     zoe = ann.chat.people.create(AccountId("1"), PersonKind.ACCOUNT, "zoe")
     with_zoe = DirectConversation.between(ann.owner, zoe.id)
-    assert not ann.rejection("hi", with_zoe)
-    (sent,) = ann.messages
+    assert not rejection_of(ann, "hi", with_zoe)
+    (sent,) = ann.delivered
 
     ann.chat.people.remove(zoe.id)
 
-    assert "has been removed" in ann.rejection("hi", with_zoe)
-    assert not ann.rejection(
-        Redaction(target=Reference(sent.id, sent.order_key)), with_zoe
+    assert "has been removed" in rejection_of(ann, "hi", with_zoe)
+    assert not rejection_of(
+        ann, Redaction(target=Reference(sent.id, sent.order_key)), with_zoe
     )
 
 
 def test_direct_message_is_refused_until_the_recipients_new_key_is_accepted() -> None:
     ann, _ = acquainted_nodes()
-    new_bob = ChatHarness(CARL, name="bob").start()
-    ann.catch_up(new_bob)
+    new_bob = chat_node("bob", seed="carl")
+    catch_up(ann, new_bob)
     conversation = DirectConversation.between(ann.owner, new_bob.owner)
-    assert "key" in ann.rejection("psst", conversation)
+    assert "key" in rejection_of(ann, "psst", conversation)
 
     ann.chat.people.accept_key(new_bob.owner, ann.chat.people.owner)
 
-    assert not ann.rejection("psst", conversation)
+    assert not rejection_of(ann, "psst", conversation)
 
 
 @pytest.mark.parametrize(

@@ -22,8 +22,8 @@ from gossipchat.wire.datagrams import (
 from tests.unit.chat.builders import (
     BOB,
     CARL,
-    WALL,
-    ChatHarness,
+    broadcasts_on,
+    chat_node,
     key_of,
     lobby_entry,
     next_batch,
@@ -32,6 +32,7 @@ from tests.unit.chat.builders import (
     raw_entry,
     say,
 )
+from tests.unit.store.room_nodes import WALL, Node
 
 HOUR_MS = 3600 * 1000
 YEAR_MS = 365 * 24 * HOUR_MS
@@ -43,23 +44,23 @@ BATCHES = {
 }
 
 
-def shown_texts(node: ChatHarness) -> str:
+def shown_texts(node: Node) -> str:
     """Return the text of each shown message."""
-    return " ".join(message.text for message in node.messages)
+    return " ".join(message.text for message in node.delivered)
 
 
 def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     batch = BATCHES["question"]
-    assert ann.fail_write(ann.begin_write(batch)) == [
+    (write,) = ann.begin_writes(batch)
+    assert ann.feed(events.PersistFailed(write.number, "full")) == [
         effects.BatchesNotPersisted((batch,))
     ]
-    write = ann.begin_write(batch)
-    ann.next_n = 41
+    (write,) = ann.begin_writes(batch)
     assert not write.is_local
-    assert effects.BatchesPersisted((batch,)) in ann.finish_write(write)
-    (message,) = ann.messages
-    assert (message.n, message.id.seq, message.sender) == (41, 1, owner_of(BOB))
+    assert effects.BatchesPersisted((batch,)) in ann.feed(write)
+    (message,) = ann.delivered
+    assert (message.n, message.id.seq, message.sender) == (3, 1, owner_of(BOB))
 
 
 MALFORMED_BODIES = (
@@ -87,13 +88,13 @@ def reaction_to(
 
 @pytest.mark.parametrize("kind", [*EntryKind, "x-future"])
 def test_malformed_entry_is_stored_but_not_shown(kind: str) -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     for epoch, body in enumerate(MALFORMED_BODIES, start=1):
-        ann.receive(Author(BOB, epoch).compose([raw_entry(kind, body)]))
+        ann.receive_together(Author(BOB, epoch).compose([raw_entry(kind, body)]))
 
     assert len(of_type(BatchesPersisted, ann.effects)) == len(MALFORMED_BODIES)
-    assert not ann.messages
-    assert not ann.broadcasts
+    assert not ann.delivered
+    assert not broadcasts_on(ann)
 
 
 @pytest.mark.parametrize(
@@ -119,34 +120,34 @@ def test_malformed_entry_is_stored_but_not_shown(kind: str) -> None:
 def test_invalid_message_is_not_shown_but_uses_up_an_arrival_number(
     fields: dict[str, object],
 ) -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     bodies = payload(**fields), payload(body=reaction_to(bytes(32), 1, 1, 1))
     entries = [raw_entry(EntryKind.MESSAGE, body) for body in bodies]
 
-    ann.receive(Author(BOB, 1).compose(entries))
+    ann.receive_together(Author(BOB, 1).compose(entries))
 
-    assert [(message.n, message.text) for message in ann.messages] == [(2, "+")]
+    assert [(message.n, message.text) for message in ann.delivered] == [(4, "+")]
 
 
 def test_message_with_unknown_keys_is_shown_with_its_text_and_tags_cleaned() -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     body = {"kind": "say", "text": "h\0i", "mood": [{1: 2}]}
     packed = payload(body=body, tags="a\nb", thread=1)
 
-    ann.receive(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
+    ann.receive_together(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
 
-    assert [(message.text, message.tags) for message in ann.messages] == [("hi", "")]
+    assert [(message.text, message.tags) for message in ann.delivered] == [("hi", "")]
 
 
 def test_message_sender_is_always_a_person_on_the_node_that_signed_the_message() -> (
     None
 ):
-    ann = ChatHarness()
+    ann = chat_node()
     packed = payload(account="12", sender=ann.owner)
 
-    ann.receive(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
+    ann.receive_together(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
 
-    assert ann.messages[0].sender == person_id(key_of(BOB), AccountId("12"))
+    assert ann.delivered[0].sender == person_id(key_of(BOB), AccountId("12"))
 
 
 @pytest.mark.parametrize("text", ["**bold**", "[" * 200], ids=["formatted", "plain"])
@@ -157,41 +158,45 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
     Parsing is slow even if it finds no formatting. Later batches wait their turn, and
     no receipt covers a batch that is still being decoded.
     """
-    ann = ChatHarness()
+    ann = chat_node()
     slow = Author(BOB, 9).compose([lobby_entry(Say(text=text))] * 100)
-    ann.receive(slow)
-    ann.receive(BATCHES["other"])
+    ann.receive_together(slow)
+    ann.receive_together(BATCHES["other"])
     query = DatagramMessage(slow.feed.author, ReceiptQueryDatagram(slow.feed, 1, 1))
     (receipt,) = of_type(SendDatagram, ann.feed(query))
     assert receipt.datagram == ReceiptDatagram(slow.feed, 0, 0, b"")
 
     turns = 0
-    while len(ann.messages) < 101:
+    while len(ann.delivered) < 101:
         ann.fire_next_timer()
         turns += 1
 
     assert turns >= 5
     assert ann.now == 0
-    assert [message.text for message in ann.messages] == [text] * 100 + ["other"]
+    assert [message.text for message in ann.delivered] == [text] * 100 + ["other"]
 
 
 def test_backlog_is_written_in_groups_while_it_is_being_decoded() -> None:
     """Small writes are expensive, but messages must not wait for the whole backlog."""
-    ann = ChatHarness()
+    ann = chat_node()
     bob = Author(BOB, 1)
     texts = [f"**{number}**" for number in range(600)]
 
-    ann.receive(*(bob.compose([lobby_entry(Say(text=text))]) for text in texts))
-    ann.finish_turns()
+    ann.receive_together(
+        *(bob.compose([lobby_entry(Say(text=text))]) for text in texts)
+    )
+    ann.advance(0)
 
     assert 2 <= len(of_type(events.Persist, ann.effects)) <= 10
-    assert [message.text for message in ann.messages] == texts
+    assert [message.text for message in ann.delivered] == texts
 
 
 def test_no_receipt_covers_a_decoded_batch_that_waits_for_its_write() -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     bob = Author(BOB, 1)
-    ann.receive(*(bob.compose([lobby_entry(Say(text="**a**"))]) for _ in range(100)))
+    ann.receive_together(
+        *(bob.compose([lobby_entry(Say(text="**a**"))]) for _ in range(100))
+    )
 
     query = DatagramMessage(bob.feed.author, ReceiptQueryDatagram(bob.feed, 1, 1))
     (receipt,) = of_type(SendDatagram, ann.feed(query))
@@ -200,37 +205,40 @@ def test_no_receipt_covers_a_decoded_batch_that_waits_for_its_write() -> None:
 
 
 def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     body = msgpack.encode({"topic": "t", "payload": b"hi"})
     batch = Author(BOB, 1).compose([raw_entry(EntryKind.BROADCAST, body)])
-    ann.receive(batch)
+    ann.receive_together(batch)
 
-    repair = ann.begin_write(batch)
-    ann.feed(events.Persisted(repair.number, first_n=2, already_stored=(0,)))
+    ann.feed(effects.BatchesArrived((batch,)))
 
-    assert [broadcast.payload for broadcast in ann.broadcasts] == [b"hi"]
+    assert [broadcast.payload for broadcast in broadcasts_on(ann)] == [b"hi"]
 
 
 def test_unreadable_batch_does_not_affect_other_batches_in_the_frame() -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     batches: Any = BATCHES["question"], None, BATCHES["other"]
-    (notification,) = of_type(effects.Notify, ann.feed(effects.BatchesArrived(batches)))
+    notification, *others = ann.chat.handle(
+        effects.BatchesArrived(batches), effects.Moment(0, WALL)
+    )
+    ann.feed(*others)
+    assert isinstance(notification, effects.Notify)
     assert isinstance(notification.event, effects.HandlingFailed)
     assert shown_texts(ann) == "question other"
 
 
 def test_batches_that_arrive_together_are_shown_in_the_order_of_their_keys() -> None:
-    ann = ChatHarness()
-    ann.receive(BATCHES["answer"], BATCHES["question"])
+    ann = chat_node()
+    ann.receive_together(BATCHES["answer"], BATCHES["question"])
     assert shown_texts(ann) == "question answer"
 
 
 def test_receipt_excludes_entries_that_are_not_yet_persisted() -> None:
-    ann = ChatHarness()
+    ann = chat_node()
     feed = BATCHES["answer"].feed
     query = DatagramMessage(feed.author, ReceiptQueryDatagram(feed, 1, 1))
-    write = ann.begin_write(BATCHES["answer"])
-    results = ann.feed(query) + ann.finish_write(write) + ann.feed(query)
+    (write,) = ann.begin_writes(BATCHES["answer"])
+    results = ann.feed(query) + ann.feed(write) + ann.feed(query)
     ends = [send.datagram for send in of_type(SendDatagram, results)]
     nothing = ReceiptDatagram(feed, first=0, end=0, tip=b"")
     answer = ReceiptDatagram(feed, first=1, end=1, tip=BATCHES["answer"].tip)
@@ -241,11 +249,11 @@ def test_receipt_excludes_entries_that_are_not_yet_persisted() -> None:
 def test_message_from_the_future_is_shown_at_once_and_later_ones_sort_after_it(
     ahead_ms: int,
 ) -> None:
-    ann = ChatHarness()
-    ann.receive(next_batch(Author(BOB, 1), "hi", wall_ms=WALL + ahead_ms))
+    ann = chat_node()
+    ann.receive_together(next_batch(Author(BOB, 1), "hi", wall_ms=WALL + ahead_ms))
     ann.feed(say("mine"))
 
-    theirs, mine = ann.messages
+    theirs, mine = ann.delivered
     assert (theirs.wall_ms, theirs.claimed_ms) == (WALL, WALL + ahead_ms)
     assert (mine.wall_ms, mine.claimed_ms) == (WALL, None)
     assert theirs.order_key < mine.order_key
@@ -259,31 +267,30 @@ def test_message_from_the_future_is_shown_at_once_and_later_ones_sort_after_it(
 def test_early_time_is_implausible_only_for_a_message_that_was_just_written(
     is_live: bool, key_ms: int, is_flagged: bool
 ) -> None:
-    ann = ChatHarness().start()
+    ann = chat_node()
     entry = replace(lobby_entry(Say(text="hi")), order_key=key_ms << 16)
     batch = Author(BOB, 1).compose([replace(entry, wall_ms=WALL - HOUR_MS)])
 
     ann.feed(effects.BatchesArrived((batch,), frozenset([batch.tip] * is_live)))
 
-    (message,) = ann.messages
+    (message,) = ann.delivered
     assert message.wall_ms == (WALL if is_flagged else WALL - HOUR_MS)
     assert (message.claimed_ms is not None) == is_flagged
 
 
 def test_due_messages_are_revealed_after_a_restart() -> None:
-    ann = ChatHarness(stored={"has_due_messages": True})
-    assert events.Reveal(WALL) in ann.feed(effects.Started())
+    ann = chat_node()
+    ann.start(has_due_messages=True)
+    assert events.Reveal(WALL) in ann.effects
 
 
 def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() -> None:
     """The store cannot divide a write, so a large one would exceed ``max_bytes``."""
-    node = ChatHarness()
+    node = chat_node()
     author = Author(BOB, 1)
     batches = [author.compose([raw_entry("x", bytes(30_000))]) for _ in range(20)]
 
-    node.receive(*batches)
-    node.finish_turns()
+    writes = of_type(events.Persist, node.receive_together(*batches) + node.advance(0))
 
-    writes = of_type(events.Persist, node.effects)
     assert max(len(write.batches) for write in writes) == 8
     assert [stored.batch for write in writes for stored in write.batches] == batches

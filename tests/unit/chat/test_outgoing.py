@@ -10,9 +10,7 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Persist
-from gossipchat.chat.delivery.incoming import messages_of
 from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
-from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
@@ -39,20 +37,23 @@ from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.chat.builders import (
     ANN,
     BOB,
-    CARL,
-    ChatHarness,
+    broadcasts_on,
+    catch_up,
+    chat_node,
     key_of,
     of_type,
     owner_of,
+    rejection_of,
     say,
 )
+from tests.unit.store.room_nodes import Node
 
 INTERVAL = 0.1
 TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
 OWN_TARGET = Reference(EntryId(key_of(ANN), 2**64 - 1, 1), 2**64 - 1)
 
 
-def completed_seqs(node: ChatHarness) -> dict[object, int]:
+def completed_seqs(node: Node) -> dict[object, int]:
     return {
         effect.request_id: effect.result.seq
         for effect in of_type(RequestCompleted, node.effects)
@@ -61,56 +62,57 @@ def completed_seqs(node: ChatHarness) -> dict[object, int]:
 
 
 def test_message_is_published_and_acknowledged_only_after_it_is_persisted() -> None:
-    """An epoch starts with an ``open`` entry, so the first message is number 2."""
-    ann = ChatHarness()
-    write = ann.begin_write(say("hello"))
-    publish, response, _ = ann.finish_write(write)
+    """A feed starts with an introduction and a name, so the message is entry 3."""
+    ann = chat_node()
+    (write,) = ann.begin_writes(say("hello"))
+    publish, response, _ = ann.feed(write)
     assert write.is_local
     assert publish == effects.Publish(write.batches[0].batch)
-    assert response == RequestCompleted("hello", EntryId(key_of(ANN), 7, 2))
-    assert [(message.n, message.text) for message in ann.messages] == [(2, "hello")]
+    assert response == RequestCompleted("hello", ann.author.feed.entry(3))
+    assert [(message.n, message.text) for message in ann.delivered] == [(3, "hello")]
 
 
 def test_messages_sent_during_a_write_are_grouped_into_the_next_batch() -> None:
-    ann = ChatHarness(max_pending=2)
-    first = ann.begin_write(say("one"))
+    ann = chat_node(max_pending=2)
+    (first,) = ann.begin_writes(say("one"))
     assert ann.feed(say("two")) == ann.feed(say("three")) == []
-    assert "already waiting" in ann.rejection("four")
-    (second,) = of_type(Persist, ann.finish_write(first))
+    assert "already waiting" in rejection_of(ann, "four")
+    (second,) = of_type(Persist, ann.feed(first))
     assert [message.text for message in second.batches[0].messages] == ["two", "three"]
 
 
 def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
     """The sequence numbers of the failed batch are reused."""
-    ann = ChatHarness()
-    write = ann.begin_write(say("one"))
+    ann = chat_node()
+    (write,) = ann.begin_writes(say("one"))
     ann.feed(say("two"))
-    assert ann.fail_write(write) == [
+    assert ann.feed(events.PersistFailed(write.number, "full")) == [
         RequestRejected(request_id, "full", is_disk_failure=True)
         for request_id in ("one", "two")
     ]
-    assert ann.feed(say("three")) and completed_seqs(ann) == {"three": 2}
+    assert ann.feed(say("three")) and completed_seqs(ann) == {"three": 3}
 
 
 def test_messages_are_signed_immediately_until_the_signing_rate_limit_is_hit() -> None:
-    ann = ChatHarness(signing_burst=3)
+    ann = chat_node(signing_burst=3)
+    ann.advance(1)  # The first batch has used a token.
     published_counts = [
         len(of_type(effects.Publish, ann.feed(say(text)))) for text in "abcde"
     ]
     assert published_counts == [1, 1, 1, 0, 0]
     (write,) = of_type(Persist, ann.fire_next_timer())
     assert [message.text for message in write.batches[0].messages] == ["d", "e"]
-    assert ann.now == pytest.approx(0.1 * (1 - 3 * (1 - SINGLE_MESSAGE_COST)))
+    assert ann.now == pytest.approx(1 + 0.1 * (1 - 3 * (1 - SINGLE_MESSAGE_COST)))
 
 
 @pytest.mark.parametrize("size", [1, 8000, MAX_TEXT_BYTES])
 def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> None:
-    ann = ChatHarness(signing_burst=1000, say_rate=0)
-    first = ann.begin_write(say("x", request_id=0))
+    ann = chat_node(signing_burst=1000, say_rate=0)
+    (first,) = ann.begin_writes(say("x", request_id=0))
     ann.feed(*(say("x" * size, request_id=request_id) for request_id in range(1, 300)))
-    ann.finish_write(first)
+    ann.feed(first)
     assert completed_seqs(ann) == {
-        request_id: request_id + 2 for request_id in range(300)
+        request_id: request_id + 3 for request_id in range(300)
     }
 
 
@@ -139,41 +141,36 @@ def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> 
 def test_invalid_request_is_rejected_with_a_reason(
     say_request: events.Event, reason: str
 ) -> None:
-    (rejection,) = ChatHarness().feed(say_request)
+    (rejection,) = chat_node().feed(say_request)
     assert isinstance(rejection, RequestRejected)
     assert reason in rejection.reason
 
 
 def test_reason_for_kicking_or_hiding_is_limited_to_400_bytes() -> None:
-    ann = ChatHarness().start()
+    ann = chat_node()
     claim = ModeChange(mode="o", is_set=True, person=ann.owner)
-    assert not ann.rejection(ModeChanges(changes=(claim,)))
+    assert not rejection_of(ann, ModeChanges(changes=(claim,)))
     for body in (Hide(target=TARGET), Kick(person=ann.owner)):
-        assert "reason is too long" in ann.rejection(replace(body, reason="x" * 401))
+        assert "reason is too long" in rejection_of(
+            ann, replace(body, reason="x" * 401)
+        )
 
 
 @pytest.mark.full
 def test_queue_of_long_messages_is_limited_by_size() -> None:
-    ann = ChatHarness(say_rate=0)
+    ann = chat_node(say_rate=0)
     text = "x" * MAX_TEXT_BYTES
-    write = ann.begin_write(say("first"))
+    (write,) = ann.begin_writes(say("first"))
     ann.feed(*[say(text)] * (MAX_WAITING_BYTES // MAX_TEXT_BYTES + 1))
-    assert "already waiting" in ann.rejection(text)
+    assert "already waiting" in rejection_of(ann, text)
 
-    ann.fail_write(write)
-    assert not ann.rejection(text)
+    ann.feed(events.PersistFailed(write.number, "full"))
+    assert not rejection_of(ann, text)
 
 
-def received_by(node: ChatHarness) -> list[ChatMessage]:
-    """Return the shown messages, and the actions that a real store would judge."""
-    actions = [
-        message
-        for write in node.effects
-        if isinstance(write, events.Persist)
-        for stored in write.batches
-        for message in filter(is_action, messages_of(stored, 0, write.arrived_ms))
-    ]
-    return [replace(message, n=0) for message in (*node.messages, *actions)]
+def received_by(node: Node) -> list[ChatMessage]:
+    """Return the delivered messages without their arrival numbers."""
+    return [replace(message, n=0) for message in node.delivered]
 
 
 @pytest.mark.parametrize(
@@ -189,13 +186,13 @@ def received_by(node: ChatHarness) -> list[ChatMessage]:
 def test_receiver_sees_the_same_message_as_the_sender(
     request_: events.SendRequest,
 ) -> None:
-    ann = ChatHarness()
-    bob = ChatHarness(BOB)
+    ann = chat_node()
+    bob = chat_node("bob")
     ann.feed(request_)
-    bob.catch_up(ann)
+    catch_up(bob, ann)
 
     (message,) = received_by(bob)
-    assert [message] == [replace(each, n=0) for each in ann.messages]
+    assert [message] == received_by(ann)
     assert message.text == text_of(request_.body).strip()
 
 
@@ -213,73 +210,75 @@ BODIES = st.one_of(
 def test_any_accepted_message_decodes_identically_on_another_node(
     body: SendableBody, room: str | None, extra: str
 ) -> None:
-    ann = ChatHarness(name="ann").start()
-    bob = ChatHarness(BOB, name="bob").start()
-    ann.catch_up(bob)
+    ann = chat_node()
+    bob = chat_node("bob")
+    catch_up(ann, bob)
     direct = DirectConversation.between(ann.owner, bob.owner)
     conversation = PublicRoom(RoomName(f"#{room}")) if room else direct
 
     ann.feed(say(body, conversation, token=extra, tags=extra))
-    bob.catch_up(ann)
+    catch_up(bob, ann)
 
-    assert [replace(message, n=0) for message in ann.messages] == received_by(bob)
+    assert received_by(ann) == received_by(bob)
 
 
 def test_sending_node_resolves_mentions_and_ignores_those_supplied_by_the_client() -> (
     None
 ):
     """Carl has never heard of Bob, but still learns whom the message mentions."""
-    ann = ChatHarness(name="ann").start()
-    bob = ChatHarness(BOB, name="bob").start()
-    carl = ChatHarness(CARL)
-    ann.catch_up(bob)
+    ann = chat_node()
+    bob = chat_node("bob")
+    carl = chat_node("carl")
+    catch_up(ann, bob)
 
     ann.feed(say(Say(text="**hi** @bob", mentions={"bob": carl.owner})))
-    carl.catch_up(ann)
+    catch_up(carl, ann)
 
-    (message,) = carl.messages
+    (message,) = carl.delivered
     mention = Mention(person=bob.owner, text="@bob")
     assert message.spans == (Bold((Text("hi"),)), Text(" "), mention)
 
 
 def test_broadcast_is_delivered_once_everywhere_and_is_not_a_chat_message() -> None:
     """The rate limit for people does not apply, because programs pace themselves."""
-    ann = ChatHarness(signing_burst=100)
-    bob = ChatHarness(BOB)
+    ann = chat_node(signing_burst=100)
+    bob = chat_node("bob")
     for number in range(30):
         payload = bytes([number, 255])
         ann.feed(events.BroadcastRequest(request_id=number, topic="t", payload=payload))
-    bob.catch_up(ann)
+    catch_up(bob, ann)
 
-    assert [each.payload[0] for each in bob.broadcasts] == list(range(30))
-    assert bob.broadcasts == ann.broadcasts
-    assert [each.id.seq for each in bob.broadcasts] == [*completed_seqs(ann).values()]
-    assert ann.messages == bob.messages == []
+    assert [each.payload[0] for each in broadcasts_on(bob)] == list(range(30))
+    assert broadcasts_on(bob) == broadcasts_on(ann)
+    assert [each.id.seq for each in broadcasts_on(bob)] == [
+        *completed_seqs(ann).values()
+    ]
+    assert ann.delivered == bob.delivered == []
 
 
 def test_oversized_broadcast_is_rejected() -> None:
     payload = bytes(MAX_TEXT_BYTES)
     request = events.BroadcastRequest(request_id=1, topic="t", payload=payload)
-    (rejection,) = of_type(RequestRejected, ChatHarness().feed(request))
+    (rejection,) = of_type(RequestRejected, chat_node().feed(request))
     assert "30001 bytes" in rejection.reason
 
 
 def test_person_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
     """Invalid messages are not counted, and each person has a limit of their own."""
-    ann = ChatHarness().start()
+    ann = chat_node()
     zoe = ann.chat.people.create(AccountId("1"), PersonKind.BOT, "zoe")
-    assert "empty" in ann.rejection("")
-    assert not any(ann.rejection("hi") for _ in range(20))
+    assert "empty" in rejection_of(ann, "")
+    assert not any(rejection_of(ann, "hi") for _ in range(20))
     (rejection,) = of_type(RequestRejected, ann.feed(say("hi")))
     assert rejection.retry_after == pytest.approx(0.2)
-    assert not ann.rejection("hi", sender=zoe.id)
-    ann.now = 0.2
-    assert not ann.rejection("hi")
-    assert "too fast" in ann.rejection("hi")
+    assert not rejection_of(ann, "hi", sender=zoe.id)
+    ann.advance(0.2)
+    assert not rejection_of(ann, "hi")
+    assert "too fast" in rejection_of(ann, "hi")
 
 
 def test_new_node_publishes_its_first_log_entry_together_with_its_owners_name() -> None:
-    (batch,) = ChatHarness().start().published
+    (batch,) = chat_node().batches()
     kinds = [entry.kind for entry in batch.entries()]
     assert kinds == [EntryKind.INTRODUCTION, EntryKind.PERSON]
 

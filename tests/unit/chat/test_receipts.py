@@ -1,17 +1,20 @@
 """Tests for receipts, which report the nodes that have an entry on disk."""
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
 from gossipchat.chat.core.events import (
     Effect,
     ReceiptChanged,
     ReceiptRequest,
     SendRequest,
 )
-from gossipchat.effects import MemberForgotten, MemberIdentified, RequestCompleted
+from gossipchat.effects import (
+    MemberForgotten,
+    MemberIdentified,
+    Notify,
+    RequestCompleted,
+)
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
-from gossipchat.types import FeedId, NodeName
+from gossipchat.types import NodeName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
@@ -20,26 +23,23 @@ from gossipchat.wire.datagrams import (
 )
 from tests.unit.chat.builders import (
     ADDRESS,
-    ChatHarness,
+    chat_node,
+    is_idle,
     key_of,
     next_batch,
     of_type,
     owner_of,
     say,
 )
+from tests.unit.store.room_nodes import Node, signing_key
 
-SIGNING_KEYS = [
-    Ed25519PrivateKey.from_private_bytes(bytes([n]) * 32) for n in range(80)
-]
+SIGNING_KEYS = [signing_key(str(number)) for number in range(80)]
 KEYS = list(map(key_of, SIGNING_KEYS))
-LOCAL_FEED = FeedId(KEYS[0], 7)
 
 
-def node_in_cluster(members: int, local: int = 0) -> ChatHarness:
+def node_in_cluster(members: int, local: int = 0) -> Node:
     """Start a node in a cluster whose members are named by number."""
-    node = ChatHarness(
-        SIGNING_KEYS[local], name=str(local), say_rate=0, signing_interval=0
-    )
+    node = chat_node(str(local), say_rate=0, signing_interval=0)
     numbers = range(members)
     # The members' order must not matter, so the other nodes learn of them in reverse.
     node.feed(*map(member, reversed(numbers) if local else numbers))
@@ -63,18 +63,19 @@ def sent_to(effects: list[Effect]) -> list[int]:
     return [KEYS.index(datagram.to) for datagram in of_type(SendDatagram, effects)]
 
 
-def receipts(node: ChatHarness) -> list[str]:
+def receipts(node: Node) -> list[str]:
     """
     Format each receipt as ``names/total``.
 
     Receipts returned by requests come first, followed by those from notifications.
     """
+    notified = (notify.event for notify in of_type(Notify, node.effects))
     results = [
         response.result
         for response in of_type(RequestCompleted, node.effects)
         if response.request_id == "who"
     ]
-    results += [change.receipt for change in node.notifications(ReceiptChanged)]
+    results += [change.receipt for change in of_type(ReceiptChanged, notified)]
     return [f"{' '.join(receipt.have)}/{receipt.of}" for receipt in results]
 
 
@@ -85,14 +86,14 @@ def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
 
     for step in range(24):
         active = authors[:1] if step < 3 else authors
-        node.receive(*(next_batch(author, "hi") for author in active))
-        recipients = sent_to(node.feed(after=0.125))
+        node.receive_together(*(next_batch(author, "hi") for author in active))
+        recipients = sent_to(node.advance(0.125))
         if recipients:
             sent[node.now] = sorted(recipients)
 
     assert sent == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
-    assert sorted(sent_to(node.feed(after=2))) == [1, 2]
-    assert not node.timers
+    assert sorted(sent_to(node.advance(2))) == [1, 2]
+    assert is_idle(node)
 
 
 def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages() -> (
@@ -101,9 +102,11 @@ def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages(
     node = node_in_cluster(3)
     node.feed(send("hi"))
     node.feed(
-        receipt_from(1, next_batch(Author(SIGNING_KEYS[0], 7), "earlier")),
+        receipt_from(
+            1, next_batch(Author(SIGNING_KEYS[0], node.author.feed.epoch), "earlier")
+        ),
         receipt_from(1, next_batch(Author(SIGNING_KEYS[1], 7), "another feed")),
-        *2 * [receipt_from(2, node.published[-1])],
+        *2 * [receipt_from(2, node.batches()[-1])],
     )
     assert receipts(node) == ["0/3", "0 2/3"]
 
@@ -111,15 +114,15 @@ def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages(
 def test_receipt_for_the_other_side_of_a_fork_confirms_nothing() -> None:
     """The node was restored from a snapshot, and the others have what it lost."""
     node = node_in_cluster(3)
-    original = Author(SIGNING_KEYS[0], 7)
-    lost = [next_batch(original, "before the restore") for _ in range(3)]
+    original = Author(SIGNING_KEYS[0], node.author.feed.epoch)
+    lost = [next_batch(original, "before the restore") for _ in range(4)]
     node.feed(send("after the restore"))
-    id = LOCAL_FEED.entry(node.published[-1].last)
-    assert id.seq == lost[1].last
+    id = node.author.feed.entry(node.batches()[-1].last)
+    assert id.seq == lost[2].last
 
     node.feed(ReceiptRequest("who", id))
-    node.feed(receipt_from(1, lost[1]), receipt_from(2, lost[2]))
-    node.feed(after=60)
+    node.feed(receipt_from(1, lost[2]), receipt_from(2, lost[3]))
+    node.advance(60)
 
     assert receipts(node) == ["0/3", "0/3"]
 
@@ -128,7 +131,7 @@ def test_member_that_is_ahead_reports_a_hash_that_the_asking_node_can_check() ->
     node = node_in_cluster(3)
     author = Author(SIGNING_KEYS[1], 9)
     batches = [next_batch(author, "hi") for _ in range(3)]
-    node.receive(*batches)
+    node.receive_together(*batches)
 
     query = ReceiptQueryDatagram(author.feed, seq=1, end=2)
     (sent,) = of_type(SendDatagram, node.feed(DatagramMessage(KEYS[2], query)))
@@ -145,11 +148,12 @@ def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
     """
     node = node_in_cluster(4)
     node.feed(send("one"))
-    node.feed(receipt_from(1, node.published[-1]), member(3, reachable=False))
-    node.feed(send("two"), after=1.5)
-    assert sent_to(node.feed(after=0.5)) == [2]
-    assert sent_to(node.feed(after=60)) == 14 * [1, 2]
-    assert not node.timers
+    node.feed(receipt_from(1, node.batches()[-1]), member(3, reachable=False))
+    node.advance(1.5)
+    node.feed(send("two"))
+    assert sent_to(node.advance(0.5)) == [2]
+    assert sent_to(node.advance(60)) == 14 * [1, 2]
+    assert is_idle(node)
 
 
 def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None:
@@ -164,24 +168,27 @@ def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None
 def test_receipt_request_queries_unresponsive_members_three_times() -> None:
     node = node_in_cluster(3)
     batch = next_batch(Author(SIGNING_KEYS[1], 9), "hi")
-    node.log.add(batch)
+    node.receive_together(batch)
+    node.advance(2)
     request = ReceiptRequest("who", batch.feed.entry(1))
     nothing = ReceiptDatagram(batch.feed, first=0, end=0, tip=b"")
 
     assert sent_to(node.feed(request, receipt_from(1, batch))) == [1, 2]
     assert not receipts(node)
-    assert sent_to(node.feed(after=2)) == [2, 2]
+    assert sent_to(node.advance(2)) == [2, 2]
     node.feed(request, receipt_from(1, batch), DatagramMessage(KEYS[2], nothing))
     assert receipts(node) == ["1 0/3", "1 0/3"]
-    assert node.feed(after=2) == []
+    assert node.advance(2) == []
 
 
 def test_all_nodes_of_a_large_cluster_agree_on_which_64_members_send_receipts() -> None:
-    queried = sent_to(node_in_cluster(80).feed(ReceiptRequest(1, LOCAL_FEED.entry(1))))
+    node = node_in_cluster(80)
+    feed = node.author.feed
+    queried = sent_to(node.feed(ReceiptRequest(1, feed.entry(1))))
     reporters = [
         n
         for n in range(1, 80)
-        if node_in_cluster(80, n).chat.receipts.handle_persisted([LOCAL_FEED])
+        if node_in_cluster(80, n).chat.receipts.handle_persisted([feed])
     ]
     assert sorted(queried) == reporters
     assert len(reporters) == 64
@@ -190,7 +197,8 @@ def test_all_nodes_of_a_large_cluster_agree_on_which_64_members_send_receipts() 
 def test_receipt_tallies_and_pending_requests_are_bounded() -> None:
     node = node_in_cluster(2)
     for number in range(70):
-        last = node.feed(send("hi"), ReceiptRequest(number, LOCAL_FEED.entry(1)))[-1]
+        node.feed(send("hi"))
+        last = node.feed(ReceiptRequest(number, node.author.feed.entry(1)))[-1]
     assert len(node.chat.receipts.tallies) == 64
     assert len(node.chat.receipts.pending_requests) == 64
     assert "too many receipt requests" in str(last)

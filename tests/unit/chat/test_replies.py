@@ -19,14 +19,14 @@ from gossipchat.types import EntryId, Reference
 from tests.unit.chat.builders import (
     BOB,
     CARL,
-    WALL,
-    ChatHarness,
+    chat_node,
     key_of,
     lobby_entry,
     next_batch,
     owner_of,
     say,
 )
+from tests.unit.store.room_nodes import WALL
 
 HOUR_MS = 3600 * 1000
 PARENT_ID = EntryId(key_of(CARL), 1, 1)
@@ -42,24 +42,27 @@ def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
     ahead_ms: int,
 ) -> None:
     """In the last case, the parent has a key above the ceiling."""
-    ann = ChatHarness()
-    ann.receive(next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms))
+    ann = chat_node()
+    ann.receive_together(
+        next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms)
+    )
 
-    ann.feed(say(reply_to(ann.messages[0])), after=61)
+    ann.advance(61)
+    ann.feed(say(reply_to(ann.delivered[0])))
 
-    question, answer = ann.messages
+    question, answer = ann.delivered
     assert question.sort_key < answer.sort_key
 
 
 def test_reaction_sorts_after_a_key_above_the_ceiling_which_is_not_adopted() -> None:
-    ann = ChatHarness()
-    ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=MAX_WALL_MS))
-    (bait,) = ann.messages
+    ann = chat_node()
+    ann.receive_together(next_batch(Author(BOB, 1), "bait", wall_ms=MAX_WALL_MS))
+    (bait,) = ann.delivered
 
     ann.feed(say(Reaction(target=Reference(bait.id, bait.order_key), emoji="+")))
     ann.feed(say("ordinary"))
 
-    _, reaction, ordinary = ann.messages
+    _, reaction, ordinary = ann.delivered
     assert ordinary.order_key < bait.order_key < reaction.order_key
 
 
@@ -76,12 +79,12 @@ def test_reaction_sorts_after_a_key_above_the_ceiling_which_is_not_adopted() -> 
 def test_reply_to_an_invalid_or_later_dated_message_becomes_an_ordinary_message(
     reference: Reference, is_kept: bool
 ) -> None:
-    ann = ChatHarness()
-    ann.receive(
+    ann = chat_node(reply_wait=0)
+    ann.receive_together(
         Author(BOB, 1).compose([lobby_entry(Say(text="a", reply_to=reference))])
     )
 
-    (message,) = ann.messages
+    (message,) = ann.delivered
     assert message.reply_to == (reference if is_kept else None)
 
 

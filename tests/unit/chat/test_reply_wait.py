@@ -5,41 +5,55 @@ import pytest
 from gossipchat.chat.core import events
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
 from gossipchat.chat.machine import REVEAL_RETRY_DELAY
+from gossipchat.chat.model.bodies import Say
 from gossipchat.log.feed import Author
-from tests.unit.chat.builders import BOB, ChatHarness, next_batch, of_type
+from gossipchat.types import EntryId, Reference
+from tests.unit.chat.builders import (
+    BOB,
+    CARL,
+    chat_node,
+    is_idle,
+    key_of,
+    lobby_entry,
+    of_type,
+)
+from tests.unit.store.room_nodes import Node
 
 
-def node_with_held_reply() -> ChatHarness:
-    node = ChatHarness()
-    write = node.begin_write(next_batch(Author(BOB, 1), "answer"))
-    node.feed(events.Persisted(write.number, first_n=1, held=frozenset({1})))
-    assert node.messages == []
+def node_with_held_reply() -> Node:
+    node = chat_node()
+    parent = Reference(EntryId(key_of(CARL), 1, 1), order_key=1)
+    reply = lobby_entry(Say(text="answer", reply_to=parent))
+    node.receive_together(Author(BOB, 1).compose([reply]))
+    assert node.delivered == []
     return node
 
 
-def run_until_wait_ends(node: ChatHarness, *, is_backfilling: bool = False) -> float:
+def run_until_wait_ends(node: Node, *, is_backfilling: bool = False) -> float:
     """Fire timers until the node stops waiting for parents, and return the time."""
-    while True:
+    while node.now < 2 * MAX_REPLY_WAIT:
         if is_backfilling:
-            node.log.last_backfill_at = min(node.timers.values())
+            node.log.state.backfill.last_arrival_at = min(node.timers.values())
         for request in of_type(events.Reveal, node.fire_next_timer()):
             assert request.ends_reply_wait
             return node.now
+    raise AssertionError("the node never stopped waiting")
 
 
 def test_idle_node_releases_a_held_reply_when_the_reply_wait_expires() -> None:
     node = node_with_held_reply()
 
     assert run_until_wait_ends(node) == 4
-    node.feed(events.Revealed(messages=()))
-    assert not node.timers
+    assert node.delivered_texts() == ["answer"]
+    assert is_idle(node)
 
 
 def test_reply_stays_held_while_stored_messages_are_being_decrypted() -> None:
     node = node_with_held_reply()
 
     step = events.RereadDone(messages=(), has_held_replies=True)
-    node.feed(step, after=1.5)
+    node.advance(1.5)
+    node.feed(step)
 
     assert run_until_wait_ends(node) == 5.5
 
@@ -52,13 +66,15 @@ def test_endless_backfill_does_not_hold_a_reply_forever() -> None:
 
 
 def test_timeout_for_held_replies_starts_again_after_a_restart() -> None:
-    node = ChatHarness(stored={"has_held_replies": True}).start()
+    node = node_with_held_reply()
+    node.start()
 
     assert run_until_wait_ends(node) == BACKFILL_WAIT
 
 
 def test_release_of_held_replies_is_retried_after_a_disk_error() -> None:
     node = node_with_held_reply()
+    node.runs_reveals = False
     failed_at = run_until_wait_ends(node)
 
     node.feed(events.Revealed(messages=(), failed=True))

@@ -1,52 +1,69 @@
 """Tests for the first entries of a node that continues its feed after a restart."""
 
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.log.feed import Author, FeedEnd
-from tests.unit.chat.builders import ANN, WALL, ChatHarness, next_batch, say
+from gossipchat.log.feed import Author
+from gossipchat.replication.events import LinkOpened
+from gossipchat.replication.machine import COMPARISON_TIME
+from tests.unit.chat.builders import (
+    BOB,
+    chat_node,
+    key_of,
+    next_batch,
+    say,
+)
+from tests.unit.store.room_nodes import WALL, Node
 
-EARLIER = next_batch(Author(ANN, 7), "before the restart")
 
-
-def restarted_node(epoch: int = 8, **stored: int) -> ChatHarness:
-    """Start a node whose log lacks its owner's name, which it must therefore write."""
-    author = Author(ANN, epoch, resume=FeedEnd.of(EARLIER))
-    return ChatHarness(author=author, stored=stored).start()
+def restarted_node() -> Node:
+    """Restart a node, which then has a new name of its owner to publish."""
+    node = chat_node()
+    node.start()
+    node.rename(node.owner, "anna")
+    return node
 
 
 def test_automatic_entries_wait_five_seconds_for_a_neighbor() -> None:
     node = restarted_node()
 
-    node.feed(after=4.9)
-    assert not node.published
-    node.feed(after=0.2)
+    node.advance(4.9)
+    assert len(node.batches()) == 1
+    node.advance(0.2)
 
-    (batch,) = node.published
-    assert (batch.feed, batch.first, batch.prev) == (EARLIER.feed, 2, EARLIER.tip)
+    earlier, batch = node.batches()
+    assert (batch.feed, batch.first, batch.prev) == (earlier.feed, 3, earlier.tip)
     assert [entry.kind for entry in batch.entries()] == [EntryKind.PERSON]
 
 
 def test_automatic_entries_are_written_once_a_neighbor_has_compared_logs() -> None:
     node = restarted_node()
-    node.log.has_compared_logs = True
-    node.feed(after=0.3)
-    assert node.published
+    node.log.handle(LinkOpened(1, peer=key_of(BOB), dialed=True), node.now)
+    node.advance(COMPARISON_TIME + 0.3)
+    assert len(node.batches()) == 2
 
 
 def test_message_is_written_immediately_after_a_restart() -> None:
     node = restarted_node()
     node.feed(say("hello"))
-    assert [message.text for message in node.messages] == ["hello"]
+    assert node.delivered_texts() == ["hello"]
 
 
 def test_two_starts_from_one_snapshot_give_their_messages_different_timestamps() -> (
     None
 ):
     """Another member's clock is an hour ahead, so wall time does not separate them."""
-    ahead = (WALL + 3_600_000) << 16
-    nodes = [restarted_node(epoch, highest_order_key=ahead) for epoch in (8, 9)]
-    for node in nodes:
+    ahead = next_batch(Author(BOB, 1), "hi", wall_ms=WALL + 3_600_000)
+    original = chat_node()
+    clone = chat_node()
+    for node in (original, clone):
+        node.receive([ahead])
+    original.database.backup(clone.database)
+    clone.tables.clear_caches()
+
+    for node in (original, clone):
+        node.start()
         node.feed(say("hello"))
 
-    (first,), (second,) = (node.messages for node in nodes)
+    first = original.delivered[-1]
+    second = clone.delivered[-1]
     assert first.id == second.id
     assert first.order_key != second.order_key

@@ -1,7 +1,6 @@
 """Tests for typing hints, the datagrams that report that a person is typing."""
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat.core.events import LocalTyping, PersonTyping
 from gossipchat.chat.delivery.typing_hints import DOMAIN, MIN_HINT_INTERVAL
@@ -12,26 +11,35 @@ from gossipchat.log.batch import SIGNATURE_BYTES
 from gossipchat.types import AuthorKey
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram, TypingDatagram
 from tests.ciphers import cipher_of, published_key_of
-from tests.unit.chat.builders import ANN, BOB, CARL, ChatHarness, of_type, owner_of
+from tests.unit.chat.builders import (
+    ANN,
+    BOB,
+    CARL,
+    catch_up,
+    chat_node,
+    of_type,
+    owner_of,
+)
+from tests.unit.store.room_nodes import Node
 
 ANN_AND_BOB = DirectConversation.between(owner_of(ANN), owner_of(BOB))
 ANN_IS_TYPING = [Notify(PersonTyping(owner_of(ANN), ANN_AND_BOB))]
 
 
-def acquainted_nodes(*keys: Ed25519PrivateKey) -> list[ChatHarness]:
-    nodes = [ChatHarness(key, name=f"node{n}").start() for n, key in enumerate(keys)]
+def acquainted_nodes(*handles: str) -> list[Node]:
+    nodes = [chat_node(handle) for handle in handles]
     for node in nodes:
-        node.catch_up(*(other for other in nodes if other is not node))
+        catch_up(node, *(other for other in nodes if other is not node))
     return nodes
 
 
-def hint_to_bob(ann: ChatHarness) -> SendDatagram:
+def hint_to_bob(ann: Node) -> SendDatagram:
     (sent,) = of_type(SendDatagram, ann.feed(LocalTyping(ann.owner, ANN_AND_BOB)))
     return sent
 
 
 def test_typing_indicator_for_a_direct_message_goes_only_to_the_other_person() -> None:
-    ann, bob, _ = acquainted_nodes(ANN, BOB, CARL)
+    ann, bob, _ = acquainted_nodes("ann", "bob", "carl")
 
     effects = ann.feed(LocalTyping(ann.owner, ANN_AND_BOB))
 
@@ -47,10 +55,10 @@ def test_typing_indicator_cannot_be_read_redirected_reflected_or_altered() -> No
     Carl has the cluster key and relays Ann's typing hint to Bob. He must not be able to
     decrypt the hint, change its sender or content, or send it back to Ann.
     """
-    ann, bob, carl = acquainted_nodes(ANN, BOB, CARL)
+    ann, bob, carl = acquainted_nodes("ann", "bob", "carl")
     hint = hint_to_bob(ann).datagram
     assert isinstance(hint, TypingDatagram)
-    ann.feed(after=MIN_HINT_INTERVAL)
+    ann.advance(MIN_HINT_INTERVAL)
 
     assert ann.owner.encode() not in hint.box
     assert carl.feed(DatagramMessage(ann.key, hint)) == []
@@ -64,7 +72,7 @@ def test_typing_indicator_cannot_be_read_redirected_reflected_or_altered() -> No
 @pytest.mark.promise("private-text")
 def test_typing_indicator_that_its_sender_has_not_signed_is_dropped() -> None:
     """Anyone can seal a hint for Bob, so only the signature shows that it is Ann's."""
-    ann, bob = acquainted_nodes(ANN, BOB)
+    ann, bob = acquainted_nodes("ann", "bob")
     hint = hint_to_bob(ann).datagram
     assert isinstance(hint, TypingDatagram)
     context = DOMAIN + ann.key + bob.key + bytes(32)
@@ -84,7 +92,7 @@ def test_modified_node_cannot_send_a_typing_indicator_for_someone_else() -> None
     """
     Carl's node is modified to treat Ann as its owner, so it sends a hint in her name.
     """
-    ann, bob, carl = acquainted_nodes(ANN, BOB, CARL)
+    ann, bob, carl = acquainted_nodes("ann", "bob", "carl")
     carl.chat.people.owner = ann.owner
 
     effects = carl.feed(LocalTyping(ann.owner, ANN_AND_BOB))
@@ -94,11 +102,11 @@ def test_modified_node_cannot_send_a_typing_indicator_for_someone_else() -> None
 
 
 def test_typing_indicators_are_rate_limited_and_cannot_be_replayed() -> None:
-    ann, bob = acquainted_nodes(ANN, BOB)
+    ann, bob = acquainted_nodes("ann", "bob")
     received = DatagramMessage(ann.key, hint_to_bob(ann).datagram)
 
     assert ann.feed(LocalTyping(ann.owner, ANN_AND_BOB)) == []
     assert bob.feed(*[received] * 100) == ANN_IS_TYPING
 
-    bob.feed(after=MIN_HINT_INTERVAL)
+    bob.advance(MIN_HINT_INTERVAL)
     assert bob.feed(received) == []

@@ -1,7 +1,8 @@
 """
 Nodes that run chat and replication on real tables, but without a network.
 
-Tests pass batches between the nodes explicitly, which gives them control of the order.
+The nodes have no driver. Tests pass batches between them explicitly, and can leave a
+write pending or fire the timers one by one, which gives them control of the order.
 """
 
 import os
@@ -15,11 +16,13 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events
 from gossipchat.chat.core.room_roster import RoomStatement
+from gossipchat.chat.core.state import ChatTimer
 from gossipchat.chat.delivery.outgoing import MAX_HOLD_AFTER_START
 from gossipchat.chat.devices.handovers import SEND_DELAY
 from gossipchat.chat.machine import HOLD_CHECK_INTERVAL, Chat
@@ -64,6 +67,11 @@ TICKS = count(1)
 """The source of times, in milliseconds after ``WALL``, and of epochs."""
 
 
+def signing_key(seed: str) -> Ed25519PrivateKey:
+    """Return the key of the node with a handle or seed."""
+    return Ed25519PrivateKey.from_private_bytes(seed.encode().ljust(32))
+
+
 def backdated(draft: EntryDraft) -> Entry:
     """Build an entry that is dated before all honest ones."""
     return Entry(order_key=1, wall_ms=WALL, kind=draft.kind, body=draft.body)
@@ -79,11 +87,16 @@ class Node:
         clock_offset_ms: How far the wall clock is ahead.
         team: The node's team, in which it is the device named ``handle``.
         config: The chat settings.
+        is_clock_manual: Whether time passes and timers fire only when the test says so.
+            Otherwise, each event takes a millisecond, and short timers fire at once.
 
     Attributes:
         effects: Every event and effect so far, in order.
+        now: The seconds that the test has let pass.
+        timers: The time at which each of chat's timers is due, with a manual clock.
         is_disk_full: Whether writes fail.
         runs_rereads: Whether rereads are carried out.
+        runs_reveals: Whether the store is asked to release held messages.
         key_searches_left: How many more searches for room keys to share get a response.
     """
 
@@ -94,11 +107,13 @@ class Node:
         clock_offset_ms: int = 0,
         team: TeamBuilder | None = None,
         config: ChatConfig = CONFIG,
+        *,
+        is_clock_manual: bool = False,
     ) -> None:
+        self._is_clock_manual = is_clock_manual
         self._config = config
         self.handle = handle
-        private_bytes = (seed or handle).encode().ljust(32)
-        self.signing_key = Ed25519PrivateKey.from_private_bytes(private_bytes)
+        self.signing_key = signing_key(seed or handle)
         self.roster = None
         self._person = None
         if team is not None:
@@ -111,7 +126,9 @@ class Node:
         self.tables = LogTables(self.database, 1, self.key)
         self.effects: list[Any] = []
         self.is_disk_full = False
-        self._waited = 0.0
+        self.now = 0.0
+        self._chat_effects: list[events.Effect] = []
+        self._pending_writes: list[events.Persist] | None = None
         self.clock_offset_ms = clock_offset_ms
         self.start()
 
@@ -120,13 +137,19 @@ class Node:
 
     # --- Running the state machines ---------------------------------------------------
 
-    def start(self, *, continues_feed: bool = True) -> None:
-        """Restart as if after a crash, keeping nothing but the database."""
+    def start(self, *, continues_feed: bool = True, **stored: Any) -> None:
+        """
+        Restart as if after a crash, keeping nothing but the database.
+
+        Further arguments replace fields of the ``StoredState`` that is read from it.
+        """
         self.runs_rereads = True
+        self.runs_reveals = True
         self.runs_judging = True
+        self.timers: dict[ChatTimer, float] = {}
         self._effects_at_start = len(self.effects)
         self.key_searches_left = inf
-        state = startup.read_state(self.database, WALL, 0)
+        state = replace(startup.read_state(self.database, WALL, 0), **stored)
         resume = state.local_end if continues_feed else None
         self.author = Author(self.signing_key, next(TICKS), resume=resume)
         self.log = Replication(
@@ -155,7 +178,7 @@ class Node:
 
     def end_hold(self) -> None:
         """Let the time pass for which a restarted node holds back automatic entries."""
-        self._waited += MAX_HOLD_AFTER_START
+        self.now += MAX_HOLD_AFTER_START
         timers = dict.fromkeys(
             each.key
             for each in self.effects[self._effects_at_start :]
@@ -176,12 +199,29 @@ class Node:
             each for each in replicated if isinstance(each, effects.ValidEntriesChanged)
         ]
 
-    def feed(self, *first: Any) -> None:
-        """Handle events, and then all of the effects and events that they lead to."""
+    def feed(self, *first: Any) -> list[events.Effect]:
+        """Handle events and everything that they lead to, and return chat's effects."""
+        self._chat_effects = []
         waiting = deque(first)
         while waiting:
             self.effects.append(waiting.popleft())
             waiting += self._carry_out(self.effects[-1])
+        return self._chat_effects
+
+    def advance(self, seconds: float) -> list[events.Effect]:
+        """Move a manual clock, fire the timers that are due and return the effects."""
+        until = self.now + seconds
+        result = []
+        while self.timers and min(self.timers.values()) <= until:
+            result += self.fire_next_timer()
+        self.now = until
+        return result
+
+    def fire_next_timer(self) -> list[events.Effect]:
+        """Move a manual clock to the next timer, and fire it."""
+        key = min(self.timers, key=self.timers.__getitem__)
+        self.now = self.timers.pop(key)
+        return self.feed(effects.TimerFired(key))
 
     def _carry_out(self, item: Any) -> Iterable[Any]:
         match item:
@@ -210,23 +250,39 @@ class Node:
                 | Salvaged()
             ):
                 return self._replicate(item)
-            case effects.StartTimer(key, delay) if delay in (0, SEND_DELAY):
-                return [effects.TimerFired(key)]
+            case effects.StartTimer():
+                return self._start_timer(item)
             case effects.Notify(effects.HandlingFailed(_, exc)):
                 raise exc
+        produced = self.chat.handle(item, self._moment())
+        self._chat_effects += produced
+        return produced
+
+    def _start_timer(self, timer: effects.StartTimer) -> list[effects.TimerFired]:
+        if not self._is_clock_manual:
+            is_short = timer.delay in (0, SEND_DELAY)
+            return [effects.TimerFired(timer.key)] if is_short else []
+        if isinstance(timer.key, ChatTimer):
+            self.timers[timer.key] = self.now + timer.delay
+        return []
+
+    def _moment(self) -> effects.Moment:
+        start_ms = WALL + self.clock_offset_ms
+        if self._is_clock_manual:
+            return effects.Moment(self.now, start_ms + int(self.now * 1000))
         tick = next(TICKS)
-        wall_ms = WALL + tick + self.clock_offset_ms
-        return self.chat.handle(
-            item, effects.Moment(self._waited + tick / 1000, wall_ms)
-        )
+        return effects.Moment(self.now + tick / 1000, start_ms + tick)
 
     def _write(
         self, request: events.Persist | events.Reread | events.Reveal
     ) -> list[events.Event]:
         if isinstance(request, events.Reveal):
-            return [self.tables.execute(request)]
+            return [self.tables.execute(request)] if self.runs_reveals else []
         if isinstance(request, events.Reread):
             return [self.tables.execute(request)] if self.runs_rereads else []
+        if self._pending_writes is not None:
+            self._pending_writes.append(request)
+            return []
         if self.is_disk_full:
             return [events.PersistFailed(request.number, "the disk is full")]
         return [self.tables.put(request)]
@@ -249,19 +305,27 @@ class Node:
         for batch in batches:
             self.feed(Salvaged((batch.encoded,)))
 
-    def begin_writes(self, *batches: Batch) -> list[events.Persist]:
+    def receive_together(self, *batches: Batch) -> list[events.Effect]:
+        """Receive batches as if they were in one frame."""
+        return self.feed(Salvaged(tuple(batch.encoded for batch in batches)))
+
+    def begin_writes(
+        self, *sources: Batch | events.WriteRequest
+    ) -> list[events.Persist]:
         """
-        Receive batches one at a time, and return the writes to pass to ``feed()``.
+        Handle batches or requests one by one, and leave their writes pending.
+
+        Pass each of the returned writes to ``feed`` to carry it out.
         """
-        moment = effects.Moment(next(TICKS) / 1000, WALL)
-        return [
-            effect
-            for batch in batches
-            for arrived in self.log.handle(Salvaged((batch.encoded,)), 0)
-            if isinstance(arrived, effects.BatchesArrived)
-            for effect in self.chat.handle(arrived, moment)
-            if isinstance(effect, events.Persist)
-        ]
+        writes: list[events.Persist] = []
+        self._pending_writes = writes
+        for source in sources:
+            if isinstance(source, Batch):
+                self.receive([source])
+            else:
+                self.feed(source)
+        self._pending_writes = None
+        return writes
 
     def trim(self) -> None:
         """Let retention delete every batch that it may, then restart the node."""
@@ -431,15 +495,19 @@ class Node:
     def texts(self, room: Room = ROOM) -> list[str]:
         return [message.text for message in self.messages(bodies.MessageKind.SAY, room)]
 
-    def delivered_texts(self) -> list[str]:
-        """Return the texts that were delivered to clients, in order."""
+    @property
+    def delivered(self) -> list[ChatMessage]:
+        """The messages that were delivered to clients, in order."""
         return [
-            message.text
+            message
             for effect in self.effects
             if isinstance(effect, events.Deliver)
             for message in effect.messages
-            if isinstance(message.body, bodies.Say)
         ]
+
+    def delivered_texts(self) -> list[str]:
+        said = (each for each in self.delivered if isinstance(each.body, bodies.Say))
+        return [message.text for message in said]
 
     def view(self) -> PrivateRoomView:
         view = self.access.view(ROOM, self.owner)
