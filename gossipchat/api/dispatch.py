@@ -14,9 +14,6 @@ from gossipchat.errors import UnsupportedError, UsageError, short_repr
 Handler = Callable[[Any, Any], Any]
 HandlerT = TypeVar("HandlerT", bound=Handler)
 
-_MEMBER_NAME_FIELDS = {"forget": {"name"}, "rtt": {"a", "b"}, "query": {"nodes"}}
-"""The fields that need not be valid Unicode. Serf allows any bytes in a member name."""
-
 
 class HasRights(Protocol):
     """A caller whose rights can be checked."""
@@ -93,7 +90,7 @@ def _parse(request_type: type[Request], fields: JsonObject) -> Request:
         for name in request_type.__struct_fields__
         if fields.get(name) is not None
     }
-    exempt = _MEMBER_NAME_FIELDS.get(request_name, ())
+    exempt = request_type.member_name_fields
     for name, value in known.items():
         if name not in exempt and not _is_valid_unicode(value):
             raise UsageError(f"{name} must be valid Unicode")

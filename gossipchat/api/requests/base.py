@@ -52,6 +52,8 @@ class Request(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="
 
     access: ClassVar[Access]
     """The rights that the request needs. Having no default forces a choice."""
+    member_name_fields: ClassVar[tuple[str, ...]] = ()
+    """The fields that need not be valid Unicode, as Serf allows any bytes in a name."""
 
     @classmethod
     def wire_name(cls) -> str:

@@ -261,6 +261,7 @@ class ForgetRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="forget"
     """Remove a dead member from the member list of every node."""
 
     access = Access.LOCAL
+    member_name_fields = ("name",)
 
     name: MemberName
 
@@ -288,6 +289,7 @@ class QueryRequest(
     """Send a Serf query, and stream the acks and responses as they arrive."""
 
     access = Access.LOCAL
+    member_name_fields = ("nodes",)
 
     name: str
     payload: bytes = b""
@@ -330,6 +332,7 @@ class RttRequest(SingleRequest[RoundTripTime], frozen=True, kw_only=True, tag="r
     """Estimate the round-trip time between two members. ``b`` defaults to this node."""
 
     access = Access.LOCAL
+    member_name_fields = ("a", "b")
 
     a: MemberName
     b: MemberName | None = None

@@ -23,7 +23,7 @@ HELP_LINES = (
     "status: show the health of this node",
     "members: list the cluster's members and their status",
     "users: list the users and their nodes",
-    "mute NICK: hide a person's messages, here and in your other clients",
+    "mute NICK: ignore a person's messages, here and in your other clients",
     "unmute NICK: show a person's messages again",
     "pins CHANNEL|NICK: list the pinned messages, with their links",
     "pin LINK, unpin LINK: pin or unpin a message, given its link or its msgid",
