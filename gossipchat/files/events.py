@@ -215,11 +215,6 @@ class ReplicasChanged(Struct, frozen=True):
     """Whether the file has too few replicas, and no further member is expected to store
     one."""
 
-    @property
-    def is_safe(self) -> bool:
-        """Whether our upload would survive the loss of this node and one replica."""
-        return len(self.replicas) >= REPLICA_COUNT
-
 
 REPLICA_COUNT = 2
 """Number of members that store a copy of a file in addition to its uploader."""

@@ -38,15 +38,6 @@ from gossipchat.wire.frames import (
 TARGET_DELAY = 0.05
 """Seconds of queueing that all of a node's transfers may cause together."""
 
-MAX_BASE_DELAY = 0.35
-"""Upper limit, in seconds, on the estimated round-trip time with empty queues. Without
-it, a malicious receiver could delay its first acks to inflate the estimate, and make us
-build up a queue of that length."""
-
-MAX_DISTANT_WINDOW = 65_536
-"""Window size in bytes up to which ``MAX_BASE_DELAY`` is not enforced, so that
-satellite links still work."""
-
 MIN_WINDOW = 4096
 INITIAL_WINDOW = 8192
 MAX_WINDOW = 2 << 20
@@ -114,8 +105,6 @@ class DelayWindow:
         """Adjust the window after ``acked`` bytes were acknowledged."""
         self._minimum = min(self._minimum, round_trip)
         base = min(self._minimum, self._previous_minimum)
-        if self.size > MAX_DISTANT_WINDOW:
-            base = min(base, MAX_BASE_DELAY)
         # At a given bandwidth, the round trip is proportional to the window. Scaling by
         # this ratio once per round trip therefore approaches the target without
         # overshooting it, as in FAST TCP.

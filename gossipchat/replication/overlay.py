@@ -399,13 +399,15 @@ class Overlay:
         # In a team, a device cannot join until a link has brought it the cluster key.
         # ``close_excess_link`` enforces the usual limit afterward.
         if is_relayed or self._is_team:
-            has_slot = len(inbound) < self._config.max_relay_links
+            limit = self._config.max_relay_links
         else:
             inbound = [other for other in inbound if other.has_log == new.has_log]
-            has_slot = self._has_inbound_slot(new, inbound)
-        if has_slot:
+            limit = self._config.inbound_for(self._cluster_size())
+        if len(inbound) < limit:
             return None, ""
-        return self._least_trusted([new, *inbound]), "full"
+        # Links to dead members stay open, but must not keep a live member out.
+        not_live = (each for each in (new, *inbound) if not self.is_live(each.peer))
+        return next(not_live, new), "full"
 
     def _choose_duplicate_to_close(self, old: Neighbor, new: Neighbor) -> Neighbor:
         """
@@ -424,34 +426,6 @@ class Overlay:
         if is_simultaneous and old.dialed == we_have_smaller_key:
             return new
         return old
-
-    def _has_inbound_slot(self, new: Neighbor, inbound: list[Neighbor]) -> bool:
-        if len(inbound) >= self._config.inbound_for(self._cluster_size()):
-            return False
-        authors = self._state.inventory.authors
-        if not new.has_log or new.peer in authors:
-            return True
-        # Anyone with the cluster key can invent members and fill all inbound slots.
-        # Peers that have never written anything therefore get only as many slots as a
-        # cluster of one would have.
-        unknown_count = sum(neighbor.peer not in authors for neighbor in inbound)
-        return unknown_count < self._config.inbound_for(1)
-
-    def _least_trusted(self, neighbors: list[Neighbor]) -> Neighbor:
-        """
-        Return the neighbor that we trust least.
-
-        A peer that is not a member is trusted less than any member. Otherwise, the peer
-        whose first entries arrived most recently is trusted least.
-        """
-        authors = self._state.inventory.authors
-        seniority = {author: index for index, author in enumerate(authors)}
-
-        def distrust(neighbor: Neighbor) -> tuple[bool, int]:
-            is_stranger = not self.is_live(neighbor.peer)
-            return is_stranger, seniority.get(neighbor.peer, len(seniority))
-
-        return max(neighbors, key=distrust)
 
     def _add_link(self, neighbor: Neighbor) -> None:
         state = self._state

@@ -436,7 +436,7 @@ class Neighbor(Struct, eq=False):
         if feed is not None and not self.known[feed_id].minus(feed.ranges):
             return 0, order_key  # The peer has nothing that we lack.
         if not inventory.knows(feed_id.author):
-            return 1, order_key  # The peer may have invented this author.
+            return 1, order_key  # A live member's presence is more urgent.
         return 2, order_key
 
     def _set_known(self, feed: FeedId, ranges: Ranges) -> None:

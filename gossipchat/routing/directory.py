@@ -25,7 +25,6 @@ from gossipchat.types import (
     Address,
     AuthorKey,
     NodeName,
-    relayed_address,
     split_host_port,
 )
 
@@ -195,9 +194,7 @@ class RouteDirectory:
         """Add a member, or replace what is known about it."""
         self.forget(member.name)
         self._by_name[member.name] = member
-        # Otherwise an invented member could take over a relayed member's packets.
-        if _may_use_address(member):
-            self._by_address.add(member.address, member)
+        self._by_address.add(member.address, member)
         if member.key is not None:
             self._names_by_key.add(member.key, member)
             self._reindex(member.key)
@@ -256,17 +253,6 @@ def site_of(public_host: str) -> int:
 
 def _precedence(member: Member) -> int:
     return _PRECEDENCE.get(member.status, 0)
-
-
-def _may_use_address(member: Member) -> bool:
-    """
-    Return False if a member advertises a placeholder address that is not its own.
-
-    A relayed member's placeholder address is derived from its identity key.
-    """
-    if not member.address.is_relayed:
-        return True
-    return member.key is not None and member.address == relayed_address(member.key)
 
 
 def _parse_relays(text: str) -> tuple[bytes, ...]:

@@ -101,7 +101,7 @@ class SimulatedFiles:
         """
         Return whether the node reports that a file it uploaded has enough replicas.
         """
-        return events.ReplicasChanged(file, self.replicas.get(file, ())).is_safe
+        return len(self.replicas.get(file, ())) >= events.REPLICA_COUNT
 
     def plaintext(self, file: FileRef) -> bytes | None:
         """Return the contents of a file, or None if any block is missing or corrupt."""

@@ -28,7 +28,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import Meta, Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.model.entries import Bytes32, Unsigned, try_decode
+from gossipchat.chat.model.entries import Bytes32, Unsigned
 from gossipchat.errors import RefusedError
 from gossipchat.identity.encryption_keys import (
     SEAL_OVERHEAD_BYTES,
@@ -274,19 +274,6 @@ class NodeCipher:
                 "cannot encrypt the message: the recipient's key is invalid"
             )
         return msgpack.encode(envelope)
-
-    def decrypt(self, by: AuthorKey, body: bytes) -> bytes:
-        """
-        Decrypt the body of a direct message that the node ``by`` signed.
-
-        Returns:
-            The plaintext, which is empty if the body is invalid or not for this node.
-        """
-        envelope = try_decode(body, Envelope)
-        if envelope is None:
-            return b""
-        _, plaintext = self.open_envelope(DIRECT_CONTEXT, by, envelope)
-        return plaintext
 
 
 class MessageCipher:

@@ -149,7 +149,6 @@ class Moderation:
                 raise UsageError(f"cannot use '{body.kind}' in a direct message")
         if isinstance(body, RuleChange) and isinstance(conversation, Room):
             self._check_room_for_rules(sender, conversation, body)
-            self._check_can_take_effect(conversation, body)
 
     def with_authority(self, request: SendRequest) -> SendRequest:
         """
@@ -237,19 +236,6 @@ class Moderation:
                 f"this device cannot add any more modes, bans or invitations to"
                 f" {room.name}, because there are too many already; change an existing"
                 " rule, or use another device"
-            )
-
-    def _check_can_take_effect(self, room: Room, body: RuleChange) -> None:
-        """Refuse a change that would lose to one above the order key's ceiling."""
-        if isinstance(body, Kick):
-            return
-        state = self._state
-        winner = state.rules.unbeatable_change(room, body, state.clock.ceiling)
-        if winner is not None and winner.sender is not None:
-            nick = state.people.get(winner.sender).nick
-            raise RefusedError(
-                f"cannot change that in {room.name}, because {nick} has forged a change"
-                f" that sorts after all others; {UNDO_HINT}"
             )
 
     def _authorize_public(

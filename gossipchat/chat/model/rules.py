@@ -427,21 +427,6 @@ class Rules:
         free = loaded.memory.limit - loaded.memory.used
         return loaded.memory.size_of(author) + SENDING_MARGIN_BYTES <= free
 
-    def unbeatable_change(
-        self, room: Room, body: RuleChange, order_key: int
-    ) -> Register | None:
-        """Return a contrary change that would win over one with an order key."""
-        known = self.for_room(room.name).registers
-        for change in _writes_of(body, room):
-            register = known.get(RuleKey.of(change))
-            if register is None or register.position[0] <= order_key:
-                continue
-            if change.mode == "o":
-                continue  # A dismissal takes effect whatever its order key.
-            if register.is_set != change.is_set or register.value != change.value:
-                return register
-        return None
-
     def add(self, message: ChatMessage) -> None:
         """Apply a persisted message. Messages that are not about rules are ignored."""
         room = message.conversation

@@ -10,6 +10,7 @@ from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from gossipchat.chat.core.encryption import DIRECT_CONTEXT, NodeCipher
+from gossipchat.chat.core.local_devices import LocalDevice, LocalDevices
 from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     Archive,
@@ -27,10 +28,11 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind, MessagePayl
 from gossipchat.effects import RequestRejected
 from gossipchat.errors import RefusedError
 from gossipchat.identity.encryption_keys import seal
-from gossipchat.identity.person import AccountId, PersonKind
+from gossipchat.identity.people import People
+from gossipchat.identity.person import OWNER, AccountId, PersonKind
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.feed import Author
-from gossipchat.types import EntryId, Reference
+from gossipchat.types import AuthorKey, EntryId, Reference
 from testbed.simulator.encryption import seal_with
 from tests.ciphers import cipher_of, published_key_of, readers
 from tests.unit.chat.builders import (
@@ -58,6 +60,15 @@ ROOM_ONLY_BODIES = (
     Kick(person=owner_of(BOB)),
     Archive(is_archived=True),
 )
+
+
+def decrypt(cipher: NodeCipher, by: AuthorKey, body: bytes) -> bytes:
+    """Decrypt a direct message on a node whose only device has this cipher."""
+    people = People(cipher.local_key, ())
+    device = LocalDevice(
+        person=people.owner, account=OWNER, author=Author(ANN, 7), cipher=cipher
+    )
+    return LocalDevices(device, people).decrypt(by, body)
 
 
 def acquainted_nodes() -> tuple[Node, Node]:
@@ -189,26 +200,28 @@ def test_ciphertext_reveals_only_the_approximate_length(
 def test_every_device_of_sender_and_recipient_can_decrypt_a_direct_message() -> None:
     body = ANN_CIPHER.encrypt(b"psst", readers(BOB, CARL))
     for cipher in (ANN_CIPHER, BOB_CIPHER, CARL_CIPHER):
-        assert cipher.decrypt(ANN_KEY, body) == b"psst"
+        assert decrypt(cipher, ANN_KEY, body) == b"psst"
 
 
 def test_decryption_fails_if_the_reader_author_or_ciphertext_is_wrong() -> None:
     body = ANN_CIPHER.encrypt(b"psst", readers(BOB))
-    assert CARL_CIPHER.decrypt(ANN_KEY, body) == b""
-    assert BOB_CIPHER.decrypt(CARL_KEY, body) == b""
+    assert decrypt(CARL_CIPHER, ANN_KEY, body) == b""
+    assert decrypt(BOB_CIPHER, CARL_KEY, body) == b""
     for at, byte in enumerate(body):
         modified = body[:at] + bytes([byte ^ 1]) + body[at + 1 :]
         ciphers = (ANN_CIPHER, BOB_CIPHER)
-        assert not all(cipher.decrypt(ANN_KEY, modified) for cipher in ciphers), at
+        assert not all(decrypt(cipher, ANN_KEY, modified) for cipher in ciphers), at
 
 
 def test_node_can_encrypt_to_itself_but_not_to_a_small_order_key() -> None:
-    assert ANN_CIPHER.decrypt(ANN_KEY, ANN_CIPHER.encrypt(b"psst", {})) == b"psst"
+    assert decrypt(ANN_CIPHER, ANN_KEY, ANN_CIPHER.encrypt(b"psst", {})) == b"psst"
     _, envelope = ANN_CIPHER.make_envelope(DIRECT_CONTEXT, readers(BOB), b"psst")
     for number in (0, 1, 2**255 - 20):
         small = number.to_bytes(32, "little")
         sealed = {id: small + secret[32:] for id, secret in envelope.sealed.items()}
-        assert not BOB_CIPHER.decrypt(ANN_KEY, encode(replace(envelope, sealed=sealed)))
+        assert not decrypt(
+            BOB_CIPHER, ANN_KEY, encode(replace(envelope, sealed=sealed))
+        )
         with pytest.raises(RefusedError):
             ANN_CIPHER.encrypt(b"psst", {BOB_KEY: small})
 
@@ -220,7 +233,7 @@ def test_identity_key_does_not_decrypt_without_the_encryption_key() -> None:
 
     for secret in (BOB.private_bytes_raw(), converted):
         key = X25519PrivateKey.from_private_bytes(secret)
-        assert not NodeCipher(BOB_KEY, key, os.urandom, seal).decrypt(ANN_KEY, body)
+        assert not decrypt(NodeCipher(BOB_KEY, key, os.urandom, seal), ANN_KEY, body)
 
 
 def test_simulated_hpke_is_repeatable_and_the_library_decrypts_it() -> None:
@@ -249,4 +262,4 @@ def test_encryption_key_that_the_recipient_has_not_signed_is_not_used() -> None:
 
 def test_private_room_ciphertext_cannot_be_decrypted_as_a_direct_message() -> None:
     _, envelope = ANN_CIPHER.make_envelope(ANN_KEY + bytes(16), readers(BOB), b"psst")
-    assert not BOB_CIPHER.decrypt(ANN_KEY, encode(envelope))
+    assert not decrypt(BOB_CIPHER, ANN_KEY, encode(envelope))

@@ -164,6 +164,27 @@ def test_member_changes_are_reported_and_persisted_only_when_necessary() -> None
     assert node.member(BOB).tags == {"a": "b"}
 
 
+def test_member_with_two_records_for_one_incarnation_is_asked_to_refute() -> None:
+    """It has changed its tags while another member vouched for it."""
+    node = b.idle_node().add_nodes(BOB)
+    tags = {**node.member(BOB).tags, "role": "web"}
+
+    effects = node.receive(alive(BOB, meta=encode_tags(tags)))
+
+    assert effects.sent(Suspect, to=BOB) == [suspect(BOB, by=ME)]
+    assert node.status(BOB) is Status.ALIVE
+
+
+def test_accuser_that_missed_a_verdict_is_sent_the_dead_message() -> None:
+    node = b.idle_node().add_nodes(BOB, EVE)
+    node.receive(dead(BOB, by=ME))
+    node.advance(5)
+
+    effects = node.receive(suspect(BOB, by=EVE))
+
+    assert effects.sent(Dead, to=EVE) == [dead(BOB, by=ME)]
+
+
 def test_member_update_that_changes_nothing_is_not_gossiped() -> None:
     node = Harness(b.quiet_config()).start(BOB, EVE)
     # Wait until the initial alive messages have been fully gossiped.

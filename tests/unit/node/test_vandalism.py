@@ -250,7 +250,7 @@ def test_member_cannot_change_a_restricted_topic_by_backdating() -> None:
     assert anna.api.call("room", room="#lobby")["topic"] == "the real topic"
 
 
-def test_moderator_is_told_how_to_lift_a_ban_or_hiding_with_a_forged_key() -> None:
+def test_removal_lifts_a_ban_and_a_hiding_with_forged_order_keys() -> None:
     team = InlineTeam(TeamBuilder.of("anna", "carl", admins=["carl"]))
     anna = team["anna"]
     id = anna.say("hello")
@@ -275,13 +275,10 @@ def test_moderator_is_told_how_to_lift_a_ban_or_hiding_with_a_forged_key() -> No
     ]
     team.inject("anna", team.thief("carl").compose(entries))
 
-    for do, fields in (
-        ("mode", {"room": "#lobby", "text": "-b x!*@*"}),
-        ("unhide", {"target": id}),
-    ):
-        refusal = str(anna.api.request(1, do, **fields))
-        assert "carl has" in refusal
-        assert "remove --since" in refusal
+    assert "x!*@*" in str(anna.api.call("mode", room="#lobby"))
+    refusal = str(anna.api.request(1, "unhide", target=id))
+    assert "carl has" in refusal
+    assert "remove --since" in refusal
 
     team.remove_since("carl", since_ms)
     team.announce("anna")

@@ -243,25 +243,35 @@ def test_silent_link_is_redialed_but_closed_only_if_its_buffer_is_full() -> None
     assert EndLink(120, "replaced") in effects
 
 
+def test_link_is_closed_if_its_peer_stops_reading() -> None:
+    node = ReplicationHarness(110, 120)
+    node.receive_batches(120, *make_batches(1, 1))
+
+    for _ in range(30):
+        node.advance(1)
+        node.drain(120)
+
+    assert node.effects_of(EndLink) == [EndLink(110, "stalled")]
+
+
 # --- Accepting links ------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("members", [(), range(101, 250)], ids=["strangers", "members"])
-def test_peers_that_have_authored_no_entries_share_ten_inbound_slots(
-    members: range,
+@pytest.mark.parametrize(
+    ("members", "limit"), [((), 10), (range(101, 250), 20)], ids=["alone", "large"]
+)
+def test_limit_on_inbound_links_grows_with_the_cluster(
+    members: range, limit: int
 ) -> None:
-    """
-    The limit applies to both members and non-members.
-
-    A non-member may be about to join, and a member may have been invented by an
-    attacker.
-    """
+    """Non-members get links too, because they may be about to join."""
     node = node_with_members(*members)
+    refused = 101 + limit
 
-    for number in range(101, 113):
-        node.open_link(number, dialed=number == 112)
+    for number in range(101, refused + 1):
+        node.open_link(number, dialed=False)
+    node.open_link(refused + 1, dialed=True)
 
-    assert node.effects_of(EndLink) == [EndLink(111, "full")]
+    assert node.effects_of(EndLink) == [EndLink(refused, "full")]
 
 
 def test_link_to_our_own_key_is_closed_immediately() -> None:
@@ -273,24 +283,6 @@ def test_link_to_our_own_key_is_closed_immediately() -> None:
     assert node.effects_of(EndLink) == [EndLink(1, "self")]
 
 
-def test_long_known_author_displaces_newer_authors_at_the_inbound_link_limit() -> None:
-    """Fake members can write entries too, but their entries will be more recent."""
-    node = ReplicationHarness(1)
-    genuine, *invented = (make_batches(number, 1)[0] for number in range(1, 50))
-    node.receive_batches(1, genuine, *invented)
-    for batch in (genuine, *invented):
-        node.update_members(batch.feed.author)
-    for link, batch in enumerate(invented, start=2):
-        node.handle(LinkOpened(link, peer=batch.feed.author, dialed=False))
-    link_count = len(node.core.links())
-    assert link_count < len(invented)
-
-    node.handle(LinkOpened(99, peer=genuine.feed.author, dialed=False))
-
-    assert genuine.feed.author in node.core.links()
-    assert len(node.core.links()) == link_count
-
-
 def test_members_displace_non_members_when_inbound_slots_are_full() -> None:
     members = range(1, 30)
     strangers = range(120, 220)
@@ -299,7 +291,7 @@ def test_members_displace_non_members_when_inbound_slots_are_full() -> None:
     for number in (*strangers, *members):
         node.open_link(number, dialed=False)
 
-    assert node.core.links() == tuple(key(number) for number in members[:10])
+    assert node.core.links() == tuple(key(number) for number in members[:14])
 
 
 @pytest.mark.parametrize("peer", [key(3), key(200)], ids=["smaller", "larger"])

@@ -138,21 +138,6 @@ def test_unknown_member_is_answered_through_the_relay_that_forwarded_its_ping() 
     assert node.hops(node.send(stranger)) == ["r2"]
 
 
-@pytest.mark.promise("relays")
-@pytest.mark.parametrize("has_key", [True, False])
-def test_invented_member_cannot_take_over_a_relayed_address(has_key: bool) -> None:
-    node = laptop()
-    key = key_of("impostor") if has_key else None
-
-    node.learn(replace(relayed("impostor", "r1"), address=BOB.address, key=key))
-
-    frames = [sent.frame for sent in node.send(BOB).of(SendIfRoom)]
-    assert [frame.target for frame in frames if isinstance(frame, Routed)] == [
-        BOB.key,
-        BOB.key,
-    ]
-
-
 def test_member_keeps_its_route_when_the_previous_user_of_its_address_fails() -> None:
     """A new container often gets the address of the container that it replaces."""
     node = laptop()

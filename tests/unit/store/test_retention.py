@@ -133,7 +133,7 @@ def test_retention_deletes_just_enough_data_from_the_authors_that_store_the_most
 
     removed = sum(max(0, size - share) for size in sizes)
     assert removed >= min(excess, sum(sizes))
-    assert share == 0 or removed < excess + len(sizes)
+    assert removed < excess + max(1, len(sizes))
 
 
 @pytest.mark.promise("limits")
