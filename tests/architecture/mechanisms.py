@@ -31,7 +31,7 @@ OTHER_PROMISES = ("honesty", "age", "serf", "speed")
 
 _ROW = re.compile(
     r"^\| [^|]+ \| (?P<promise>[\w-]+) \| `(?P<function>[\w.]+)` → `(?P<result>[^`]+)`"
-    r" \| \[`(?P<test>\w+)`\]\(\.\./\.\./(?P<path>[\w/.]+)\) \|$",
+    r" \| `(?P<test>\w+)` \|$",
     re.MULTILINE,
 )
 
@@ -45,7 +45,6 @@ class Mechanism(NamedTuple):
     result: str
     """The expression that the function returns once it is disabled."""
     test: str
-    path: str
 
     def resolve(self) -> FunctionType:
         found = pkgutil.resolve_name(f"gossipchat.{self.function}")
@@ -85,15 +84,11 @@ class Checker:
                 run_forked(item, without=mechanism) == pytest.ExitCode.TESTS_FAILED
                 and run_forked(item, without=None) == pytest.ExitCode.OK
                 for item in session.items
-                if item.nodeid.partition("[")[0] == node_id(mechanism)
+                if item.name.partition("[")[0] == mechanism.test
             )
             print("confirmed" if is_confirmed else "NOT CONFIRMED", mechanism.function)
             session.testsfailed += not is_confirmed
         return True
-
-
-def node_id(mechanism: Mechanism) -> str:
-    return f"{mechanism.path}::{mechanism.test}"
 
 
 def run_forked(item: pytest.Item, *, without: Mechanism | None) -> int:
@@ -120,8 +115,13 @@ def main(text: str = "") -> int:
     if not mechanisms:
         sys.exit(f"no function in {PAGE.name} contains {text!r}")
     options = ["-q", "-s", "--tb=no", "-p", "no:twisted"]
-    tests = sorted({str(ROOT / node_id(each)) for each in mechanisms})
-    return pytest.main([*options, *tests], plugins=[Checker(mechanisms)])
+    definition = re.compile("|".join(rf"def {each.test}\(" for each in mechanisms))
+    paths = [
+        str(path)
+        for path in sorted((ROOT / "tests").rglob("test_*.py"))
+        if definition.search(path.read_text(encoding="utf-8"))
+    ]
+    return pytest.main([*options, *paths], plugins=[Checker(mechanisms)])
 
 
 if __name__ == "__main__":

@@ -73,14 +73,14 @@ def test_every_promise_has_a_test_and_every_marker_names_a_promise() -> None:
     assert set(find_marked_tests()) == {*FAULTS, *ATTACKS}
 
 
-def test_every_mechanism_names_a_promise_a_function_and_a_test() -> None:
+def test_every_mechanism_names_a_promise_and_a_function() -> None:
+    """The tests that it names are checked like all others that the docs cite."""
     mechanisms = read_mechanisms()
     page = read(DOCS / "reference" / "mechanisms.md")
     assert len(mechanisms) == page.count("→"), "a row is malformed"
     for mechanism in mechanisms:
         assert mechanism.promise in {*FAULTS, *ATTACKS, *OTHER_PROMISES}
         assert mechanism.resolve()
-        assert f"def {mechanism.test}(" in read(ROOT / mechanism.path)
 
 
 def test_architecture_page_lists_every_component() -> None:
