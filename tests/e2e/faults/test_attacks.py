@@ -111,7 +111,7 @@ def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
     lab: Lab, failures: int
 ) -> None:
     """
-    An insider adds 3,000 fake members that later stop responding, and opens 10 links
+    An insider adds 3,000 fake members that later stop responding, and opens 20 links
     that advertise huge inventories. Outsiders open 1,500 connections per second. The
     real nodes must keep seeing each other as alive, deliver messages, and stay below
     150 MB.
@@ -134,7 +134,7 @@ def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
                 100,
             )
             accepted = 0
-            for number in range(10):
+            for number in range(20):
                 connection = connect_during_flood(nodes[0])
                 attack.enter_context(connection)
                 accepted += sybils.link(connection, number)
