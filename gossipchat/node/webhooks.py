@@ -85,6 +85,8 @@ class WebhookList(Struct, frozen=True, kw_only=True):
     webhooks: tuple[Webhook, ...]
     problems: dict[str, str]
     """Why a webhook refuses alerts or has recently refused one, by its ID."""
+    unsaved: str = ""
+    """If a removed webhook could return after a restart, the reason."""
 
 
 class AddWebhook(
@@ -319,8 +321,15 @@ class Webhooks:
 
     async def _list(self, asker: Asker, request: ListWebhooks) -> WebhookList:
         self._require_owner_or_admin(asker, "list webhooks")
+        unsaved = ""
+        try:
+            await self._revocations.flush()
+        except StoreError as exc:
+            unsaved = str(exc)
         webhooks = tuple(self._by_hash.values())
-        return WebhookList(webhooks=webhooks, problems=self._problems())
+        return WebhookList(
+            webhooks=webhooks, problems=self._problems(), unsaved=unsaved
+        )
 
     async def _remove(self, asker: Asker, request: RemoveWebhook) -> Webhook:
         self._require_owner_or_admin(asker, "remove webhooks")

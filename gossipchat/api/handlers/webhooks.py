@@ -12,7 +12,12 @@ from gossipchat.api.dispatch import Handlers
 from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.conversation import PrivateRoom, Room, is_group
 from gossipchat.chat.model.room_view import RoomMember
-from gossipchat.errors import ConfirmationNeededError, GossipChatError, RefusedError
+from gossipchat.errors import (
+    ConfirmationNeededError,
+    GossipChatError,
+    RefusedError,
+    StoreError,
+)
 from gossipchat.identity.person import PersonId, Role
 from gossipchat.node.times import iso_time
 from gossipchat.node.webhooks import (
@@ -26,7 +31,7 @@ from gossipchat.node.webhooks import (
     find_private_room,
     no_such_webhook,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, escape_invisible
 
 HANDLERS = Handlers()
 
@@ -103,13 +108,15 @@ async def _remove_webhook(
     if request.webhook in caller.node.webhooks.credentials():
         await ask(caller.node.member.key, removal)
         return schema.Done()
-    # An earlier attempt may have removed the webhook without saving that.
-    await caller.node.revocations.flush()
     lists, warnings = await _ask_all(caller)
     for host, listed in lists.items():
         if any(webhook.id == request.webhook for webhook in listed.webhooks):
             await ask(host.key, removal)
             return schema.Done()
+    # An earlier attempt may have removed the webhook without saving that.
+    for host, listed in lists.items():
+        if listed.unsaved:
+            raise StoreError(f"on {host.name}: {escape_invisible(listed.unsaved)}")
     raise RefusedError(warnings[0]) if warnings else no_such_webhook(request.webhook)
 
 

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from gossipchat.errors import DecodeError, RefusedError
 from gossipchat.node.team import host_requests
 from gossipchat.node.team.host_requests import Asker, HostRequest, HostRequests
+from gossipchat.node.webhooks import WEBHOOKS_FILE
 from gossipchat.types import AuthorKey
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
@@ -140,3 +141,32 @@ def test_removed_device_and_altered_request_get_no_answer(scene: Scene) -> None:
 
     with pytest.raises(RefusedError, match="cleo-host cannot be reached"):
         scene.ask("bert", Echo(text="x"))
+
+
+def test_webhook_is_not_reported_as_gone_until_its_server_has_saved_the_removal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The first attempt removes it from memory, so a restart would bring it back."""
+    builder = TeamBuilder.of("anna")
+    builder.add_server("hub")
+    team = InlineTeam(builder)
+    anna = team["anna"].api
+    hub = team["hub"]
+    # These nodes have no membership, from which the list of servers is built.
+    server = SimpleNamespace(
+        id=hub.people.owner, key=hub.key, name="hub", web_url=None, is_online=True
+    )
+    monkeypatch.setattr(team["anna"].servers, "all", lambda: [server])
+    hub.member.frontends["web"] = "http://127.0.0.1:8080/"
+    added = anna.call("add_webhook", room="#ops", nick="alerts", server="hub")
+    # No file can replace a directory.
+    saved = hub.member.settings.data / WEBHOOKS_FILE
+    saved.unlink()
+    saved.mkdir()
+
+    for _ in range(2):
+        assert "may be lost" in anna.error("remove_webhook", webhook=added["id"])
+
+    saved.rmdir()
+    assert "no webhook" in anna.error("remove_webhook", webhook=added["id"])
+    assert added["id"] not in saved.read_text()
