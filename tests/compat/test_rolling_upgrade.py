@@ -1,11 +1,13 @@
 """
-Upgrade a team one node at a time, while it is in use.
+Upgrade a team or a shared-key cluster one node at a time, while it is in use.
 
-By default, the team is upgraded from this version to an invented later one. To upgrade
-it from a git revision to this version, set ``GOSSIPCHAT_UPGRADE_FROM`` to the revision.
+By default, the nodes are upgraded from this version to an invented later one. To
+upgrade them from a git revision to this version, set ``GOSSIPCHAT_UPGRADE_FROM`` to the
+revision.
 """
 
 import os
+from base64 import b64encode
 from collections.abc import Sequence
 from random import Random
 
@@ -13,7 +15,7 @@ import pytest
 
 from testbed.lab import NodeProcess
 from testbed.lab.invites import found_team, invite
-from testbed.lab.nat import NatLab
+from testbed.lab.nat import CLUSTER_KEY, NatLab
 from testbed.lab.teams import key_of, wait_for_common_key
 from tests.compat.contents import download, upload
 from tests.compat.later_features import POLL_ROOM
@@ -31,30 +33,43 @@ OLD_REVISION = os.environ.get("GOSSIPCHAT_UPGRADE_FROM")
 
 TIMEOUT = 90.0
 
+NAMES = ("hub", "anna", "bert")
 
-class Team:
-    """A team with the owner's node (the hub) and two members behind different NATs."""
 
-    def __init__(self, lab: NatLab) -> None:
+class Cluster:
+    """A public node (the hub, which owns any team) and two behind different NATs."""
+
+    def __init__(self, lab: NatLab, *, is_shared_key: bool) -> None:
         self.lab = lab
+        self._is_shared_key = is_shared_key
         self._rng = Random(0)
         self._sent: dict[str, list[str]] = {"#lobby": [], "&plans": []}
         # The hub stores no replicas, so files have to pass through it as a relay.
         no_files = lab.config_option("chat.say_rate = 0\nfiles.max_bytes = 0")
-        self.hub = found_team(lab, "hub", "--nick=hub", *no_files)
+        self.hub: NodeProcess
+        if is_shared_key:
+            self.hub = lab.start("hub", "--nick=hub", *no_files)
+        else:
+            self.hub = found_team(lab, "hub", "--nick=hub", *no_files)
         options = lab.no_rate_limit()
         lab.place("anna", lab.add_router("annas-home"))
         lab.place("bert", lab.add_router("berts-home"))
-        self.anna = invite(self.hub, "anna", "--nick=anna", *options)
-        self.bert = invite(self.hub, "bert", "--nick=bert", *options)
+        self.anna = self.admit("anna", *options)
+        self.bert = self.admit("bert", *options)
         self.nodes = [self.hub, self.anna, self.bert]
 
-        lab.wait_for_each(self.nodes, lambda node: len(nicks(node)) == 3)
+        lab.wait_for_each(self.nodes, lambda node: nicks(node) >= set(NAMES))
         self.hub.request("create_room", room="plans", private=True)
         for node in (self.anna, self.bert):
             self.hub.request("invite_to", room="&plans", user=node.name)
             lab.wait_for_each([node], lambda node: node.stream("private_rooms"))
             node.request("join", room="&plans")
+
+    def admit(self, name: str, *options: str) -> NodeProcess:
+        """Start a node, which joins through the hub with the key or an invite code."""
+        if self._is_shared_key:
+            return self.lab.start(name, f"--nick={name}", *options, seeds=[self.hub])
+        return invite(self.hub, name, f"--nick={name}", *options)
 
     def restart(self, node: NodeProcess) -> None:
         """Restart a node, and send messages from the others while it is down."""
@@ -63,7 +78,7 @@ class Team:
         node.start()
         self.lab.wait_for_each(
             self.nodes,
-            lambda node: node.names("alive") >= {"hub", "anna", "bert"},
+            lambda node: node.names("alive") >= set(NAMES),
             timeout=TIMEOUT,
         )
 
@@ -99,8 +114,40 @@ def nicks(node: NodeProcess) -> set[str]:
     return {row["nick"] for row in node.stream("people") if not row["is_removed"]}
 
 
-def test_team_keeps_working_at_every_step_of_a_rolling_upgrade(
-    internet: NatLab,
+def remove_from_team(cluster: Cluster, carl: NodeProcess) -> None:
+    old_key = key_of(carl)
+    assert cluster.hub.request("remove", user="carl")["is_done"]
+    wait_for_common_key(cluster.nodes, other_than=[old_key])
+    cluster.lab.wait_for(lambda: carl.stream("team")[0]["is_removed"])
+    assert "carl" not in nicks(cluster.bert)
+
+
+def leave_and_rotate_key(cluster: Cluster, carl: NodeProcess) -> None:
+    lab = cluster.lab
+    lab.wait_for_all_alive([*cluster.nodes, carl])
+    carl.leave()
+    lab.wait_for_each(cluster.nodes, lambda node: node.status_of("carl") == "left")
+    new_key = b64encode(bytes(range(32))).decode()
+
+    def all_confirm(operation: str, key: str) -> bool:
+        result = cluster.hub.request("keys", operation=operation, key=key)
+        return result["responded"] == len(NAMES) and not result["errors"]
+
+    lab.wait_for(lambda: all_confirm("install", new_key))
+    lab.wait_for(lambda: all_confirm("use", new_key))
+    lab.wait_for(lambda: all_confirm("remove", CLUSTER_KEY))
+    assert list(cluster.bert.request("keys", operation="list")["keys"]) == [new_key]
+
+
+@pytest.mark.parametrize(
+    "is_shared_key",
+    [
+        pytest.param(False, id="team"),
+        pytest.param(True, id="shared_key", marks=pytest.mark.soak),
+    ],
+)
+def test_cluster_keeps_working_at_every_step_of_a_rolling_upgrade(
+    internet: NatLab, is_shared_key: bool
 ) -> None:
     lab = internet
     if OLD_REVISION:
@@ -109,16 +156,16 @@ def test_team_keeps_working_at_every_step_of_a_rolling_upgrade(
     else:
         old = PACKAGE.parent
         new = build_later_version(lab.home / "new-version")
-    for name in ("hub", "anna", "bert", "carl"):
+    for name in (*NAMES, "carl"):
         use_version(lab, name, old)
-    team = Team(lab)
-    hub, anna, bert = team.nodes
+    cluster = Cluster(lab, is_shared_key=is_shared_key)
+    hub, anna, bert = cluster.nodes
 
     # An old relay connects a new node to an old one.
     use_version(lab, "anna", new)
-    team.restart(anna)
+    cluster.restart(anna)
     anna.say("tea or coffee?", POLL_ROOM)
-    team.check_messages_and_files()
+    cluster.check_messages_and_files()
     assert hub.counter("transfers.forwarded")
     if not OLD_REVISION:
         assert anna.request("version")["gossipchat"] == LATER_VERSION
@@ -126,18 +173,18 @@ def test_team_keeps_working_at_every_step_of_a_rolling_upgrade(
         # Bert has stored the poll, because he shows the messages that came after it.
         assert bert.texts(POLL_ROOM) == []
 
-    # A new relay does the same. As the owner, it also admits and removes an old node.
+    # A new relay does the same. It also admits an old node, and later replaces the key
+    # that this node has.
     use_version(lab, "hub", new)
-    team.restart(hub)
-    carl = invite(hub, "carl", "--nick=carl")
+    cluster.restart(hub)
+    carl = cluster.admit("carl")
     lab.wait_for(lambda: "carl" in nicks(bert) and "carl" in nicks(hub))
-    old_key = key_of(carl)
-    assert hub.request("remove", user="carl")["is_done"]
-    wait_for_common_key(team.nodes, other_than=[old_key])
-    lab.wait_for(lambda: carl.stream("team")[0]["is_removed"])
-    assert "carl" not in nicks(bert)
-    team.check_messages_and_files()
+    if is_shared_key:
+        leave_and_rotate_key(cluster, carl)
+    else:
+        remove_from_team(cluster, carl)
+    cluster.check_messages_and_files()
 
     use_version(lab, "bert", new)
-    team.restart(bert)
-    team.check_messages_and_files()
+    cluster.restart(bert)
+    cluster.check_messages_and_files()
