@@ -210,7 +210,7 @@ class Phone:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._auth = os.urandom(16)
         connection = self._connect({"link": urlsplit(link).fragment})
-        self._token = json.loads(connection.recv())["token"]
+        self.token = json.loads(connection.recv())["token"]
         connection.shutdown()
         self.channel = Channel(key=self.request("push")["ok"]["key"])
         channel_id = uuid4().hex
@@ -226,10 +226,13 @@ class Phone:
     @property
     def notifications(self) -> list[Row]:
         """The decrypted notifications that the push service has accepted."""
-        decrypt = partial(
-            http_ece.decrypt, private_key=self._key, auth_secret=self._auth
-        )
-        return [json.loads(decrypt(body)) for body in self.channel.messages]
+        return [self.decrypt(body) for body in self.channel.messages]
+
+    def decrypt(self, body: bytes) -> Row:
+        """Return the notification in a push message for this browser."""
+        text = http_ece.decrypt(body, private_key=self._key, auth_secret=self._auth)
+        notification: Row = json.loads(text)
+        return notification
 
     def subscribe(self, **fields: object) -> Row:
         """Subscribe, optionally with other values, and return the response."""
@@ -243,7 +246,7 @@ class Phone:
 
     def request(self, do: str, **fields: object) -> Row:
         """Send a request, and return its response, its ``items`` or a refusal."""
-        connection = self._connect({"token": self._token})
+        connection = self._connect({"token": self.token})
         try:
             response: Row = json.loads(connection.recv())
             if "refused" not in response:

@@ -15,11 +15,22 @@ from tests.e2e.soak.run import SoakOptions, run_soak
 
 @click.group()
 def main() -> None:
-    """Run a team of real nodes under faults, and check the recorded history."""
+    """Run a cluster of real nodes under faults, and check the recorded history."""
 
 
 @main.command("run", context_settings={"show_default": True})
 @click.option("--minutes", default=30.0, help="Total duration of the faults.")
+@click.option(
+    "--round-seconds",
+    default=SoakOptions.round_seconds,
+    help="Duration of the faults between two checkpoints.",
+)
+@click.option(
+    "--shared-key", is_flag=True, help="Run a shared-key cluster, not a team."
+)
+@click.option(
+    "--upgrade", is_flag=True, help="Upgrade the nodes to an invented later version."
+)
 @click.option(
     "--seed", type=int, help="Seed for the random choices.  [default: random]"
 )
@@ -34,7 +45,14 @@ def main() -> None:
     help="Run the gossipchat package in this directory instead of the installed one.",
 )
 def run_command(
-    minutes: float, seed: int | None, output: Path | None, product: Path | None
+    *,
+    minutes: float,
+    round_seconds: float,
+    shared_key: bool,
+    upgrade: bool,
+    seed: int | None,
+    output: Path | None,
+    product: Path | None,
 ) -> None:
     """Record a new history and check it."""
     if reason := nat_unavailable_reason():
@@ -47,7 +65,13 @@ def run_command(
     output = output or Path("build", "soak", str(seed))
     click.echo(f"Seed {seed}. Recording to {output}.")
     options = SoakOptions(
-        output=output, seed=seed, seconds=minutes * 60, product=product
+        output=output,
+        seed=seed,
+        seconds=minutes * 60,
+        round_seconds=round_seconds,
+        product=product,
+        is_shared_key=shared_key,
+        upgrades=upgrade,
     )
     _report(run_soak(options))
 

@@ -5,7 +5,14 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from tests.e2e.soak.facts import Facts
-from tests.e2e.soak.history import Checkpoint, DeviceAdded, Event, Fault, Write
+from tests.e2e.soak.history import (
+    Checkpoint,
+    DeviceAdded,
+    DeviceKind,
+    Event,
+    Fault,
+    Write,
+)
 from tests.e2e.soak.rules import RECOVERY_RULES, SAFETY_RULES
 
 MAX_EXAMPLES = 5
@@ -17,9 +24,14 @@ class Violation(NamedTuple):
     description: str
 
 
-def check(events: Sequence[Event]) -> list[Violation]:
-    """Return every violation of the soak test's rules in a recorded history."""
+def check(events: Sequence[Event], *, only_latest: bool = False) -> list[Violation]:
+    """
+    Return every violation of the soak test's rules in a recorded history.
+
+    With ``only_latest``, the recovery rules are applied only to the last checkpoint.
+    """
     facts = Facts(events)
+    checkpoints = facts.all(Checkpoint)[-1:] if only_latest else facts.all(Checkpoint)
     violations = [
         Violation(rule.__name__, description)
         for rule in SAFETY_RULES
@@ -27,7 +39,7 @@ def check(events: Sequence[Event]) -> list[Violation]:
     ]
     violations += [
         Violation(rule.__name__, f"at {checkpoint.at:.0f} s, {description}")
-        for checkpoint in facts.all(Checkpoint)
+        for checkpoint in checkpoints
         if not checkpoint.is_premature
         for rule in RECOVERY_RULES
         for description in rule(facts, checkpoint)
@@ -60,15 +72,23 @@ def count_events(events: Sequence[Event]) -> Counter[str]:
     for event in events:
         match event:
             case Write():
-                counts[f"{event.kind}, {event.outcome}"] += 1
+                kind = "thread reply" if event.thread else event.kind
+                counts[f"{kind}, {event.outcome}"] += 1
             case Fault():
                 counts[f"fault: {event.kind}"] += 1
+            case DeviceAdded() if event.kind is not DeviceKind.COMPUTER:
+                counts[f"{event.kind} added"] += 1
+            case DeviceAdded() if event.replaces:
+                counts["node reinstalled"] += 1
             case DeviceAdded():
                 is_linked = event.person in people
                 counts["device linked" if is_linked else "person added"] += 1
                 people.add(event.person)
             case _:
                 counts[type(event).__name__] += 1
+    for checkpoint in [e for e in events if isinstance(e, Checkpoint)][-1:]:
+        versions = filter(None, (each.version for each in checkpoint.snapshots))
+        counts.update(f"nodes that ended on {version}" for version in versions)
     return counts
 
 

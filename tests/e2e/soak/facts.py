@@ -4,19 +4,26 @@ Work out from a history what each device must show, may show and must never see.
 The product's promises leave room for concurrency. A message that is sent while its
 sender is being removed may be kept or discarded, for example. The rules demand only
 what follows from the order of events that the history proves. The strongest such proof
-is a
-checkpoint: every device knows of everything that was completed before it.
+is a checkpoint: every device knows of everything that was completed before it.
+
+docs/reference/soak-test.md lists every exception that is made here and in the rules.
 """
 
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
-from typing import TypeVar
+from functools import cached_property
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from gossipchat.files.events import REPLICA_COUNT
 from tests.e2e.soak.history import (
     Checkpoint,
+    CredentialIssued,
+    CredentialRevoked,
     DeviceAdded,
+    DeviceKind,
     DevicesRemoved,
     Event,
     Fault,
@@ -25,6 +32,7 @@ from tests.e2e.soak.history import (
     RoomInvitation,
     RoomKick,
     Row,
+    RunStarted,
     Shown,
     Snapshot,
     Write,
@@ -34,16 +42,24 @@ from tests.e2e.soak.history import (
 
 EventT = TypeVar("EventT", bound=Event)
 
-MESSAGE_KINDS = (WriteKind.SAY, WriteKind.REPLY, WriteKind.FILE)
+MESSAGE_KINDS = (WriteKind.SAY, WriteKind.REPLY, WriteKind.FILE, WriteKind.ALERT)
 
 
 class Facts:
     """An index of the events in a soak test's history, which the rules query."""
 
     def __init__(self, events: Sequence[Event]) -> None:
-        self._events = events
-        self.person_of = {e.device: e.person for e in self.all(DeviceAdded)}
+        self._events: dict[type, list[Any]] = defaultdict(list)
+        for event in events:
+            self._events[type(event)].append(event)
+        self.is_shared_key = any(run.is_shared_key for run in self.all(RunStarted))
+        self.devices = {added.device: added for added in self.all(DeviceAdded)}
+        self.person_of = {name: added.person for name, added in self.devices.items()}
+        self._hosts = {added.host for added in self.devices.values()}
+        self.credentials = {e.credential: e for e in self.all(CredentialIssued)}
+        self.revocations = {e.credential: e for e in self.all(CredentialRevoked)}
         self.writes = {write.marker: write for write in self.all(Write)}
+        self._complete_ids()
         self.removals = {
             device: removal
             for removal in self.all(DevicesRemoved)
@@ -64,7 +80,29 @@ class Facts:
             self.first_shown.setdefault((shown.device, shown.row.id), shown.at)
 
     def all(self, event_type: type[EventT]) -> list[EventT]:
-        return [event for event in self._events if isinstance(event, event_type)]
+        return self._events[event_type]
+
+    def _complete_ids(self) -> None:
+        """Take the ID of an alert or an unacknowledged message from a reader."""
+        for shown in self.all(Shown):
+            write = self.writes.get(marker_in(shown.row.text))
+            if write and write.kind in MESSAGE_KINDS and not write.id:
+                self.writes[write.marker] = replace(write, id=shown.row.id)
+
+    @cached_property
+    def rows(self) -> list[tuple[str, Row, float]]:
+        """Each row that a device has streamed or listed, and when it first did."""
+        first_seen: dict[tuple[str, Row], float] = {}
+        for shown in self.all(Shown):
+            first_seen.setdefault((shown.device, shown.row), shown.at)
+        for checkpoint in self.all(Checkpoint):
+            for snapshot in checkpoint.snapshots:
+                for row in snapshot.rows:
+                    first_seen.setdefault((snapshot.device, row), checkpoint.at)
+        return [(device, row, at) for (device, row), at in first_seen.items()]
+
+    def write_with_id(self, message_id: str) -> Write | None:
+        return self._by_id.get(message_id)
 
     def write_of(self, row: Row) -> Write | None:
         """Return the recorded send that created a message, or None if there is none."""
@@ -77,6 +115,53 @@ class Facts:
 
     def faults(self, *kinds: FaultKind) -> Iterable[Fault]:
         return (fault for fault in self._faults if fault.kind in kinds)
+
+    # --- Nodes and their guests -------------------------------------------------------
+
+    def node_of(self, device: str) -> str:
+        """Return the host of a phone or a bot, or else the device itself."""
+        added = self.devices.get(device)
+        return added.host if added and added.host else device
+
+    def member_name(self, node: str) -> str:
+        return self.devices[node].replaces or node
+
+    def guests_of(self, node: str, at: float) -> list[str]:
+        """Return the phones and bots that a node has had by the given time."""
+        return [d.device for d in self.devices.values() if d.host == node and d.at < at]
+
+    def shares_keys(self, device: str) -> bool:
+        """Return whether a device's node decrypts messages for other people too."""
+        return self.node_of(device) in self._hosts
+
+    def is_phone_only(self, person: str) -> bool:
+        kinds = [d.kind for d in self.devices.values() if d.person == person]
+        return kinds == [DeviceKind.PHONE]
+
+    def is_revoked(self, credential: str, at: float) -> bool:
+        """Return whether a credential's node must refuse it from the given time on."""
+        revocation = self.revocations.get(credential)
+        if revocation is not None and revocation.at < at:
+            return True
+        issued = self.credentials.get(credential)
+        removal = None if issued is None else self.removals.get(issued.device)
+        return removal is not None and self.is_settled(removal, at)
+
+    def may_be_revoked(self, credential: str, at: float) -> bool:
+        """Return whether anything that ends a credential had begun by ``at``."""
+        revocation = self.revocations.get(credential)
+        if revocation is not None and revocation.started < at:
+            return True
+        return self.is_removed(self.credentials[credential].device, at)
+
+    def had_wrong_clock(self, device: str, since: float, until: float) -> bool:
+        """Return whether the clock of a device's node was wrong during a period."""
+        node = self.node_of(device)
+        return any(
+            node in group and fault.started < until and since < fault.at
+            for fault in self.faults(FaultKind.CLOCK_JUMP)
+            for group in fault.groups
+        )
 
     # --- Order ------------------------------------------------------------------------
 
@@ -99,6 +184,11 @@ class Facts:
             if not self.is_removed(snapshot.device, checkpoint.at)
         ]
 
+    def current_nodes(self, checkpoint: Checkpoint) -> list[Snapshot]:
+        """Return those of the ``current`` snapshots that are not from phones."""
+        snapshots = self.current(checkpoint)
+        return [each for each in snapshots if not self.devices[each.device].host]
+
     # --- Whether a write counts -------------------------------------------------------
 
     def is_guaranteed(self, write: Write, at: float) -> bool:
@@ -119,25 +209,31 @@ class Facts:
                 return True
         return False
 
-    def is_void(self, write: Write, at: float) -> bool:
-        """Return whether a message was sent after its sender was removed or kicked."""
-        expulsions = self._expulsions_of_sender(write, at)
-        return any(expulsion.at < write.started for expulsion in expulsions)
+    @staticmethod
+    def is_after(expulsion: DevicesRemoved | RoomKick | None, write: Write) -> bool:
+        """Return whether a message was sent after a removal or a kick, if any."""
+        return expulsion is not None and expulsion.at < write.started
 
     def may_have_lost_replicas(self, file: Write, at: float) -> bool:
         """
         Return whether all replicas of a file may have been removed in a single round.
 
         Only the round of the uploader's removal and later rounds count. While the
-        uploader is in the team, it replaces any replica that is lost.
+        uploader is in the team, it replaces any replica that is lost. In a shared-key
+        cluster, a lost replica is only replaced after a day, so all rounds count as
+        one.
         """
         if not self.is_removed(file.device, at):
             return False
+        if self.is_shared_key:
+            lost = [node for node in self.removals if self.is_removed(node, at)]
+            return len(lost) > REPLICA_COUNT
         uploader_removal = self.removals[file.device]
         removals_per_round = Counter(
             bisect_right(self._checkpoint_times, removal.at)
             for device, removal in self.removals.items()
             if device != file.device
+            and self.node_of(device) == device
             and removal.started < at
             and not self.is_settled(removal, uploader_removal.started)
         )
@@ -163,40 +259,75 @@ class Facts:
         kick = self.kicks.get((write.conversation, person))
         if invitation is None or invitation.at > at or (kick and kick.started < at):
             return False
-        if person in write.room_members:
+        if person in write.room_members or self.is_settled(invitation, write.started):
             return True
         return invitation.with_history and self.is_settled(write, invitation.started)
 
+    def may_skip_in_tail(self, device: str, write: Write) -> bool:
+        """
+        Return whether a message may have passed a tail before its reader could see it.
+
+        A node numbers a message when it first decrypts it for any of its people.
+        """
+        invitation = self.invitations.get((write.conversation, self.person_of[device]))
+        if invitation is None or not self.shares_keys(device):
+            return False
+        events = (invitation, self.devices[device])
+        return not all(self.is_settled(event, write.started) for event in events)
+
     def why_secret(self, device: str, write: Write) -> str:
-        """
-        Return why a device must never see a message's text, or "" if it may see it.
-        """
+        """Return why a device must never show a message's text, or "" if it may."""
+        # A node with several people has to enforce what encryption does for the others,
+        # and can do that only once it knows of a change.
+        return self._why_secret(device, write, must_be_known=self.shares_keys(device))
+
+    def why_secret_on_disk(self, node: str, write: Write, at: float) -> str:
+        """Return why a node must not store a text for anyone, or "" if it may."""
+        devices = [node, *self.guests_of(node, at)]
+        reasons = [self._why_secret(d, write, must_be_known=False) for d in devices]
+        return reasons[0] if all(reasons) else ""
+
+    def takes_part(self, device: str, conversation: str) -> bool:
+        """Return whether a device's person has ever been part of a conversation."""
+        person = self.person_of[device]
+        if conversation.startswith("&"):
+            return (conversation, person) in self.invitations
+        return self._is_party_to(person, conversation)
+
+    def _why_secret(self, device: str, write: Write, *, must_be_known: bool) -> str:
         if device == write.device:
             return ""
         removal = self.removals.get(device)
         if removal and self.is_settled(removal, write.started):
             return "it had been removed from the team"
-        is_public = write.conversation.startswith("#")
-        if removal and not is_public and _sender_knew(removal, write):
+        if write.conversation.startswith("#"):
+            return ""
+        if removal and not must_be_known and _sender_knew(removal, write):
             return "the sender had removed it from the team"
+        if not self.takes_part(device, write.conversation):
+            return "its person was never part of the conversation"
+        if write.conversation.startswith("@"):
+            return ""
         person = self.person_of[device]
-        if write.conversation.startswith("&"):
-            return self._why_secret_in_room(person, write)
-        if not self._is_party_to(person, write.conversation):
-            return "the direct message is between other people"
-        return ""
+        return self._why_secret_in_room(person, write, must_be_known=must_be_known)
 
-    def _why_secret_in_room(self, person: str, write: Write) -> str:
-        invitation = self.invitations.get((write.conversation, person))
-        if invitation is None:
-            return "its person was never invited to the room"
-        is_earlier = (
-            write.outcome is not Outcome.UNKNOWN and write.at < invitation.started
+    def _why_secret_in_room(
+        self, person: str, write: Write, *, must_be_known: bool
+    ) -> str:
+        invitation = self.invitations[write.conversation, person]
+        is_earlier = self.is_settled(write, invitation.started) or (
+            write.outcome is not Outcome.UNKNOWN
+            and write.at < invitation.started
+            and not must_be_known
         )
         if is_earlier and not invitation.with_history:
             return "its person was invited later, and without history"
         kick = self.kicks.get((write.conversation, person))
-        if kick is None or person == self.person_of[write.device]:
+        if kick is None:
+            return ""
+        if self.is_settled(kick, write.started):
+            return "its person had been kicked"
+        if must_be_known or person == self.person_of[write.device]:
             return ""
         # A sender that knew of the invitation, but no longer lists the person, must
         # have learned of the kick.

@@ -82,7 +82,7 @@ class FaultSchedule:
             self._rng.shuffle(self._deck)
         kind = self._deck.pop()
         duration = self._rng.choice(DURATIONS)
-        candidates = [d for d in self._team.devices if self._can_start(kind, d)]
+        candidates = [d for d in self._team.nodes if self._can_start(kind, d)]
         if not candidates:
             return
         device = self._rng.choice(candidates)
@@ -105,7 +105,7 @@ class FaultSchedule:
             case FaultKind.FULL_DISK:
                 return not device.is_down and device.node.is_up()
             case _:
-                down_count = sum(other.is_down for other in self._team.devices)
+                down_count = sum(other.is_down for other in self._team.nodes)
                 is_running = not device.is_down and device.node.process.poll() is None
                 return is_running and down_count < MAX_DOWN_DEVICES
 
@@ -145,7 +145,7 @@ class FaultSchedule:
         with self._recorded(FaultKind.KILL, device.name):
             device.node.kill()
             yield
-        device.node.launch()
+        self._team.relaunch(device)
         device.is_down = False
 
     @contextmanager
@@ -157,7 +157,7 @@ class FaultSchedule:
             yield
             description = f"{device.name} exits after SIGTERM"
             wait_until(lambda: process.poll() is not None, description, START_TIMEOUT)
-        device.node.launch()
+        self._team.relaunch(device)
         device.is_down = False
 
     @contextmanager
@@ -171,7 +171,7 @@ class FaultSchedule:
 
     @contextmanager
     def _partitioned(self, _: Device) -> Iterator[None]:
-        devices = self._team.devices
+        devices = self._team.nodes
         sites = sorted({device.site for device in devices})
         self._rng.shuffle(sites)
         side_count = self._rng.choice([2, 2, 3])
@@ -197,11 +197,12 @@ class FaultSchedule:
     def _wrong_clock(self, device: Device) -> Iterator[None]:
         """Set the device's clock, and half of the time a majority of all clocks."""
         offset = self._rng.choice(CLOCK_ERRORS) * self._rng.choice([-1, 1])
-        others = [other for other in self._team.devices if other is not device]
+        others = [other for other in self._team.nodes if other is not device]
         count = self._rng.choice([0, (len(others) + 1) // 2])
         devices = [device, *self._rng.sample(others, count)]
-        detail = f"{offset:+} s on {', '.join(each.name for each in devices)}"
-        with self._recorded(FaultKind.CLOCK_JUMP, device.name, detail=detail):
+        detail = f"{offset:+} s"
+        groups = (tuple(each.name for each in devices),)
+        with self._recorded(FaultKind.CLOCK_JUMP, device.name, groups, detail):
             for each in devices:
                 set_clock_offset(each.clock_file, offset)
             yield

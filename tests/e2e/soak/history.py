@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 MARKER_PATTERN = r"mk\d{7}x"
 
@@ -46,6 +47,10 @@ class Row(Record, frozen=True, kw_only=True):
     text: str
     reply_to: str | None = None
     is_deleted: bool = False
+    thread: str | None = None
+    """The ID of the first message of the thread that this one is in."""
+    reply_count: int = 0
+    """The size that is shown for the thread that this message starts."""
 
 
 class Snapshot(Record, frozen=True, kw_only=True):
@@ -54,6 +59,10 @@ class Snapshot(Record, frozen=True, kw_only=True):
     device: str
     rows: tuple[Row, ...] = ()
     """The history of each conversation, in the order in which the node lists it."""
+    threads: dict[str, tuple[str, ...]] = {}
+    """For a sample of the threads, the IDs of the replies that opening it shows."""
+    unread: tuple[str, ...] = ()
+    """The IDs of the unread messages in the timelines of direct conversations."""
     members: dict[str, str] = {}
     """The status of each member."""
     room_members: dict[str, tuple[str, ...]] = {}
@@ -74,6 +83,9 @@ class Snapshot(Record, frozen=True, kw_only=True):
     """The markers in the raw bytes of the data directory."""
     logged_markers: tuple[str, ...] = ()
     memory_bytes: int = 0
+    refusals: tuple[str, ...] = ()
+    """The reasons for which the node says that it refuses messages."""
+    version: str = ""
 
 
 class Event(Record, frozen=True, kw_only=True, tag=True):
@@ -85,18 +97,37 @@ class Event(Record, frozen=True, kw_only=True, tag=True):
 
 class RunStarted(Event, frozen=True, kw_only=True):
     seed: int
+    is_shared_key: bool = False
+
+
+class DeviceKind(StrEnum):
+    COMPUTER = "computer"
+    SERVER = "server"
+    PHONE = "phone"
+    """A hosted device in a team, or an account in a shared-key cluster."""
+    BOT = "bot"
+    """The bot of a webhook, which writes but is never asked what it shows."""
 
 
 class DeviceAdded(Event, frozen=True, kw_only=True):
-    """A founding device has started, a person has joined, or a device was linked."""
+    """A node, a phone or a bot has become part of the cluster."""
 
     device: str
     person: str
     is_behind_nat: bool = False
+    kind: DeviceKind = DeviceKind.COMPUTER
+    host: str = ""
+    """The node that acts for a phone or a bot."""
+    replaces: str = ""
+    """For a reinstalled node, the member name that it has to get back."""
 
 
 class DevicesRemoved(Event, frozen=True, kw_only=True):
-    """A person and their devices, or one linked device, were removed from the team."""
+    """
+    Some devices were removed from the team.
+
+    In a shared-key cluster, which has no removals, a node was destroyed instead.
+    """
 
     started: float
     by: str
@@ -123,10 +154,54 @@ class RoomKick(Event, frozen=True, kw_only=True):
     person: str
 
 
+class CredentialIssued(Event, frozen=True, kw_only=True):
+    """A phone has signed in and subscribed to notifications, or a bot has a webhook."""
+
+    started: float
+    credential: str
+    device: str
+
+
+class CredentialRevoked(Event, frozen=True, kw_only=True):
+    """The end of a session or a webhook has been confirmed."""
+
+    started: float
+    credential: str
+
+
+class SessionTried(Event, frozen=True, kw_only=True):
+    """A node has accepted or refused the token of a session."""
+
+    started: float
+    credential: str
+    is_accepted: bool
+
+
+class Pushed(Event, frozen=True, kw_only=True):
+    """The push service has received a notification for a phone."""
+
+    device: str
+    credential: str
+    allows_private_text: bool = False
+    message: str
+    """The ID of the latest message that the notification is about."""
+    count: int = 1
+    text: str = ""
+    is_accepted: bool = True
+
+
+class MarkedRead(Event, frozen=True, kw_only=True):
+    """A user is about to report that a message was on their screen."""
+
+    device: str
+    marker: str
+
+
 class WriteKind(StrEnum):
     SAY = "say"
     REPLY = "reply"
     FILE = "file"
+    ALERT = "alert"
     EDIT = "edit"
     DELETE = "delete"
 
@@ -149,6 +224,10 @@ class Write(Event, frozen=True, kw_only=True):
     text: str = ""
     target: str = ""
     """The marker of the acknowledged message that is answered, edited or deleted."""
+    thread: str = ""
+    """For a reply in a thread, the marker of the thread's first message."""
+    credential: str = ""
+    """For an alert, its webhook."""
     digest: str = ""
     """The hash of the attached file."""
     room_members: tuple[str, ...] = ()
@@ -190,6 +269,9 @@ class MembersListed(Event, frozen=True, kw_only=True):
     device: str
     alive: tuple[str, ...]
     cluster_key: str = ""
+    name: str = ""
+    """The node's own member name."""
+    is_healthy: bool = False
 
 
 class FaultKind(StrEnum):
@@ -209,7 +291,7 @@ class Fault(Event, frozen=True, kw_only=True):
     kind: FaultKind
     device: str = ""
     groups: tuple[tuple[str, ...], ...] = ()
-    """The sides of a partition."""
+    """The sides of a partition, or one group with the nodes whose clocks are wrong."""
     detail: str = ""
 
 
@@ -242,6 +324,11 @@ AnyEvent = (
     | DevicesRemoved
     | RoomInvitation
     | RoomKick
+    | CredentialIssued
+    | CredentialRevoked
+    | SessionTried
+    | Pushed
+    | MarkedRead
     | Write
     | Shown
     | Downloaded
@@ -261,6 +348,7 @@ class Recorder:
         self._file = path.open("wb")
         self._lock = threading.Lock()
         self._events: list[Event] = []
+        self._rows: dict[Row, Row] = {}
         self._started = time.monotonic()
 
     def now(self) -> float:
@@ -268,7 +356,7 @@ class Recorder:
 
     def record(self, event: Event) -> None:
         with self._lock:
-            self._events.append(event)
+            self._events.append(_share_rows(event, self._rows))
             self._file.write(msgspec.json.encode(event) + b"\n")
             self._file.flush()
 
@@ -283,5 +371,17 @@ class Recorder:
 
 def load_history(path: Path) -> list[Event]:
     decoder = msgspec.json.Decoder(AnyEvent)
+    rows: dict[Row, Row] = {}
     with path.open("rb") as file:
-        return [decoder.decode(line) for line in file]
+        return [_share_rows(decoder.decode(line), rows) for line in file]
+
+
+def _share_rows(event: Event, rows: dict[Row, Row]) -> Event:
+    """Keep one copy of equal rows. A long run's checkpoints list a million in all."""
+    if not isinstance(event, Checkpoint):
+        return event
+    snapshots = tuple(
+        replace(each, rows=tuple(rows.setdefault(row, row) for row in each.rows))
+        for each in event.snapshots
+    )
+    return replace(event, snapshots=snapshots)

@@ -114,6 +114,34 @@ PLANTED_BUGS = {
         ),
         caught_by=("deleted_text_is_erased",),
     ),
+    "keeps_a_removed_webhook": PlantedBug(
+        SourceEdit(
+            "node/webhooks.py", "await self._revocations.revoke([webhook.id])", "pass"
+        ),
+        caught_by=("revocations_hold",),
+    ),
+    "quotes_private_text_in_notifications": PlantedBug(
+        SourceEdit(
+            "chat/model/notifier.py",
+            "may_quote = shows_private_text or",
+            "may_quote = True or",
+        ),
+        caught_by=("notifications_are_discreet",),
+    ),
+    "shows_direct_messages_to_everyone_on_a_host": PlantedBug(
+        SourceEdit(
+            "node/messaging/access.py",
+            "return self.person in conversation.people",
+            "return True",
+        ),
+        caught_by=("private_text_stays_private",),
+    ),
+    "miscounts_the_replies_in_a_thread": PlantedBug(
+        SourceEdit(
+            "store/reader.py", "count=sum(row[2] for row in rows)", "count=len(rows)"
+        ),
+        caught_by=("threads_are_complete",),
+    ),
 }
 
 

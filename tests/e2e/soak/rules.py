@@ -2,7 +2,8 @@
 The promises that a history is checked against.
 
 Each rule yields a description of every violation that it finds. Its docstring states
-the promise. "Guarantee N" refers to the list in docs/explanation/architecture.md.
+the promise, and names the guarantees in docs/explanation/architecture.md that it
+checks. An exception to a rule must be justified in docs/reference/soak-test.md.
 """
 
 from collections import Counter, defaultdict
@@ -12,18 +13,23 @@ from itertools import pairwise
 from tests.e2e.soak.facts import MESSAGE_KINDS, Facts
 from tests.e2e.soak.history import (
     Checkpoint,
+    DeviceKind,
     Downloaded,
     Fault,
     FaultKind,
     Malfunction,
+    MarkedRead,
     MembersListed,
     Outcome,
+    Pushed,
     ReceiptChecked,
     Row,
+    SessionTried,
     Shown,
     Snapshot,
     Write,
     WriteKind,
+    marker_in,
 )
 
 DETECTION_DEADLINE = 30.0
@@ -36,6 +42,9 @@ KEY_CHANGE_DEADLINE = 5.0
 DISK_RECOVERY_DEADLINE = 30.0
 """Seconds for which a node may refuse messages after space was freed on its disk."""
 
+PUSH_DELAY = 70.0
+"""Seconds that a signed push message can be under way: a pause, and then a timeout."""
+
 MAX_MEMORY_BYTES = 200_000_000
 
 OUTAGES = (FaultKind.KILL, FaultKind.STOP, FaultKind.PAUSE)
@@ -47,39 +56,47 @@ Violations = Iterator[str]
 
 
 def nodes_keep_running(facts: Facts) -> Violations:
-    """Check that no fault makes a node exit, hang or hit a bug (guarantee 7)."""
+    """No fault makes a node exit, hang or hit a bug (guarantees 1 and 7)."""
     for malfunction in facts.all(Malfunction):
         yield f"{malfunction.device} {malfunction.description}".strip()
     for write in facts.writes.values():
         # The client raises the base class only for an internal error.
-        if write.error.startswith("GossipChatError"):
+        if write.error.startswith(("GossipChatError", "HTTP 500")):
             yield f"{write.device} failed on {_describe(write)}: {write.error}"
 
 
 def chat_depends_on_no_other_node(facts: Facts) -> Violations:
     """
-    Check that a node accepts public messages even if other nodes fail (guarantee 1).
+    A node accepts public messages and alerts even if other nodes fail, and its users
+    reach no limit (guarantees 1 and 10).
     """
     for write in facts.writes.values():
-        is_plain = write.kind is WriteKind.SAY and write.conversation.startswith("#")
-        if not is_plain or write.outcome is not Outcome.REFUSED:
+        is_plain = write.kind in (WriteKind.SAY, WriteKind.ALERT)
+        is_public = write.conversation.startswith("#")
+        if not is_plain or not is_public or write.outcome is not Outcome.REFUSED:
             continue
-        is_excused = any(
-            fault.device == write.device
-            and fault.started < write.at
-            and write.started < fault.at + DISK_RECOVERY_DEADLINE
-            for fault in facts.faults(FaultKind.FULL_DISK, FaultKind.STOP)
+        is_revoked = write.credential and facts.may_be_revoked(
+            write.credential, write.at
         )
-        if not is_excused and not facts.is_removed(write.device, write.at):
+        if is_revoked or facts.is_removed(write.device, write.at):
+            continue
+        grace = {FaultKind.FULL_DISK: DISK_RECOVERY_DEADLINE, FaultKind.STOP: 0.0}
+        is_excused = any(
+            fault.device == facts.node_of(write.device)
+            and fault.started < write.at
+            and write.started < fault.at + grace[fault.kind]
+            for fault in facts.faults(*grace)
+        )
+        if not is_excused:
             yield f"{write.device} refused {_describe(write)}: {write.error}"
 
 
 def messages_are_authentic(facts: Facts) -> Violations:
     """
-    A node shows only what was sent, with its real sender and conversation (guarantee
-    7). A refused request has no effect.
+    A node shows only what was sent, with its real sender, conversation and thread
+    (guarantee 7). A refused request has no effect.
     """
-    for device, row, at in _all_rows(facts):
+    for device, row, at in facts.rows:
         write = facts.write_of(row)
         if write is None or write.kind not in MESSAGE_KINDS:
             yield f"{device} shows {row.id}, which nobody sent: {row.text!r}"
@@ -102,13 +119,16 @@ def messages_appear_once(facts: Facts) -> Violations:
 
 
 def messages_have_one_id(facts: Facts) -> Violations:
-    """An ID is never reused, and a retry with the same token sends nothing new."""
+    """
+    An ID is never reused, and a retry with the same token sends nothing new
+    (guarantee 4).
+    """
     acknowledged = Counter(write.id for write in facts.writes.values() if write.id)
     for message_id, count in acknowledged.items():
         if count > 1:
             yield f"{count} messages were acknowledged with the ID {message_id}"
     ids: dict[str, set[str]] = defaultdict(set)
-    for _, row, _ in _all_rows(facts):
+    for _, row, _ in facts.rows:
         if write := facts.write_of(row):
             ids[write.marker].update(filter(None, [row.id, write.id]))
     for marker, message_ids in ids.items():
@@ -119,7 +139,7 @@ def messages_have_one_id(facts: Facts) -> Violations:
 def order_is_the_same_everywhere(facts: Facts) -> Violations:
     """All nodes list messages in one order, which never changes (guarantee 4)."""
     sort_keys: dict[str, str] = {}
-    for device, row, _ in _all_rows(facts):
+    for device, row, _ in facts.rows:
         if sort_keys.setdefault(row.id, row.sort_key) != row.sort_key:
             yield f"{device} has another sort key for {row.id}"
     for _, snapshot in _all_snapshots(facts):
@@ -134,8 +154,8 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
     A reply sorts after its parent, however wrong the clocks are. It is also streamed
     after its parent, unless it is flagged as lacking context (guarantee 4).
     """
-    sort_keys = {row.id: row.sort_key for _, row, _ in _all_rows(facts)}
-    for device, row, _ in _all_rows(facts):
+    sort_keys = {row.id: row.sort_key for _, row, _ in facts.rows}
+    for device, row, _ in facts.rows:
         if row.reply_to in sort_keys and row.sort_key <= sort_keys[row.reply_to]:
             yield f"{device} sorts {row.id} before its parent"
     for shown in facts.all(Shown):
@@ -148,29 +168,94 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
 
 def private_text_stays_private(facts: Facts) -> Violations:
     """
-    Check that private text reaches only its intended readers' devices.
-
-    It must not appear in any log file, or in the raw bytes on any other device's disk.
-    A removed device must receive nothing new (guarantee 9).
+    Private text reaches only its readers' devices. It is in no log, and on the disk of
+    no node that acts for none of its readers. A removed device receives nothing new
+    (guarantees 7 and 9).
     """
-    seen = {
-        (device, facts.write_of(row)) for device, row, _ in _all_rows(facts) if row.text
-    }
-    seen |= {(e.device, facts.writes.get(e.marker)) for e in facts.all(Downloaded)}
-    for _, snapshot in _all_snapshots(facts):
-        seen |= {
-            (snapshot.device, facts.writes.get(m)) for m in snapshot.stored_markers
-        }
+    yield from _shown_secrets(facts)
+    yield from _stored_secrets(facts)
+
+
+def _shown_secrets(facts: Facts) -> Violations:
+    seen = {(e.device, facts.writes.get(e.marker)) for e in facts.all(Downloaded)}
+    for device, row, _ in facts.rows:
+        is_placeholder = not row.text and row.conversation.startswith("&")
+        if not (is_placeholder and facts.takes_part(device, row.conversation)):
+            seen.add((device, facts.write_of(row)))
+    for device, write in seen:
+        if write and (reason := facts.why_secret(device, write)):
+            yield f"{device} shows {_describe(write)}, although {reason}"
+
+
+def _stored_secrets(facts: Facts) -> Violations:
+    first_stored: dict[tuple[str, str], float] = {}
+    for at, snapshot in _all_snapshots(facts):
+        for marker in snapshot.stored_markers:
+            first_stored.setdefault((snapshot.device, marker), at)
         for write in map(facts.writes.get, snapshot.logged_markers):
             if write and not write.conversation.startswith("#"):
                 yield f"{snapshot.device} has logged {_describe(write)}"
-    for device, write in seen:
-        if write and (reason := facts.why_secret(device, write)):
-            yield f"{device} has {_describe(write)}, although {reason}"
+    for (node, marker), at in first_stored.items():
+        write = facts.writes.get(marker)
+        if write and (reason := facts.why_secret_on_disk(node, write, at)):
+            yield f"{node} stores {_describe(write)}, although {reason}"
+
+
+def notifications_are_discreet(facts: Facts) -> Violations:
+    """
+    A push notification is about a message that its phone may read, and quotes private
+    text only if its person has asked for that (guarantee 9).
+    """
+    for push in facts.all(Pushed):
+        quoted = facts.writes.get(marker_in(push.text))
+        is_private = quoted and not quoted.conversation.startswith("#")
+        if quoted and is_private and not push.allows_private_text:
+            yield f"a notification for {push.device} quotes {_describe(quoted)}"
+        if push.device not in facts.devices:
+            continue  # The run has failed while the phone was being added.
+        for write in filter(None, [quoted, facts.write_with_id(push.message)]):
+            if reason := facts.why_secret(push.device, write):
+                yield f"{push.device} was told of {_describe(write)}, although {reason}"
+
+
+def revocations_hold(facts: Facts) -> Violations:
+    """
+    A revoked session or webhook never works again, and gets no notification of a later
+    message. Nor does the session of a removed phone (guarantee 7).
+    """
+    for tried in facts.all(SessionTried):
+        if tried.is_accepted and facts.is_revoked(tried.credential, tried.started):
+            yield f"{tried.credential} still worked at {tried.started:.1f} s"
+    for write in facts.writes.values():
+        has_worked = write.outcome is Outcome.ACKNOWLEDGED or write.id
+        if has_worked and facts.is_revoked(write.credential, write.started):
+            yield f"a revoked webhook has posted {_describe(write)}"
+    for push in facts.all(Pushed):
+        subject = facts.write_with_id(push.message)
+        if subject and facts.is_revoked(push.credential, subject.started):
+            yield f"the revoked {push.credential} was told of {_describe(subject)}"
+
+
+def sessions_survive_faults(facts: Facts) -> Violations:
+    """
+    A phone stays signed in, and its push messages stay valid, through crashes and full
+    disks (guarantees 1 and 3).
+    """
+    for tried in facts.all(SessionTried):
+        issued = facts.credentials[tried.credential]
+        if tried.is_accepted or facts.may_be_revoked(tried.credential, tried.at):
+            continue
+        periods = [(issued.started, issued.at), (tried.started, tried.at)]
+        if not any(facts.had_wrong_clock(issued.device, *each) for each in periods):
+            yield f"{issued.device} was signed out at {tried.at:.1f} s"
+    for push in facts.all(Pushed):
+        since = push.at - PUSH_DELAY
+        if not (push.is_accepted or facts.had_wrong_clock(push.device, since, push.at)):
+            yield f"a push message for {push.device} was invalid at {push.at:.1f} s"
 
 
 def files_are_intact(facts: Facts) -> Violations:
-    """A download that succeeds has exactly the content that was uploaded."""
+    """A download has exactly the content that was uploaded (guarantees 3 and 7)."""
     downloads = [(e.device, e.marker, e.digest) for e in facts.all(Downloaded)]
     for _, snapshot in _all_snapshots(facts):
         downloads += [(snapshot.device, *item) for item in snapshot.downloads.items()]
@@ -192,6 +277,48 @@ def receipts_are_honest(facts: Facts) -> Violations:
             yield f"{receipt.device} wrongly said that {members} had {_describe(write)}"
 
 
+def health_is_honest(facts: Facts) -> Violations:
+    """
+    A node does not call itself healthy while its full disk makes it refuse messages
+    (guarantee 6).
+    """
+    for fault in facts.faults(FaultKind.FULL_DISK):
+        writes = [
+            write
+            for write in facts.writes.values()
+            if write.device == fault.device
+            and write.kind is not WriteKind.FILE
+            and fault.started < write.started
+            and write.at < fault.at
+        ]
+        for first, second in pairwise(writes):
+            if not all(w.error.startswith("StoreError") for w in (first, second)):
+                continue
+            for listing in facts.all(MembersListed):
+                is_between = (
+                    first.at <= listing.started and listing.at <= second.started
+                )
+                if listing.device != fault.device or not is_between:
+                    continue
+                if listing.is_healthy and not _was_interrupted(
+                    facts, listing, first.at
+                ):
+                    yield f"{fault.device} was healthy despite {_describe(first)}"
+
+
+def nodes_keep_their_names(facts: Facts) -> Violations:
+    """
+    A node has its own member name as soon as it has restarted, and a reinstalled node
+    keeps the name once it has got it back (guarantee 8).
+    """
+    for listing in facts.all(MembersListed):
+        added = facts.devices[listing.device]
+        if added.replaces and not facts.is_settled(added, listing.started):
+            continue
+        if listing.name != facts.member_name(listing.device):
+            yield f"{listing.device} was called {listing.name} at {listing.at:.0f} s"
+
+
 def failures_are_detected(facts: Facts) -> Violations:
     """A member that is down or partitioned away is not shown as alive (guarantee 2)."""
     for listing in facts.all(MembersListed):
@@ -201,7 +328,8 @@ def failures_are_detected(facts: Facts) -> Violations:
             continue
         for fault in facts.faults(*OUTAGES, FaultKind.PARTITION):
             if fault.started < since and listing.at < fault.at:
-                for name in _cut_off(fault, listing.device) & set(listing.alive):
+                cut_off = map(facts.member_name, _cut_off(fault, listing.device))
+                for name in set(cut_off) & set(listing.alive):
                     yield (
                         f"{listing.device} listed {name} as alive at {listing.at:.0f} s"
                         f" despite the {fault.kind} at {fault.started:.0f} s"
@@ -209,7 +337,10 @@ def failures_are_detected(facts: Facts) -> Violations:
 
 
 def key_changes_after_a_removal(facts: Facts) -> Violations:
-    """A node that has removed a device stops using the keys that the device had."""
+    """
+    A node that has removed a device stops using the keys that the device had
+    (guarantee 7).
+    """
     listings = facts.all(MembersListed)
     snapshots = [snapshot for _, snapshot in _all_snapshots(facts)]
     for device, removal in facts.removals.items():
@@ -225,7 +356,7 @@ def key_changes_after_a_removal(facts: Facts) -> Violations:
 
 
 def memory_is_bounded(facts: Facts) -> Violations:
-    """A node's memory stays below 200 MB."""
+    """A node's memory stays below 200 MB (guarantee 10)."""
     for _, snapshot in _all_snapshots(facts):
         if snapshot.memory_bytes > MAX_MEMORY_BYTES:
             yield f"{snapshot.device} has used {snapshot.memory_bytes} bytes"
@@ -236,11 +367,12 @@ def memory_is_bounded(facts: Facts) -> Violations:
 
 def members_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    Every node lists exactly the team's devices, as alive and under their own names,
-    without anyone's help (guarantees 2, 5, 7 and 8).
+    Every node lists exactly the current nodes, as alive and under their own names,
+    without anyone's help, even if the seed or the server is gone for good
+    (guarantees 1, 2, 5, 7 and 8).
     """
-    snapshots = facts.current(checkpoint)
-    expected = {snapshot.device: "alive" for snapshot in snapshots}
+    snapshots = facts.current_nodes(checkpoint)
+    expected = {facts.member_name(snapshot.device): "alive" for snapshot in snapshots}
     for snapshot in snapshots:
         if snapshot.members != expected:
             yield f"{snapshot.device} lists {snapshot.members} instead of {expected}"
@@ -248,10 +380,9 @@ def members_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def no_message_is_lost(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    Check that each acknowledged message reaches every device that should read it.
-
-    This includes devices that join or are linked later. An unacknowledged message must
-    also reach them all if any device shows it (guarantees 3 and 5).
+    Each acknowledged message or alert reaches every computer, phone and server that
+    should read it, including those that come later. An unacknowledged message must also
+    reach them all if any device shows it (guarantees 1, 3 and 5).
     """
     at = checkpoint.at
     snapshots = facts.current(checkpoint)
@@ -270,17 +401,107 @@ def no_message_is_lost(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def streams_have_no_gaps(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    Check that a ``tail`` stream misses no message, even when it resumes after restarts.
+    A ``tail`` stream misses no message, even when it resumes after restarts
+    (guarantees 3 and 4).
     """
     for snapshot in facts.current(checkpoint):
         for row in snapshot.rows:
             is_streamed = (snapshot.device, row.id) in facts.first_shown
-            if not is_streamed and not row.is_deleted:
+            if is_streamed or row.is_deleted:
+                continue
+            write = facts.write_of(row)
+            if not (write and facts.may_skip_in_tail(snapshot.device, write)):
                 yield f"the tail of {snapshot.device} never showed {row.id}"
 
 
+def threads_are_complete(facts: Facts, checkpoint: Checkpoint) -> Violations:
+    """
+    A thread lists each of its replies once and in order, and its first message shows
+    their number (guarantees 4 and 6).
+    """
+    for snapshot in facts.current(checkpoint):
+        replies: dict[str | None, list[str]] = defaultdict(list)
+        for row in snapshot.rows:
+            if not row.is_deleted:
+                replies[row.thread].append(row.id)
+        for row in snapshot.rows:
+            if row.reply_count != len(replies[row.id]):
+                yield f"{snapshot.device} counts {row.reply_count} replies to {row.id}"
+        for first, listed in snapshot.threads.items():
+            if list(listed) != replies[first]:
+                yield f"{snapshot.device} lists {listed} in the thread of {first}"
+
+
+def unseen_messages_stay_unread(facts: Facts, checkpoint: Checkpoint) -> Violations:
+    """
+    A direct message is unread on all of its recipient's devices until one of them has
+    had it on the screen (guarantee 6).
+    """
+    read = _read_messages(facts)
+    unread = {each.device: set(each.unread) for each in checkpoint.snapshots}
+    for device, row, write in _current_rows(facts, checkpoint):
+        person = facts.person_of[device]
+        if not _is_direct_to(person, row) or (person, write.marker) in read:
+            continue
+        if row.id not in unread[device]:
+            yield f"{device} counts {_describe(write)} as read"
+
+
+def notifications_arrive(facts: Facts, checkpoint: Checkpoint) -> Violations:
+    """
+    A phone is notified of every unread direct message, by itself or in a summary,
+    through crashes and partitions (guarantees 3 and 5).
+    """
+    read = _read_messages(facts)
+    sessions = {e.device: e for e in facts.credentials.values() if e.at < checkpoint.at}
+    pushes: dict[str, list[Pushed]] = defaultdict(list)
+    for push in facts.all(Pushed):
+        if push.at < checkpoint.at:
+            pushes[push.credential].append(push)
+    for device, row, write in _current_rows(facts, checkpoint):
+        person = facts.person_of[device]
+        if device not in sessions or not _is_direct_to(person, row):
+            continue
+        session = sessions[device]
+        is_due = session.at < write.started and (person, write.marker) not in read
+        if not is_due or not facts.is_phone_only(person):
+            continue
+        if not any(
+            push.message == row.id or (push.count > 1 and write.started < push.at)
+            for push in pushes[session.credential]
+        ):
+            yield f"{device} was never notified of {_describe(write)}"
+
+
+def hosts_forget_removed_phones(facts: Facts, checkpoint: Checkpoint) -> Violations:
+    """
+    A server stores private text only for the phones and bots that it still has
+    (guarantees 7 and 9).
+    """
+    at = checkpoint.at
+    for snapshot in facts.current_nodes(checkpoint):
+        if facts.devices[snapshot.device].kind is not DeviceKind.SERVER:
+            continue
+        guests = facts.guests_of(snapshot.device, at)
+        current = [guest for guest in guests if not facts.is_removed(guest, at)]
+        for write in filter(None, map(facts.writes.get, snapshot.stored_markers)):
+            readers = [snapshot.device, *current]
+            if not any(facts.takes_part(each, write.conversation) for each in readers):
+                yield f"{snapshot.device} has not erased {_describe(write)}"
+
+
+def nothing_is_refused(facts: Facts, checkpoint: Checkpoint) -> Violations:
+    """No node reports that it has reached a limit (guarantee 10)."""
+    for snapshot in facts.current_nodes(checkpoint):
+        for refusal in snapshot.refusals:
+            yield f"{snapshot.device} reports: {refusal}"
+
+
 def latest_edit_wins(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """Every device that can read a message and all its edits shows the latest edit."""
+    """
+    Every device that can read a message and all its edits shows the latest edit
+    (guarantees 3 and 4).
+    """
     at = checkpoint.at
     texts: dict[str, set[str]] = defaultdict(set)
     for device, row, write in _current_rows(facts, checkpoint):
@@ -301,7 +522,10 @@ def latest_edit_wins(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def deleted_text_is_erased(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """No node shows a deleted message or its edits, or has their text in any file."""
+    """
+    No node shows a deleted message or its edits, or has their text in any file
+    (guarantees 3 and 9).
+    """
     at = checkpoint.at
     erased: set[str] = set()
     for write in facts.writes.values():
@@ -323,8 +547,10 @@ def removals_take_effect(facts: Facts, checkpoint: Checkpoint) -> Violations:
     Removed devices learn of their removal, and the messages that they send afterward
     are discarded (guarantee 7).
     """
+    if facts.is_shared_key:
+        return
     at = checkpoint.at
-    current = facts.current(checkpoint)
+    current = facts.current_nodes(checkpoint)
     if len({(snapshot.roster, snapshot.cluster_key) for snapshot in current}) > 1:
         yield "the nodes disagree on the roster or the cluster key"
     keys = {snapshot.cluster_key for snapshot in current}
@@ -336,19 +562,26 @@ def removals_take_effect(facts: Facts, checkpoint: Checkpoint) -> Violations:
         if snapshot.is_removed != facts.is_removed(snapshot.device, at):
             yield f"{snapshot.device} reports is_removed={snapshot.is_removed}"
     for device, row, write in _current_rows(facts, checkpoint):
-        is_own = facts.person_of[device] == row.sender and row.conversation[0] == "&"
-        if facts.is_void(write, at) and not row.is_deleted and not is_own:
+        is_late = facts.is_after(facts.removals.get(write.device), write)
+        if is_late and not row.is_deleted:
             yield f"{device} shows {_describe(write)}, from after its sender's removal"
 
 
 def private_rooms_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    Check that devices list the right members for each private room.
-
-    A device whose user is not in the room must list no members for it.
+    A private room's members list the right people and bots, and anyone else lists none.
+    Nobody shows what someone wrote after being kicked (guarantee 7).
     """
+    for device, row, write in _current_rows(facts, checkpoint):
+        kick = facts.kicks.get((row.conversation, row.sender))
+        if facts.is_after(kick, write) and not row.is_deleted:
+            yield f"{device} shows {_describe(write)}, from after its sender's kick"
     snapshots = facts.current(checkpoint)
-    people = {facts.person_of[snapshot.device] for snapshot in snapshots}
+    people = {
+        person
+        for device, person in facts.person_of.items()
+        if facts.is_shared_key or not facts.is_removed(device, checkpoint.at)
+    }
     members: dict[str, set[str]] = defaultdict(set)
     for (room, person), invitation in facts.invitations.items():
         kick = facts.kicks.get((room, person))
@@ -365,8 +598,8 @@ def private_rooms_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    A file can be downloaded if its uploader is still in the team, or if a node has
-    reported the file as safe (stored by both of its replicas).
+    A file can be downloaded if its uploader is still a member, or if a node has
+    reported that both of its replicas have stored it (guarantees 1 and 3).
 
     A safe file survives the removal of its uploader, and of one replica at a time. If
     both replicas may have been removed at once, the file must be available only if
@@ -395,11 +628,11 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def receipts_are_complete(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    Check that the receipt for a fully delivered message lists everyone (guarantee 6).
+    The receipt for a fully delivered message lists every node (guarantee 6).
     """
-    snapshots = facts.current(checkpoint)
-    expected = {snapshot.device for snapshot in snapshots}
-    for snapshot in snapshots:
+    nodes = facts.current_nodes(checkpoint)
+    expected = {facts.member_name(snapshot.device) for snapshot in nodes}
+    for snapshot in facts.current(checkpoint):
         if snapshot.receipt is not None and set(snapshot.receipt) != expected:
             yield f"{snapshot.device} has a receipt from {sorted(snapshot.receipt)}"
 
@@ -413,8 +646,13 @@ SAFETY_RULES: tuple[Callable[[Facts], Violations], ...] = (
     order_is_the_same_everywhere,
     replies_follow_their_parents,
     private_text_stays_private,
+    notifications_are_discreet,
+    revocations_hold,
+    sessions_survive_faults,
     files_are_intact,
     receipts_are_honest,
+    health_is_honest,
+    nodes_keep_their_names,
     failures_are_detected,
     key_changes_after_a_removal,
     memory_is_bounded,
@@ -424,6 +662,11 @@ RECOVERY_RULES: tuple[Callable[[Facts, Checkpoint], Violations], ...] = (
     members_agree,
     no_message_is_lost,
     streams_have_no_gaps,
+    threads_are_complete,
+    unseen_messages_stay_unread,
+    notifications_arrive,
+    hosts_forget_removed_phones,
+    nothing_is_refused,
     latest_edit_wins,
     deleted_text_is_erased,
     removals_take_effect,
@@ -446,15 +689,6 @@ def _all_snapshots(facts: Facts) -> Iterator[tuple[float, Snapshot]]:
             yield checkpoint.at, snapshot
 
 
-def _all_rows(facts: Facts) -> Iterator[tuple[str, Row, float]]:
-    """Yield every message that was streamed or listed, with the device and the time."""
-    for shown in facts.all(Shown):
-        yield shown.device, shown.row, shown.at
-    for at, snapshot in _all_snapshots(facts):
-        for row in snapshot.rows:
-            yield snapshot.device, row, at
-
-
 def _current_rows(
     facts: Facts, checkpoint: Checkpoint
 ) -> Iterator[tuple[str, Row, Write]]:
@@ -465,6 +699,17 @@ def _current_rows(
         for row in snapshot.rows:
             if write := facts.write_of(row):
                 yield snapshot.device, row, write
+
+
+def _read_messages(facts: Facts) -> set[tuple[str, str]]:
+    """Return each person and marker for which a message may have been marked read."""
+    return {(facts.person_of[e.device], e.marker) for e in facts.all(MarkedRead)}
+
+
+def _is_direct_to(person: str, row: Row) -> bool:
+    """Return whether someone else's message is in a direct conversation's timeline."""
+    is_in_timeline = row.thread is None and not row.is_deleted
+    return row.conversation.startswith("@") and row.sender != person and is_in_timeline
 
 
 def _falsification(facts: Facts, row: Row, write: Write, at: float) -> str:
@@ -480,6 +725,8 @@ def _falsification(facts: Facts, row: Row, write: Write, at: float) -> str:
     versions = [write, *facts.changes_to(write, WriteKind.EDIT, at)]
     if row.text not in [version.text for version in versions]:
         return "text"
+    if row.thread != (facts.writes[write.thread].id if write.thread else None):
+        return "thread"
     parent_id = facts.writes[write.target].id if write.target else None
     return "" if row.reply_to == parent_id else "parent"
 

@@ -22,10 +22,14 @@ from msgspec.structs import replace
 from gossipchat.errors import GossipChatError
 from testbed.lab import pause
 from testbed.lab.nat import NatLab
-from tests.e2e.soak.administration import Administration, ChangeFailedError
+from tests.compat.versions import build_later_version
+from tests.e2e.soak.administration import Administration
+from tests.e2e.soak.changes import ChangeFailedError, Changes
 from tests.e2e.soak.checker import check, is_safe, why_not_recovered
 from tests.e2e.soak.faults import FaultSchedule
 from tests.e2e.soak.history import Checkpoint, Recorder, RecoveryPending, RunStarted
+from tests.e2e.soak.outsiders import Outsiders
+from tests.e2e.soak.services import Services
 from tests.e2e.soak.snapshots import take_snapshot
 from tests.e2e.soak.team import FOUNDERS, Device, SoakTeam
 from tests.e2e.soak.users import Outbox, User
@@ -33,6 +37,9 @@ from tests.e2e.soak.users import Outbox, User
 HISTORY_NAME = "history.jsonl"
 
 MAX_THREADS = 64
+
+ROUNDS_PER_LOSS = 5
+"""A node is destroyed before the second round, and then at this interval."""
 
 SNAPSHOT_INTERVAL = 2.0
 """Seconds between attempts at a checkpoint."""
@@ -53,6 +60,10 @@ class SoakOptions:
     """Seconds that the team may take to recover once the faults are repaired."""
     product: Path | None = None
     """A directory with a ``gossipchat`` package to run instead of the installed one."""
+    is_shared_key: bool = False
+    """Whether to run a shared-key cluster instead of a team."""
+    upgrades: bool = False
+    """Whether to upgrade the nodes to the version that ``tests.compat`` invents."""
 
 
 def run_soak(options: SoakOptions) -> Path:
@@ -64,7 +75,15 @@ def run_soak(options: SoakOptions) -> Path:
         # The threads end once the lab has ended the processes that they wait for.
         threads = stack.enter_context(ThreadPoolExecutor(MAX_THREADS))
         lab = stack.enter_context(closing(NatLab(lambda description, value: None)))
-        team = stack.enter_context(closing(SoakTeam(lab, recorder, options.product)))
+        later = build_later_version(lab.home / "later") if options.upgrades else None
+        team = SoakTeam(
+            lab,
+            recorder,
+            is_shared_key=options.is_shared_key,
+            product=options.product,
+            later_version=later,
+        )
+        stack.enter_context(closing(team))
         run = stack.enter_context(closing(_Run(team, threads, options)))
         run.run()
     return path
@@ -81,8 +100,11 @@ class _Run:
         self._outbox = Outbox()
         self._users: dict[Device, User] = {}
         self._faults = FaultSchedule(team, self._rng("faults"))
-        self._administration = Administration(
-            team, self._rng("administration"), options.patience, self._add_user
+        changes = Changes(team, self._rng("changes"), options.patience, self._add_user)
+        self._services = Services(changes)
+        self._administration = Administration(changes, self._services)
+        self._outsiders = Outsiders(
+            team, self._services, self._outbox, self._rng("outsiders")
         )
         self._run_over = threading.Event()
         self._round_over = threading.Event()
@@ -91,9 +113,14 @@ class _Run:
         self._has_passed = False
 
     def run(self) -> None:
-        self._recorder.record(RunStarted(at=0, seed=self._options.seed))
-        round_count = ceil(self._options.seconds / self._options.round_seconds)
-        steps = [self._set_up, *[lambda: self._play_round(round_count)] * round_count]
+        options = self._options
+        self._recorder.record(
+            RunStarted(at=0, seed=options.seed, is_shared_key=options.is_shared_key)
+        )
+        round_count = ceil(options.seconds / options.round_seconds)
+        seconds = options.seconds / round_count
+        steps: list[Callable[[], None]] = [self._set_up]
+        steps += [partial(self._play_round, n + 1, seconds) for n in range(round_count)]
         for number, step in enumerate(steps):
             if not self._complete(step):
                 return
@@ -108,7 +135,7 @@ class _Run:
         output = self._options.output
         for log in self._team.lab.home.glob("*.log"):
             shutil.copy(log, output)
-        for device in () if self._has_passed else self._team.devices:
+        for device in () if self._has_passed else self._team.nodes:
             device.node.kill()
             ignore = shutil.ignore_patterns("*.sock", "filler")
             data_dir = device.node.data_dir
@@ -129,7 +156,7 @@ class _Run:
             self._team.report_malfunction("", repr(exc))
         for traceback in self._team.lab.tracebacks():
             self._team.report_malfunction("", traceback)
-        return not check(self._recorder.events())
+        return not check(self._recorder.events(), only_latest=True)
 
     def _set_up(self) -> None:
         self._team.start()
@@ -141,8 +168,7 @@ class _Run:
             "the founders have met",
             self._options.patience,
         )
-        self._administration.create_room()
-        self._administration.create_room()
+        self._administration.set_up()
 
     def _add_user(self, device: Device) -> None:
         user = User(self._team, device, self._outbox, self._rng(device.name))
@@ -150,25 +176,32 @@ class _Run:
         self._threads.submit(user.follow, self._run_over)
         self._workers.append(self._threads.submit(user.work, self._round_over))
 
-    def _play_round(self, round_count: int) -> None:
+    def _play_round(self, number: int, seconds: float) -> None:
         # A removed device stays for one more round, in which it must learn nothing.
         for device in self._team.devices:
             if device.is_removed and device not in self._users:
                 self._team.retire(device)
+        if number % ROUNDS_PER_LOSS == 2:
+            self._administration.lose_a_node()
         self._round_over = threading.Event()
+        users = [self._users[device] for device in self._team.devices]
         self._workers = [
-            self._threads.submit(user.work, self._round_over)
-            for user in self._users.values()
+            self._threads.submit(work, self._round_over)
+            for work in (self._outsiders.work, *(user.work for user in users))
         ]
         self._users = {d: user for d, user in self._users.items() if not d.is_removed}
         changes = self._threads.submit(self._administration.work, self._round_over)
 
-        self._faults.run(self._options.seconds / round_count)
+        self._faults.run(seconds)
 
         self._round_over.set()
         changes.result()
         for worker in self._workers:
             worker.result()
+        for device in self._team.nodes:
+            device.node.wait_until_up()
+        self._services.renew_expired_sessions()
+        self._outsiders.try_everything()
 
     def _take_checkpoint(self) -> None:
         """
@@ -176,8 +209,8 @@ class _Run:
 
         Record the last set of snapshots as the checkpoint.
         """
-        for device in self._team.devices:
-            device.node.wait_until_up()
+        # A removed phone cannot sign in, so it shows nothing.
+        devices = [d for d in self._team.devices if d.host is None or not d.is_removed]
         started = self._recorder.now()
         take = partial(take_snapshot, outbox=self._outbox, seed=started)
         while True:
@@ -185,7 +218,7 @@ class _Run:
             self._assert_all_running()
             is_last = self._recorder.now() > started + self._options.patience
             try:
-                snapshots = tuple(self._threads.map(take, self._team.devices))
+                snapshots = tuple(self._threads.map(take, devices))
             except GossipChatError:
                 if is_last:
                     raise
@@ -202,6 +235,6 @@ class _Run:
             self._recorder.record(RecoveryPending(at=checkpoint.at, reason=reason))
 
     def _assert_all_running(self) -> None:
-        for device in self._team.devices:
+        for device in self._team.nodes:
             status = device.node.process.poll()
             assert status is None, f"{device.name} has exited with status {status}"

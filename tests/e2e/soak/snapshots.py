@@ -6,8 +6,9 @@ from contextlib import suppress
 from pathlib import Path
 from random import Random
 
+from msgspec.structs import replace
+
 from gossipchat.api import schema
-from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.client.connection import Client
 from gossipchat.errors import GossipChatError
 from tests.e2e.soak.history import MARKER_PATTERN, Snapshot
@@ -15,6 +16,7 @@ from tests.e2e.soak.team import Device
 from tests.e2e.soak.users import (
     DOWNLOAD_TIMEOUT,
     PUBLIC_ROOMS,
+    SHOWN_KINDS,
     Outbox,
     download_digest,
     join_private_rooms,
@@ -25,26 +27,51 @@ DOWNLOAD_COUNT = 4
 """Number of files that each device downloads. If it downloaded all of them, no file
 would ever depend on its replicas."""
 
+THREAD_COUNT = 10
+"""Number of threads that each device opens."""
+
 PAGE_LENGTH = 1000
+
+SNAPSHOT_TIMEOUT = 300.0
+"""
+Seconds for reading a device. Late in a long run, all of them list 10,000 messages.
+"""
 
 
 def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
     """
-    Take a snapshot of a device. The seed chooses the files to download.
+    Take a snapshot of a device. The seed chooses the files and threads to open.
 
     Raises:
         GossipChatError: The node does not respond.
     """
-    with device.session() as client:
+    with device.session(SNAPSHOT_TIMEOUT) as client:
+        room_members = {} if device.is_removed else join_private_rooms(client)
+        conversations = [c.id for c in client.stream(schema.ConversationsRequest())]
+        messages = [each for room in conversations for each in _history(client, room)]
+        snapshot = Snapshot(
+            device=device.name,
+            rows=tuple(map(row_of, messages)),
+            threads=_open_threads(client, messages, Random(f"{seed}{device.name}")),
+            unread=tuple(_unread_direct_messages(client, conversations)),
+            room_members=room_members,
+            receipt=None if device.is_removed else _latest_receipt(client, messages),
+        )
+        if device.host is not None:
+            return snapshot
         status = client.request(schema.StatusRequest())
-        assert status.team is not None
         members = {
             row.name: row.status for row in client.stream(schema.MembersRequest())
         }
-        room_members = {} if device.is_removed else join_private_rooms(client)
-        messages = list(_all_messages(client))
-        receipt = None if device.is_removed else _latest_receipt(client, messages)
+        version = client.hello.gossipchat
 
+    if status.team is not None:
+        snapshot = replace(
+            snapshot,
+            is_removed=status.team.removed,
+            roster=status.team.roster,
+            cluster_key=status.team.key,
+        )
     files = {
         outbox.by_id[message.id].marker: message
         for message in messages
@@ -59,15 +86,11 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
         files, key=lambda marker: Random(f"{seed}{device.name}{marker}").random()
     )
     download_count = 0 if device.is_removed else DOWNLOAD_COUNT
-    return Snapshot(
-        device=device.name,
-        rows=tuple(map(row_of, messages)),
+    return replace(
+        snapshot,
         members=members,
-        room_members=room_members,
-        is_removed=status.team.removed,
-        roster=status.team.roster,
-        cluster_key=status.team.key,
-        receipt=receipt,
+        refusals=status.refusals,
+        version=version,
         downloads={
             marker: _download(device, files[marker])
             for marker in sample[:download_count]
@@ -86,14 +109,35 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
     )
 
 
-def _all_messages(client: Client) -> Iterator[schema.Message]:
-    for conversation in list(client.stream(schema.ConversationsRequest())):
-        room = conversation.id
-        request = schema.HistoryRequest(room=room, oldest=True, limit=PAGE_LENGTH)
-        while page := list(client.stream(request)):
-            yield from (message for message in page if message.kind is MessageKind.SAY)
-            after = page[-1].sort_key
-            request = schema.HistoryRequest(room=room, after=after, limit=PAGE_LENGTH)
+def _history(client: Client, room: str) -> Iterator[schema.Message]:
+    """Yield the messages of a conversation, including the replies in its threads."""
+    request = schema.HistoryRequest(room=room, all=True, oldest=True, limit=PAGE_LENGTH)
+    while page := list(client.stream(request)):
+        yield from (message for message in page if message.kind in SHOWN_KINDS)
+        request = replace(request, oldest=False, after=page[-1].sort_key)
+
+
+def _open_threads(
+    client: Client, messages: list[schema.Message], rng: Random
+) -> dict[str, tuple[str, ...]]:
+    rooms = {m.thread: m.conversation for m in messages if m.thread and not m.redacted}
+    threads = {}
+    for first in rng.sample(sorted(rooms), min(THREAD_COUNT, len(rooms))):
+        request = schema.HistoryRequest(
+            room=rooms[first], thread=first, limit=PAGE_LENGTH
+        )
+        listed = list(client.stream(request))
+        threads[first] = tuple(m.id for m in listed if m.id != first and not m.redacted)
+    return threads
+
+
+def _unread_direct_messages(
+    client: Client, conversations: Iterable[str]
+) -> Iterator[str]:
+    for room in conversations:
+        if room.startswith("@"):
+            request = schema.UnreadRequest(room=room, limit=PAGE_LENGTH)
+            yield from [message.id for message in client.stream(request)]
 
 
 def _latest_receipt(

@@ -6,6 +6,7 @@ in the team, and Anna and Bert share a private room. Anna sends a public message
 private one, a direct one and a file, Bert replies, and a checkpoint follows.
 """
 
+import re
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from tests.e2e.soak import history as h
 from tests.e2e.soak.checker import check, is_safe, why_not_recovered
-from tests.e2e.soak.history import FaultKind, Outcome, WriteKind
+from tests.e2e.soak.history import DeviceKind, FaultKind, Outcome, WriteKind
 from tests.e2e.soak.planted_bugs import PACKAGE_DIR, PLANTED_BUGS
 from tests.e2e.soak.rules import RECOVERY_RULES, SAFETY_RULES
 
@@ -92,6 +93,8 @@ class Story:
         row = replace(row_for(write), **fields)
         self.events.append(h.Shown(at=self.tick(), device=device, row=row))
         self.alter(device, rows=(*self.snapshots[device].rows, row))
+        if row.conversation.startswith("@"):
+            self.alter(device, unread=(*self.snapshots[device].unread, row.id))
 
     def alter(self, *devices: str, **fields: Any) -> None:
         for device in devices:
@@ -160,7 +163,15 @@ def row_for(write: h.Write) -> h.Row:
         sort_key=write.marker,
         text=write.text,
         reply_to=f"id/{write.target}" if write.target else None,
+        thread=f"id/{write.thread}" if write.thread else None,
     )
+
+
+def listing(
+    device: str, at: float, alive: tuple[str, ...] = EVERYONE, **fields: Any
+) -> h.MembersListed:
+    listed = h.MembersListed(started=at, at=at, device=device, alive=alive, name=device)
+    return replace(listed, **fields)
 
 
 @pytest.fixture
@@ -203,6 +214,16 @@ def test_every_soak_checker_rule_has_a_test_and_is_documented() -> None:
         assert f"`{rule.__name__}`" in page.read_text(encoding="utf-8")
 
 
+def test_each_rule_names_its_guarantees_and_together_they_cover_all_ten() -> None:
+    covered: set[int] = set()
+    for rule in (*SAFETY_RULES, *RECOVERY_RULES):
+        named = re.search(r"\(guarantees?\s([^)]+)\)", rule.__doc__ or "")
+        assert named, rule.__name__
+        covered.update(map(int, re.findall(r"\d+", named[1])))
+
+    assert covered == set(range(1, 11))
+
+
 @pytest.mark.parametrize("name", PLANTED_BUGS)
 def test_patch_for_each_planted_bug_still_applies_to_the_source_code(name: str) -> None:
     compile(PLANTED_BUGS[name].edit.apply(PACKAGE_DIR), name, "exec")
@@ -230,6 +251,36 @@ def test_node_may_refuse_a_message_only_if_its_own_disk_is_full(story: Story) ->
 
     story.fault(FaultKind.FULL_DISK, 0, 100, device="anna")
     assert not story.violated_rules()
+
+
+def test_node_may_refuse_a_message_while_it_stops_but_not_after_its_restart(
+    story: Story,
+) -> None:
+    write = story.send("anna", "#lobby", outcome=Outcome.REFUSED, id="")
+    story.fault(FaultKind.STOP, 0, write.started - 1, device="anna")
+    assert story.violated_rules() == {"chat_depends_on_no_other_node"}
+
+    story.fault(FaultKind.STOP, write.started - 1, write.at + 1, device="anna")
+    assert not story.violated_rules()
+
+
+@pytest.mark.parametrize("is_healthy", [False, True])
+def test_node_must_not_be_healthy_between_two_refusals_for_a_full_disk(
+    story: Story, is_healthy: bool
+) -> None:
+    refusal = {"outcome": Outcome.REFUSED, "id": "", "error": "StoreError('full')"}
+    story.fault(FaultKind.FULL_DISK, 0, 100, device="anna")
+    story.send("anna", "#lobby", to=(), **refusal)
+    story.events.append(listing("anna", story.tick(), is_healthy=is_healthy))
+    story.send("anna", "#lobby", to=(), **refusal)
+
+    assert story.violated_rules() == ({"health_is_honest"} if is_healthy else set())
+
+
+def test_checker_reports_a_node_that_has_reached_a_limit(story: Story) -> None:
+    story.alter("anna", refusals=("bert has used up his allowance",))
+
+    assert story.violated_rules() == {"nothing_is_refused"}
 
 
 def test_checker_reports_a_node_that_uses_too_much_memory(story: Story) -> None:
@@ -317,7 +368,8 @@ def test_checker_reports_nodes_that_disagree_on_the_sort_key_of_a_message(
 
 def test_checker_reports_a_reply_that_sorts_before_its_parent(story: Story) -> None:
     reply = story.send("anna", ROOM, kind=WriteKind.REPLY, target=story.private.marker)
-    story.deliver("anna", reply, sort_key="a")
+    for device in PAIR:
+        story.deliver(device, reply, sort_key="a")
 
     assert story.violated_rules() == {"replies_follow_their_parents"}
 
@@ -479,6 +531,13 @@ def test_checker_reports_a_kicked_person_who_is_still_listed_as_a_room_member(
     assert story.violated_rules() == {"private_rooms_agree"}
 
 
+def test_message_sent_after_a_kick_must_be_discarded(story: Story) -> None:
+    story.kick_bert()
+    story.send("bert", ROOM, to=PAIR)
+
+    assert story.violated_rules() == {"private_rooms_agree"}
+
+
 def test_removed_device_may_get_messages_only_until_all_nodes_know_of_its_removal(
     story: Story,
 ) -> None:
@@ -543,9 +602,7 @@ def test_node_that_removes_a_device_must_change_its_cluster_key_in_time(
     story: Story, key: str
 ) -> None:
     story.remove_carl()
-    story.events.append(
-        h.MembersListed(started=99, at=99, device="anna", alive=PAIR, cluster_key=key)
-    )
+    story.events.append(listing("anna", 99, PAIR, cluster_key=key))
 
     expected = set() if key == "new key" else {"key_changes_after_a_removal"}
     assert story.violated_rules() == expected
@@ -646,15 +703,10 @@ def test_unreachable_member_may_be_listed_as_alive_only_until_the_deadline(
     story: Story, kind: FaultKind, fields: dict[str, Any]
 ) -> None:
     story.fault(kind, 100, 200, **fields)
-    story.events += [
-        h.MembersListed(started=110, at=110, device="anna", alive=EVERYONE),
-        h.MembersListed(started=150, at=150, device="anna", alive=PAIR),
-    ]
+    story.events += [listing("anna", 110), listing("anna", 150, PAIR)]
     assert not story.violated_rules()
 
-    story.events.append(
-        h.MembersListed(started=150, at=150, device="bert", alive=EVERYONE)
-    )
+    story.events.append(listing("bert", 150))
     assert story.violated_rules() == {"failures_are_detected"}
 
     story.fault(FaultKind.PAUSE, 100, 145, device="bert")
@@ -674,3 +726,330 @@ def test_checker_reports_an_incorrect_member_list_after_recovery(
     story.alter("anna", members=members)
 
     assert story.violated_rules() == {"members_agree"}
+
+
+def test_checker_reports_a_node_that_loses_its_name_for_a_while(story: Story) -> None:
+    story.events.append(listing("anna", 99, name="anna-91c0"))
+
+    assert story.violated_rules() == {"nodes_keep_their_names"}
+
+
+def test_reinstalled_node_of_a_shared_key_cluster_must_get_its_name_and_history_back(
+    story: Story,
+) -> None:
+    story.events += [
+        h.RunStarted(at=0, seed=0, is_shared_key=True),
+        h.DevicesRemoved(
+            started=story.tick(), at=story.tick(), by="", devices=("carl",)
+        ),
+        h.DeviceAdded(at=story.tick(), device="new", person="new", replaces="carl"),
+        listing("new", story.tick(), name="carl-91c0"),
+    ]
+    story.snapshots["new"] = replace(story.snapshots.pop("carl"), device="new", rows=())
+    assert story.violated_rules() == {"no_message_is_lost"}
+
+    for write in (story.public, story.reply, story.file):
+        story.deliver("new", write)
+    story.checkpoint()
+    assert not story.violated_rules()
+
+    story.events.append(listing("new", story.tick(), name="carl-91c0"))
+    assert story.violated_rules() == {"nodes_keep_their_names"}
+
+
+# --- Threads and reading --------------------------------------------------------------
+
+
+@pytest.fixture
+def in_thread(story: Story) -> h.Write:
+    """Add a reply in the thread of the public message."""
+    first = story.public
+    reply = story.send(
+        "carl",
+        "#lobby",
+        to=EVERYONE,
+        kind=WriteKind.REPLY,
+        target=first.marker,
+        thread=first.marker,
+    )
+    story.alter_row(first, *EVERYONE, reply_count=1)
+    story.alter(*EVERYONE, threads={first.id: (reply.id,)})
+    assert not story.violated_rules()
+    return reply
+
+
+def test_checker_reports_a_reply_that_has_left_its_thread(
+    story: Story, in_thread: h.Write
+) -> None:
+    story.alter_row(in_thread, "bert", thread=None)
+
+    assert story.violated_rules() == {"messages_are_authentic", "threads_are_complete"}
+
+
+def test_checker_reports_a_wrong_number_of_replies(
+    story: Story, in_thread: h.Write
+) -> None:
+    story.alter_row(story.public, "bert", reply_count=2)
+
+    assert story.violated_rules() == {"threads_are_complete"}
+
+
+@pytest.mark.parametrize("copies", [0, 2])
+def test_checker_reports_a_thread_that_omits_or_repeats_a_reply(
+    story: Story, in_thread: h.Write, copies: int
+) -> None:
+    story.alter("bert", threads={story.public.id: (in_thread.id,) * copies})
+
+    assert story.violated_rules() == {"threads_are_complete"}
+
+
+def test_direct_message_counts_as_read_only_if_its_recipient_has_seen_it(
+    story: Story,
+) -> None:
+    story.alter("bert", unread=())
+    story.events.append(h.MarkedRead(at=99, device="anna", marker=story.direct.marker))
+    assert story.violated_rules() == {"unseen_messages_stay_unread"}
+
+    story.events.append(h.MarkedRead(at=99, device="bert", marker=story.direct.marker))
+    assert not story.violated_rules()
+
+
+# --- Servers, phones, push and webhooks -----------------------------------------------
+
+NODES = (*EVERYONE, "hub")
+ALL_READERS = (*NODES, "wren")
+
+
+@pytest.fixture
+def hosted(story: Story) -> Story:
+    """Add the server ``hub``, with Wren's phone and the webhook of the bot ``ci``."""
+    at = story.tick()
+    story.events += [
+        h.DeviceAdded(at=at, device="hub", person="hub", kind=DeviceKind.SERVER),
+        h.DeviceAdded(
+            at=at, device="wren", person="wren", kind=DeviceKind.PHONE, host="hub"
+        ),
+        h.DeviceAdded(at=at, device="ci", person="ci", kind=DeviceKind.BOT, host="hub"),
+        h.CredentialIssued(started=at - 1, at=at, credential="session", device="wren"),
+        h.CredentialIssued(started=at - 1, at=at, credential="webhook", device="ci"),
+    ]
+    story.snapshots["hub"] = h.Snapshot(device="hub", cluster_key="first key")
+    story.snapshots["wren"] = h.Snapshot(device="wren")
+    story.alter(*NODES, members=dict.fromkeys(NODES, "alive"))
+    for write in (story.public, story.reply, story.file):
+        story.deliver("hub", write)
+        story.deliver("wren", write)
+    story.checkpoint()
+    assert not story.violated_rules()
+    return story
+
+
+def write_to_wren(story: Story) -> h.Write:
+    return story.send("anna", "@anna:wren", to=("anna", "wren"))
+
+
+def push(story: Story, write: h.Write, **fields: Any) -> None:
+    pushed = h.Pushed(
+        at=story.tick(), device="wren", credential="session", message=write.id
+    )
+    story.events.append(replace(pushed, **fields))
+
+
+def post_alert(story: Story, to: tuple[str, ...], **fields: Any) -> h.Write:
+    return story.send(
+        "ci", "#ops", to=to, kind=WriteKind.ALERT, credential="webhook", id="", **fields
+    )
+
+
+def revoke(story: Story, credential: str) -> None:
+    story.events.append(
+        h.CredentialRevoked(
+            started=story.tick(), at=story.tick(), credential=credential
+        )
+    )
+
+
+def try_session(story: Story, *, is_accepted: bool) -> None:
+    story.events.append(
+        h.SessionTried(
+            started=story.tick(),
+            at=story.tick(),
+            credential="session",
+            is_accepted=is_accepted,
+        )
+    )
+
+
+def remove_wren(story: Story) -> None:
+    story.events.append(
+        h.DevicesRemoved(
+            started=story.tick(), at=story.tick(), by="anna", devices=("wren",)
+        )
+    )
+    del story.snapshots["wren"]
+
+
+@pytest.mark.parametrize("device", ["hub", "wren"])
+def test_checker_reports_a_server_or_a_phone_that_lacks_a_message(
+    hosted: Story, device: str
+) -> None:
+    hosted.drop_row(hosted.file, device)
+
+    assert hosted.violated_rules() == {"no_message_is_lost"}
+
+
+def test_server_may_store_only_the_private_text_of_its_guests_and_may_show_none(
+    hosted: Story,
+) -> None:
+    to_wren = write_to_wren(hosted)
+    push(hosted, to_wren)
+    hosted.alter("hub", stored_markers=(to_wren.marker,))
+    assert not hosted.violated_rules()
+
+    hosted.deliver("hub", to_wren)
+    assert "private_text_stays_private" in hosted.violated_rules()
+
+
+def test_checker_reports_other_peoples_text_on_a_servers_disk(hosted: Story) -> None:
+    hosted.alter("hub", stored_markers=(hosted.private.marker,))
+
+    assert "private_text_stays_private" in hosted.violated_rules()
+
+
+def test_checker_reports_a_phone_that_shows_someone_elses_direct_message(
+    hosted: Story,
+) -> None:
+    hosted.deliver("wren", hosted.direct)
+
+    assert hosted.violated_rules() == {"private_text_stays_private"}
+
+
+def test_server_must_erase_the_text_of_a_removed_phone(hosted: Story) -> None:
+    to_wren = write_to_wren(hosted)
+    remove_wren(hosted)
+    assert not hosted.violated_rules()
+
+    hosted.alter("hub", stored_markers=(to_wren.marker,))
+    assert hosted.violated_rules() == {"hosts_forget_removed_phones"}
+
+
+def test_phone_may_skip_a_private_message_in_its_tail_only_just_after_an_invitation(
+    hosted: Story,
+) -> None:
+    def list_without_streaming() -> None:
+        write = hosted.send("anna", ROOM, to=PAIR)
+        hosted.alter("wren", rows=(*hosted.snapshots["wren"].rows, row_for(write)))
+
+    at = hosted.tick()
+    hosted.events.append(h.RoomInvitation(started=at, at=at, room=ROOM, person="wren"))
+    hosted.alter(*PAIR, "wren", room_members={ROOM: (*PAIR, "wren")})
+    list_without_streaming()
+    hosted.checkpoint()
+    assert not hosted.violated_rules()
+
+    list_without_streaming()
+    assert hosted.violated_rules() == {"streams_have_no_gaps"}
+
+
+def test_phone_must_be_notified_of_each_direct_message_or_get_a_later_summary(
+    hosted: Story,
+) -> None:
+    push(hosted, hosted.public, count=2)
+    write_to_wren(hosted)
+    latest = write_to_wren(hosted)
+    push(hosted, latest)
+    assert hosted.violated_rules() == {"notifications_arrive"}
+
+    push(hosted, latest, count=2)
+    assert not hosted.violated_rules()
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+def test_notification_may_quote_private_text_only_on_request(
+    hosted: Story, is_allowed: bool
+) -> None:
+    write = write_to_wren(hosted)
+    push(hosted, write, text=write.text, allows_private_text=is_allowed)
+
+    expected = set() if is_allowed else {"notifications_are_discreet"}
+    assert hosted.violated_rules() == expected
+
+
+def test_checker_reports_a_notification_of_someone_elses_message(hosted: Story) -> None:
+    push(hosted, hosted.direct, text="anna: New message")
+
+    assert hosted.violated_rules() == {"notifications_are_discreet"}
+
+
+def test_revoked_session_may_be_notified_only_of_earlier_messages(
+    hosted: Story,
+) -> None:
+    revoke(hosted, "session")
+    push(hosted, hosted.public)
+    assert not hosted.violated_rules()
+
+    push(hosted, hosted.send("anna", "#lobby", to=ALL_READERS))
+    assert hosted.violated_rules() == {"revocations_hold"}
+
+
+@pytest.mark.parametrize("is_phone_removed", [False, True])
+def test_checker_reports_a_session_that_works_after_its_end(
+    hosted: Story, is_phone_removed: bool
+) -> None:
+    try_session(hosted, is_accepted=True)
+    if is_phone_removed:
+        remove_wren(hosted)
+        hosted.checkpoint()
+    else:
+        revoke(hosted, "session")
+    try_session(hosted, is_accepted=False)
+    assert not hosted.violated_rules()
+
+    try_session(hosted, is_accepted=True)
+    assert hosted.violated_rules() == {"revocations_hold"}
+
+
+@pytest.mark.parametrize("is_push", [False, True])
+def test_session_or_push_message_may_be_refused_only_if_the_hosts_clock_was_wrong(
+    hosted: Story, is_push: bool
+) -> None:
+    if is_push:
+        push(hosted, hosted.public, is_accepted=False)
+    else:
+        try_session(hosted, is_accepted=False)
+    hosted.fault(FaultKind.CLOCK_JUMP, 0, 100, groups=(EVERYONE,))
+    assert hosted.violated_rules() == {"sessions_survive_faults"}
+
+    hosted.fault(FaultKind.CLOCK_JUMP, 0, 100, groups=(("hub",),))
+    assert not hosted.violated_rules()
+
+
+@pytest.mark.parametrize("readers", [(), NODES])
+def test_checker_reports_a_lost_alert(hosted: Story, readers: tuple[str, ...]) -> None:
+    post_alert(hosted, to=ALL_READERS)
+    assert not hosted.violated_rules()
+
+    post_alert(hosted, to=readers)
+    assert hosted.violated_rules() == {"no_message_is_lost"}
+
+
+def test_checker_reports_an_alert_that_is_posted_twice(hosted: Story) -> None:
+    alert = post_alert(hosted, to=ALL_READERS)
+    hosted.deliver("bert", alert, id="id/copy")
+
+    assert hosted.violated_rules() == {"messages_have_one_id"}
+
+
+def test_webhook_must_work_until_it_is_revoked_and_never_afterward(
+    hosted: Story,
+) -> None:
+    post_alert(hosted, to=(), outcome=Outcome.REFUSED)
+    assert hosted.violated_rules() == {"chat_depends_on_no_other_node"}
+
+    hosted.events.pop()
+    revoke(hosted, "webhook")
+    post_alert(hosted, to=(), outcome=Outcome.REFUSED)
+    assert not hosted.violated_rules()
+
+    post_alert(hosted, to=ALL_READERS)
+    assert hosted.violated_rules() == {"revocations_hold"}

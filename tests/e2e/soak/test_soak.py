@@ -2,7 +2,7 @@
 Run the soak test on the product, and on copies that have a planted bug.
 
 ``SOAK_SEED`` and ``SOAK_MINUTES`` in the environment set the seed and the duration of
-the long run. The history, the logs and a failed run's data are in the test's temporary
+each long run. The history, the logs and a failed run's data are in the test's temporary
 directory, whose name is printed.
 """
 
@@ -13,6 +13,7 @@ from random import SystemRandom
 import pytest
 
 from testbed.lab.nat import nat_unavailable_reason
+from tests.compat.versions import LATER_VERSION
 from tests.e2e.soak.checker import Violation, check, count_events, format_report
 from tests.e2e.soak.history import Event, load_history
 from tests.e2e.soak.planted_bugs import PLANTED_BUGS, plant
@@ -52,22 +53,43 @@ def test_team_violates_no_guarantee_during_a_short_round_of_faults(
     )
 
     assert not violations
-    assert count_events(events)["say, acknowledged"]
+    counts = count_events(events)
+    for name in ("say, acknowledged", "alert, acknowledged", "SessionTried"):
+        assert counts[name], f"the run has no {name}"
 
 
 @pytest.mark.soak
-def test_team_violates_no_guarantee_during_thirty_minutes_of_faults(
-    tmp_path: Path, seed: int
+@pytest.mark.parametrize("is_shared_key", [False, True], ids=["team", "shared_key"])
+def test_cluster_violates_no_guarantee_during_thirty_minutes_of_faults_and_an_upgrade(
+    tmp_path: Path, seed: int, is_shared_key: bool
 ) -> None:
     minutes = float(os.environ.get("SOAK_MINUTES", 30))
 
     events, violations = run_and_check(
-        SoakOptions(output=tmp_path, seed=seed, seconds=minutes * 60)
+        SoakOptions(
+            output=tmp_path,
+            seed=seed,
+            seconds=minutes * 60,
+            is_shared_key=is_shared_key,
+            upgrades=True,
+        )
     )
 
     assert not violations
     counts = count_events(events)
-    for name in ("device linked", "DevicesRemoved", "RoomKick", "Downloaded"):
+    expected = [
+        "RoomKick",
+        "Downloaded",
+        "Pushed",
+        "thread reply, acknowledged",
+        f"nodes that ended on {LATER_VERSION}",
+        *(
+            ["node reinstalled"]
+            if is_shared_key
+            else ["device linked", "DevicesRemoved"]
+        ),
+    ]
+    for name in expected:
         assert counts[name], f"the run was too short to include {name}"
 
 

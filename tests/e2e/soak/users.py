@@ -14,12 +14,14 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.client.connection import Client, connect
+from gossipchat.client.connection import Client
 from gossipchat.client.files import download_file, upload_file
 from gossipchat.errors import GossipChatError, NodeStoppedError, UsageError
 from gossipchat.identity.person import PersonId
 from tests.e2e.soak.history import (
+    DeviceKind,
     Downloaded,
+    MarkedRead,
     MembersListed,
     Outcome,
     ReceiptChecked,
@@ -28,10 +30,14 @@ from tests.e2e.soak.history import (
     Write,
     WriteKind,
     format_marker,
+    marker_in,
 )
 from tests.e2e.soak.team import Device, SoakTeam
 
 PUBLIC_ROOMS = ("#lobby", "#ops")
+
+SHOWN_KINDS = (MessageKind.SAY, MessageKind.NOTICE)
+"""The kinds of message that users and webhooks send."""
 
 MEAN_THINKING_TIME = 0.8
 """Average seconds between a user's actions, which stays well within the rate limit."""
@@ -55,6 +61,13 @@ class Outbox:
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
         self.by_id: dict[str, Write] = {}
+        self.alerts: dict[str, Write] = {}
+        """The acknowledged alerts by marker, because a webhook does not return IDs."""
+
+    def find(self, row: Row) -> Write | None:
+        """Return the acknowledged write of a message that a device shows."""
+        alert = self.alerts.get(marker_in(row.text))
+        return self.by_id.get(row.id) if alert is None else replace(alert, id=row.id)
 
     def next_marker(self) -> str:
         return format_marker(next(self._numbers))
@@ -81,35 +94,39 @@ class User:
         last_n = 0
         while self._device in self._team.devices and not run_over.wait(RETRY_INTERVAL):
             request = schema.TailRequest(since=last_n, follow=True)
-            with (
-                suppress(GossipChatError),
-                connect(self._device.node.data_dir, startup_wait=0) as client,
-            ):
+            with suppress(GossipChatError), self._device.connect() as client:
                 for message in client.stream(request):
                     last_n = message.n
-                    if message.kind is MessageKind.SAY:
+                    if message.kind in SHOWN_KINDS:
                         self._record_shown(message)
 
     def work(self, round_over: threading.Event) -> None:
         """Perform random chat actions until the soak test's current round ends."""
         self._round_over = round_over
-        weights: dict[Callable[[], None], int] = {
-            self._say_in_public: 5,
-            self._say_in_private: 4,
-            self._say_directly: 3,
-            self._reply: 4,
-            self._edit: 2,
-            self._delete: 1,
-            self._share_file: 1,
-            self._download: 2,
-            self._check_receipt: 3,
-            self._list_members: 4,
-        }
+        weights = self._weigh_actions()
         while not round_over.wait(self._rng.uniform(0, 2 * MEAN_THINKING_TIME)):
             (action,) = self._rng.choices(list(weights), list(weights.values()))
             # Writes record their own errors. A read fails whenever the node is down.
             with suppress(GossipChatError):
                 action()
+
+    def _weigh_actions(self) -> dict[Callable[[], None], int]:
+        if self._device.kind is DeviceKind.SERVER:
+            return {self._list_members: 1}
+        weights: dict[Callable[[], None], int] = {
+            self._say_in_public: 5,
+            self._say_in_private: 4,
+            self._say_directly: 3,
+            self._reply: 2,
+            self._reply_in_thread: 3,
+            self._edit: 2,
+            self._delete: 1,
+            self._check_receipt: 3,
+            self._read: 1,
+        }
+        if self._device.kind is DeviceKind.PHONE:
+            return weights
+        return weights | {self._share_file: 1, self._download: 2, self._list_members: 4}
 
     def _record_shown(self, message: schema.Message) -> None:
         row = row_of(message)
@@ -135,13 +152,20 @@ class User:
             self._write(WriteKind.SAY, self._rng.choice(rooms))
 
     def _say_directly(self) -> None:
-        recipient = self._rng.choice(self._team.devices).person
+        devices = [d for d in self._team.devices if d.kind is not DeviceKind.SERVER]
+        recipient = self._rng.choice(devices).person
+        with self._device.session() as client:
+            confirm_changed_key(client, recipient)
         people = PersonId(self._device.person), PersonId(recipient)
         self._write(WriteKind.SAY, DirectConversation.between(*people).id)
 
     def _reply(self) -> None:
         if parent := self._choose_recent(lambda write: True):
             self._write(WriteKind.REPLY, parent.conversation, parent)
+
+    def _reply_in_thread(self) -> None:
+        if parent := self._choose_recent(lambda write: True):
+            self._write(WriteKind.REPLY, parent.conversation, parent, in_thread=True)
 
     def _edit(self) -> None:
         if target := self._choose_recent(self._is_own):
@@ -160,12 +184,17 @@ class User:
 
     def _choose_recent(self, condition: Callable[[Write], bool]) -> Write | None:
         """Choose an acknowledged message that this device has shown recently."""
-        writes = [self._outbox.by_id.get(row.id) for row in self._recent.copy()]
+        writes = [self._outbox.find(row) for row in self._recent.copy()]
         candidates = [write for write in writes if write and condition(write)]
         return self._rng.choice(candidates) if candidates else None
 
     def _write(
-        self, kind: WriteKind, conversation: str, target: Write | None = None
+        self,
+        kind: WriteKind,
+        conversation: str,
+        target: Write | None = None,
+        *,
+        in_thread: bool = False,
     ) -> None:
         """Send something, and retry it with the same token if the connection breaks."""
         # This raises if the node is down, in which case nothing has been attempted.
@@ -174,6 +203,9 @@ class User:
             rooms = join_private_rooms(client) if is_private else {}
         marker = self._outbox.next_marker()
         content = self._file_content(marker) if kind is WriteKind.FILE else b""
+        thread = ""
+        if target is not None and kind is WriteKind.REPLY:
+            thread = target.thread or (target.marker if in_thread else "")
         write = Write(
             at=0,
             started=self._recorder.now(),
@@ -183,6 +215,7 @@ class User:
             marker=marker,
             text=f"{marker} from {self._device.name}",
             target="" if target is None else target.marker,
+            thread=thread,
             digest=digest_of(content) if content else "",
             room_members=rooms.get(conversation, ()),
             outcome=Outcome.UNKNOWN,
@@ -200,6 +233,8 @@ class User:
         self._recorder.record(replace(result, at=self._recorder.now()))
         if result.outcome is Outcome.ACKNOWLEDGED:
             self._outbox.by_id[result.id] = result
+        elif result.outcome is Outcome.REFUSED and self._device.host is None:
+            self._list_members()  # The user looks for the reason in the status.
 
     def _attempt(self, write: Write, target: Write | None, content: bytes) -> Write:
         """Try once to send something, and return a record of the attempt's outcome."""
@@ -237,6 +272,21 @@ class User:
 
     # --- Reading ----------------------------------------------------------------------
 
+    def _read(self) -> None:
+        write = self._choose_recent(lambda write: write.conversation.startswith("@"))
+        if write is None:
+            return
+        with self._device.session() as client:
+            n = client.request(schema.MessageRequest(target=write.id)).n
+            self._recorder.record(
+                MarkedRead(
+                    at=self._recorder.now(),
+                    device=self._device.name,
+                    marker=write.marker,
+                )
+            )
+            client.request(schema.ReadRequest(room=write.conversation, seen=(n,)))
+
     def _download(self) -> None:
         write = self._choose_recent(lambda write: write.kind is WriteKind.FILE)
         if write is None:
@@ -263,12 +313,13 @@ class User:
         write = self._choose_recent(is_shown_once_stored)
         if write is None:
             return
+        nodes = self._team.nodes
         with self._device.session() as client:
             claimed = client.request(schema.ReceiptRequest(target=write.id)).have
         lacking = [
             device.name
-            for device in self._team.devices
-            if device.name in claimed and _is_known_to_lack(device, write)
+            for device in nodes
+            if device.member_name in claimed and _is_known_to_lack(device, write)
         ]
         self._recorder.record(
             ReceiptChecked(
@@ -284,14 +335,16 @@ class User:
         started = self._recorder.now()
         with self._device.session() as client:
             members = list(client.stream(schema.MembersRequest()))
-            team = client.request(schema.StatusRequest()).team
+            status = client.request(schema.StatusRequest())
         self._recorder.record(
             MembersListed(
                 at=self._recorder.now(),
                 started=started,
                 device=self._device.name,
                 alive=tuple(row.name for row in members if row.status == "alive"),
-                cluster_key="" if team is None else team.key,
+                cluster_key="" if status.team is None else status.team.key,
+                name=status.name,
+                is_healthy=status.healthy,
             )
         )
 
@@ -305,7 +358,16 @@ def row_of(message: schema.Message) -> Row:
         text=message.text,
         reply_to=message.reply_to,
         is_deleted=message.redacted,
+        thread=message.thread,
+        reply_count=0 if message.replies is None else message.replies.count,
     )
+
+
+def confirm_changed_key(client: Client, person: str) -> None:
+    """Accept a nick's new holder, as after a reinstall or an admin's sign-in link."""
+    for info in list(client.stream(schema.PeopleRequest())):
+        if info.id == person and info.has_changed_key:
+            client.request(schema.VerifyRequest(user=person, accept=True))
 
 
 def join_private_rooms(client: Client) -> dict[str, tuple[str, ...]]:
@@ -349,7 +411,11 @@ def _request_for(
     if target is None:
         return schema.SayRequest(room=write.conversation, text=write.text, token=token)
     if write.kind is WriteKind.REPLY:
-        return schema.ReplyRequest(target=target.id, text=write.text, token=token)
+        # A reply to a message in a thread has to end up there without being told to.
+        starts_thread = write.thread == target.marker
+        return schema.ReplyRequest(
+            target=target.id, text=write.text, thread=starts_thread, token=token
+        )
     if write.kind is WriteKind.EDIT:
         return schema.EditRequest(target=target.id, text=write.text, token=token)
     return schema.RedactRequest(target=target.id, token=token)
