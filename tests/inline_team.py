@@ -225,6 +225,7 @@ class InlineTeam:
             person=self.builder.person(by),
             key=self.builder.identities[by],
             tips={device: rewound.tips},
+            lasting={device: rewound.lasting},
         )
         edit = RosterEdit(person=person, is_removal=True, revise=frozenset([pair]))
         keep = {statement.id for statement in editor.review(edit)}

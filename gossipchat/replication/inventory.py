@@ -395,8 +395,8 @@ class Inventory:
         Return an author's limit on branches, segments or bytes, tripled once removed.
 
         If the device was stolen, the thief may have used up the normal limit before the
-        removal. The extra capacity leaves room for the device's valid entries, which
-        are the only ones that are accepted after the removal.
+        removal. The extra capacity leaves room for the entries that the removal
+        names, which are the only ones that are accepted afterward.
         """
         return 3 * limit if self.is_restricted(author) else limit
 
@@ -415,7 +415,7 @@ class Inventory:
         self.buckets.put(feed_id, summary)
 
     def valid_parts(self, signed: FeedId, ranges: Ranges) -> dict[FeedId, Ranges]:
-        """Return a removed device's valid entries in the given ranges, by branch."""
+        """Return a removed device's verified entries in some ranges, by branch."""
         feed = None if self.restricted is None else self.restricted.get(signed)
         if feed is None or feed.trace is None:
             return {}

@@ -31,18 +31,22 @@ class RestrictedFeed:
 
     Attributes:
         tips: The last valid entries, as listed in the removal, highest first.
-        trace: The latest result of tracing their hash chains, or None before the first.
+        lasting: The discarded entries up to which the feed is replicated nonetheless.
+        valid: The latest result of tracing the tips' chains, or None before the first.
+        trace: Likewise, but with the chains of ``lasting``.
         wanted: The entries to fetch next: the latest missing entry of each hash chain,
             and the ends of valid batches that are corrupt on disk.
-        offered: The stored entries that are known to be valid, in all branches.
+        offered: The stored entries that ``trace`` has verified, in all branches.
         hashes: Hashes that were looked up in the middle of stored segments. None stands
             for an entry that could not be read.
         loading: The entry that is being read from disk, if any.
         failed_loads: The number of consecutive reads that have returned nothing.
     """
 
-    def __init__(self, tips: Iterable[Anchor]) -> None:
+    def __init__(self, tips: Iterable[Anchor], lasting: Iterable[Anchor]) -> None:
         self.tips = sorted(tips, reverse=True)[:MAX_TIPS_PER_FEED]
+        self.lasting = sorted(lasting, reverse=True)[:MAX_TIPS_PER_FEED]
+        self.valid: ChainTrace | None = None
         self.trace: ChainTrace | None = None
         self.wanted: tuple[Anchor, ...] = ()
         self.offered = NO_RANGES
@@ -75,7 +79,7 @@ class RestrictedLogs:
         """
         Return the progress of verifying a removed device's feed.
 
-        The result is None if the removal leaves none of the feed's entries valid.
+        The result is None if the removal names none of the feed's entries.
         """
         return self.feeds.get(signed.author, {}).get(signed.epoch)
 
@@ -109,9 +113,11 @@ class RestrictedLogs:
         """
         for epoch in self.feeds.pop(author, {}):
             self.mark_stale(FeedId(author, epoch))
-        tips = self.limits.tips.get(author, ())
-        for signed, anchors in anchors_by_feed(author, tips).items():
-            self.feeds.setdefault(author, {})[signed.epoch] = RestrictedFeed(anchors)
+        tips = anchors_by_feed(author, self.limits.tips.get(author, ()))
+        lasting = anchors_by_feed(author, self.limits.lasting.get(author, ()))
+        for signed in dict.fromkeys([*tips, *lasting]):
+            feed = RestrictedFeed(tips.get(signed, ()), lasting.get(signed, ()))
+            self.feeds.setdefault(author, {})[signed.epoch] = feed
             self.mark_stale(signed)
         # Chat needs a result even for an author without any feeds.
         self.stale.setdefault(author, {})

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
+from gossipchat.chat.core.discarded import has_lasting_effect
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip
@@ -24,6 +25,8 @@ class Rewound(NamedTuple):
     tips: list[CutoffTip]
     discarded: list[int]
     """The arrival numbers of the batches that the tips no longer cover."""
+    lasting: list[CutoffTip]
+    """On each hash chain, the last of those batches whose effect cannot be undone."""
 
 
 class _Run(NamedTuple):
@@ -60,7 +63,8 @@ def rewind(
         if tip is not None and not feeds[tip.epoch].discard_if_detached(tip)
     ]
     discarded = sorted(n for feed in feeds.values() for n in feed.discarded)
-    return Rewound(tips=attached_tips, discarded=discarded)
+    lasting = [tip for feed in feeds.values() for tip in feed.lasting_tips()]
+    return Rewound(tips=attached_tips, discarded=discarded, lasting=lasting)
 
 
 def read_arrivals(
@@ -81,8 +85,7 @@ class _SignedFeed:
     The stored batches of one feed, in all of its branches.
 
     Attributes:
-        discarded: The first sequence number of each batch that ``rewind`` has passed,
-            by arrival number.
+        discarded: The batches that ``rewind`` has passed, by arrival number.
     """
 
     def __init__(
@@ -96,7 +99,7 @@ class _SignedFeed:
         ).fetchall()
         self._branches = [feed_row for feed_row, _ in rows]
         self._floor: int = max((floor for _, floor in rows), default=0)
-        self.discarded: dict[int, int] = {}
+        self.discarded: dict[int, _Run] = {}
 
     def rewind(self, tip: CutoffTip, since_ms: int) -> CutoffTip | None:
         """Return the last entry up to a tip that had arrived, or None if none had."""
@@ -111,7 +114,7 @@ class _SignedFeed:
                 return None
             if run.arrived_ms <= since_ms:
                 return CutoffTip(epoch=self._epoch, seq=run.last, hash=run.tip)
-            self.discarded[run.n] = run.first
+            self.discarded[run.n] = run
             seq = run.first - 1
             hash = run.prev
         return None
@@ -123,8 +126,9 @@ class _SignedFeed:
         Nodes cannot rule out the entries below a gap. A vandal could otherwise protect
         everything in advance, by sending one batch with a very high sequence number.
         """
-        lowest = min(self.discarded.values(), default=MAX_SEQ + 1)
-        chain: dict[int, int] = {}
+        starts = (run.first for run in self.discarded.values())
+        lowest = min(starts, default=MAX_SEQ + 1)
+        chain: dict[int, _Run] = {}
         seq = tip.seq
         hash = tip.hash
         while seq >= lowest and seq > self._floor:
@@ -132,10 +136,25 @@ class _SignedFeed:
             if run is None:
                 self.discarded.update(chain)
                 return True
-            chain[run.n] = run.first
+            chain[run.n] = run
             seq = run.first - 1
             hash = run.prev
         return False
+
+    def lasting_tips(self) -> Iterator[CutoffTip]:
+        """Yield the last discarded batch with a lasting effect on each hash chain."""
+        covered: set[bytes] = set()
+        for run in sorted(self.discarded.values(), key=lambda run: -run.last):
+            if run.tip in covered:
+                covered.add(run.prev)
+            elif self._has_lasting_effect(run):
+                covered.add(run.prev)
+                yield CutoffTip(epoch=self._epoch, seq=run.last, hash=run.tip)
+
+    def _has_lasting_effect(self, run: _Run) -> bool:
+        arrivals = read_arrivals(self._database, [run.n])
+        entries = (entry for batch, _ in arrivals for entry in batch.entries())
+        return any(map(has_lasting_effect, entries))
 
     def _find(self, seq: int, hash: bytes) -> _Run | None:
         """Return the batch that ends with an entry, if it is stored."""

@@ -79,13 +79,21 @@ class DiscardStep:
     the removal lists as still valid. A later roster change can restore them. The work
     is split into steps so that it does not hold up other writes.
 
+    Args:
+        database: The writer's connection.
+        request: The device, and its valid entries.
+        is_erasing: Whether deleted messages are still waiting to be erased.
+
     Attributes:
         discarded: The messages that were removed from the ``entries`` table.
         written_bytes: The size of the rows that were written for them.
     """
 
-    def __init__(self, database: sqlite3.Connection, request: ApplyRemoval) -> None:
+    def __init__(
+        self, database: sqlite3.Connection, request: ApplyRemoval, *, is_erasing: bool
+    ) -> None:
         self._database = database
+        self._is_erasing = is_erasing
         self._request = request
         self._rows_left = MAX_ROWS_PER_STEP
         self.discarded: list[ChatMessage] = []
@@ -148,15 +156,19 @@ class DiscardStep:
         moved = []
         while not self._is_finished and (row := cursor.fetchone()):
             self._rows_left -= 1
-            numbers.append(row[0])
             # A corrupt row could not have been shown anyway.
             with suppress(DecodeError):
                 message = message_from_row(row)
+                if self._is_erasing and isinstance(message.body, Redaction):
+                    # Its target may have yet to become the placeholder to drop.
+                    self._rows_left = 0
+                    break
                 encoded = msgpack.encode(message)
                 self.written_bytes += len(encoded)
                 rows.append((feed_row, message.id.seq, encoded))
                 self.discarded.append(message.as_void())
                 moved.append(message)
+            numbers.append(row[0])
         cursor.close()
         if not numbers:
             return

@@ -730,7 +730,11 @@ class LogTables:
         The request says which of the device's entries are still valid. The
         last step also returns the names that chat has to reevaluate.
         """
-        step = discarding.DiscardStep(self.database, request)
+        if self.eraser.has_backlog:
+            self.erase_queued()
+        step = discarding.DiscardStep(
+            self.database, request, is_erasing=self.eraser.has_backlog
+        )
         resume_from = step.run()
         if step.discarded:
             self.written_bytes += step.written_bytes

@@ -25,7 +25,7 @@ from gossipchat.chat.core.shared_items import (
     read_room_keys,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import MarkedUp, Notice, Say
+from gossipchat.chat.model.bodies import MarkedUp, Notice, Redaction, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
@@ -215,12 +215,15 @@ class BatchDecoder:
         if entry.is_erased:
             return
         if self._state.discarded.has_entry(id):
-            # Replication rejects discarded entries, but this entry was accepted before
-            # the removal. Its message is stored without being shown, in case the
-            # removal is invalidated.
+            # This entry was accepted before the removal, or the removal has it
+            # replicated for a lasting effect. Its message is stored without being
+            # shown, in case the removal is invalidated.
             if message := self._decode_message(current.incoming, id, entry):
                 self._microseconds_left -= _markup_microseconds(message)
-                current.messages.append(replace(message, is_withheld=True))
+                # A deletion erases its target regardless. It is therefore shown, so
+                # that clients drop the text, and then discarded as on any other node.
+                erases = entry.deletes and isinstance(message.body, Redaction)
+                current.messages.append(replace(message, is_withheld=not erases))
         else:
             self._decode_counting_entry(current, id, entry)
 

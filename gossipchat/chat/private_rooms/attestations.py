@@ -3,7 +3,7 @@ Keep the messages that people wrote in a private room under a discarded statemen
 
 Removing a device from the team can discard the invitation under which someone else has
 written, or the cutoffs of a kick that it signed. Those people did nothing wrong, so
-their messages must remain. But a node that was offline never receives the discarded
+their messages must remain. But a node that was offline may never receive the discarded
 statement, and nobody can be allowed to deliver it later.
 
 Each member's device that has the statement therefore signs an *attestation*, which

@@ -650,8 +650,8 @@ class RoomActions:
         """
         Yield new removals to replace those signed by a device that has left the team.
 
-        Other nodes can no longer fetch that device's original entries, and would
-        otherwise still count the removed people as members.
+        Other nodes can fetch the originals only if that device's remover had them, and
+        would otherwise still count the removed people as members.
         """
         roster = known.roster
         for membership in roster.lapsed_endings:

@@ -104,6 +104,7 @@ def sign_grant(
     keep: Collection[StatementId],
     devices: Sequence[DeviceProof] = (),
     tips: TipsByDevice | None = None,
+    lasting: TipsByDevice | None = None,
     revise: Collection[PersonDevice] = (),
     handle: str = "",
     team_name: str = "",
@@ -129,6 +130,7 @@ def sign_grant(
             Their other devices are removed. This is empty for a removal and in a room.
         tips: The last valid log entries of each device that this change removes, or
             whose person it demotes.
+        lasting: The value of ``FormerDevice.lasting`` for those devices.
         revise: The devices whose ``tips`` override those of any earlier or concurrent
             removal. They may have left the roster already.
         handle: The handle of a new person. Anyone else keeps the one that they have.
@@ -179,6 +181,7 @@ def sign_grant(
     former = _departed_devices(roster, outcome, targets, tips)
     former += _lapsed_records(approved, outcome)
     former = _revise(former, roster, outcome, revise, tips, rank)
+    former = _with_lasting(former, lasting or {})
     if not former:
         _require_space(roster, draft)
         return draft
@@ -202,6 +205,7 @@ def sign_device_list(
     person: PersonId,
     devices: Sequence[DeviceProof],
     tips: TipsByDevice | None = None,
+    lasting: TipsByDevice | None = None,
     revise: Collection[PersonDevice] = (),
     leaving: Sequence[CutoffTip] | None = None,
     may_truncate: bool = False,
@@ -215,6 +219,7 @@ def sign_device_list(
         person: The person whose devices change.
         devices: The person's devices from now on, starting with the primary device.
         tips: The last valid log entries of each device that this change removes.
+        lasting: As for ``sign_grant``.
         revise: As for ``sign_grant``.
         leaving: If not None, the statement also asks for the person's removal. See
             ``DeviceList``.
@@ -240,6 +245,7 @@ def sign_device_list(
         if proof.host in unlinked
     ]
     former = _revise(former, roster, roster, revise, tips or {}, rank=None)
+    former = _with_lasting(former, lasting or {})
     body = DeviceList(
         authority=roster.people[person].grant,
         person=person,
@@ -528,6 +534,15 @@ def _revise(
     return revised + [record for record in records if _pair_of(record) not in revise]
 
 
+def _with_lasting(
+    records: Sequence[FormerDevice], lasting: TipsByDevice
+) -> list[FormerDevice]:
+    return [
+        replace(each, lasting=(*each.lasting, *lasting.get(each.proof.device, ())))
+        for each in records
+    ]
+
+
 def _pair_of(record: FormerDevice) -> PersonDevice:
     return record.proof.person, record.proof.device
 
@@ -542,7 +557,12 @@ def _with_former(
     that their removal would be too large to sign.
     """
     space = MAX_STATEMENT_BYTES - HEADER_BYTES - len(msgpack.encode(body))
-    fitting = _truncate(records, space - _ARRAY_GROWTH)
+    space -= _ARRAY_GROWTH
+    fitting = _truncate(records, space)
+    if fitting != tuple(records):
+        # Valid entries matter more than the effects of discarded ones.
+        records = [replace(record, lasting=()) for record in records]
+        fitting = _truncate(records, space)
     if fitting != tuple(records) and not may_truncate:
         raise CutoffsTooLargeError(_covered_by(records) - _covered_by(fitting))
     return replace(body, former=fitting)

@@ -85,6 +85,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
     key: Ed25519PrivateKey
     tips: TipsByDevice
     """For any device that the edit removes, the last log entries that stay valid."""
+    lasting: TipsByDevice | None = None
+    """For those devices, the value of ``FormerDevice.lasting``."""
     recovery_key: Ed25519PrivateKey | None = None
     may_truncate: bool = False
     """Whether the user has agreed to discard entries whose cutoff tips do not fit."""
@@ -251,6 +253,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             person=edit.person,
             devices=_devices_after(edit, self.roster),
             tips=self.tips,
+            lasting=self.lasting,
             revise=edit.revise,
             may_truncate=self.may_truncate,
         )
@@ -283,6 +286,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             keep=keep,
             devices=devices,
             tips=self.tips,
+            lasting=self.lasting,
             revise=edit.revise,
             handle=edit.handle,
             may_truncate=self.may_truncate,

@@ -9,6 +9,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from hashlib import sha256
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -145,6 +146,7 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     def limits_for(self, local_key: AuthorKey) -> DeviceLimits:
         """Return where removals cut off the logs, for the node with the given key."""
         cutoffs: dict[AuthorKey, frozenset[CutoffTip]] = {}
+        lasting: dict[AuthorKey, frozenset[CutoffTip]] = {}
         overruled = _overruled_claims(self)
         for (person, device), former in self.former_devices.items():
             if (person, device) in overruled:
@@ -153,7 +155,9 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
             # not be able to unhide entries by removing it again with later tips.
             tips = frozenset(former.tips)
             cutoffs[device] = tips & cutoffs.get(device, tips)
-        return DeviceLimits(cutoffs, self.devices.keys(), local_key)
+            ends = frozenset(former.lasting)
+            lasting[device] = ends & lasting.get(device, ends)
+        return DeviceLimits(cutoffs, lasting, self.devices.keys(), local_key)
 
 
 def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
@@ -463,6 +467,11 @@ class _Evaluation:
             person, _ = key
             if _is_plain_removal_by_owner(records[key]) and self._was_member(person):
                 merged[key] = _narrow(merged[key], _merge(revised[key]))
+        # No later record can take back an erasure that some nodes have carried out.
+        for key, ranks in records.items():
+            every_record = chain.from_iterable(ranks.values())
+            if lasting := {tip for record in every_record for tip in record.lasting}:
+                merged[key] = replace(merged[key], lasting=tuple(sorted(lasting)))
         return merged
 
     def _owners_of_former_devices(self) -> dict[AuthorKey, list[PersonId]]:

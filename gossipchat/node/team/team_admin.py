@@ -457,7 +457,8 @@ class TeamAdmin:
             devices_after = await in_thread(editor.devices_after, edit, discard)
             logs = await self._rewind(editor, requested, devices_after, since_ms)
             tips = {device: each.tips for (_, device), each in logs.items()}
-            editor = replace(editor, tips={**editor.tips, **tips})
+            lasting = {device: each.lasting for (_, device), each in logs.items()}
+            editor = replace(editor, tips={**editor.tips, **tips}, lasting=lasting)
             revise = logs.keys() & _devices_of(editor.roster, requested)
             edit = replace(edit, revise=frozenset(revise))
         editor = replace(editor, may_truncate=requested == self._lossy_edit)

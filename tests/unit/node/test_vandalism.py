@@ -1,9 +1,9 @@
 """
 A property test: ``remove --since`` undoes whatever a modified member did after a time.
 
-Carl sends random entries of every kind, before and after that time. Two nodes never
-receive the later ones, and so show what the others must end up with: Bert's phone is
-offline until after the removal, and Erik joins after it.
+Carl sends random entries of every kind, before and after that time. Two nodes receive
+only those of the later ones whose effect lasts, and so show what the others must end up
+with: Bert's phone is offline until after the removal, and Erik joins after it.
 """
 
 from random import Random
@@ -18,6 +18,7 @@ from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.store.cutoffs import read_arrivals, rewind
+from gossipchat.store.erasure import MAX_BATCHES_PER_STEP
 from gossipchat.types import Reference, RoomName
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode, forge
@@ -30,7 +31,7 @@ WITNESSES = ("anna", "bert", "dora")
 
 ERASED_ROOM = "#drafts"
 KICKED_ROOM = "&carls"
-"""The rooms in which Carl does what cannot be undone. The phone never learns of it."""
+"""The rooms in which Carl does what cannot be undone."""
 
 LOCAL_FIELDS = {
     # These depend on when, and in which order, entries reached a node.
@@ -56,15 +57,11 @@ def in_any_order(items: list[View]) -> list[tuple[str, ...]]:
     return sorted((item["room"], item["nick"], item["text"]) for item in items)
 
 
-def public_view(node: TeamNode, skipped: str = "") -> View:
-    """Return what everyone should see alike, except in one room."""
+def public_view(node: TeamNode) -> View:
+    """Return what everyone should see alike."""
     api = node.api
     listed = api.items_of("rooms") + api.items_of("rooms", archived=True)
-    rooms = {
-        room["room"]: room
-        for room in listed
-        if room["kind"] == "public" and room["room"] != skipped
-    }
+    rooms = {room["room"]: room for room in listed if room["kind"] == "public"}
     view: View = {
         "people": api.items_of("people"),
         "online": api.items_of("people", online=True),
@@ -91,12 +88,10 @@ def personal_view(node: TeamNode) -> View:
     view: View = {"mentions": in_any_order(api.items_of("mentions", limit=1000))}
     for conversation in api.items_of("conversations"):
         name = conversation["name"]
-        if name not in (ERASED_ROOM, KICKED_ROOM):
-            view[name] = conversation
-            view[f"{name} history"] = api.items_of("history", room=conversation["id"])
+        view[name] = conversation
+        view[f"{name} history"] = api.items_of("history", room=conversation["id"])
     for room in api.items_of("private_rooms"):
-        if room["room"] != KICKED_ROOM:
-            view[f"{room['room']} members"] = room
+        view[f"{room['room']} members"] = room
     view["search"] = in_any_order(api.items_of("search", words=WORD, limit=1000))
     result: View = without(view, LOCAL_FIELDS)
     return result
@@ -124,6 +119,8 @@ def start_team(rng: Random) -> InlineTeam:
     team["anna"].api.call("topic", room="#ops", text="the real topic")
     team["anna"].api.call("mode", room="#ops", text="+tv dora")
     team["carl"].say("a question", ERASED_ROOM)
+    for room in (KICKED_ROOM, "@bert"):
+        team["carl"].say("a secret", room)
     team.run()
     return team
 
@@ -146,6 +143,8 @@ def do_lasting_things(team: InlineTeam) -> None:
     (question,) = carl.api.items_of("history", room=ERASED_ROOM)
     team["dora"].api.call("reply", target=question["id"], text="an answer")
     carl.api.call("redact", target=question["id"])
+    for secret in carl.api.items_of("search", words="secret"):
+        carl.api.call("redact", target=secret["id"])
     carl.api.call("kick", room=KICKED_ROOM, user=team.builder.person("dora"))
     carl.api.call("invite_to", room=PRIVATE_ROOM, user=team.builder.person("dora"))
     team.run()
@@ -208,17 +207,15 @@ def check_removal_undoes_vandalism(seed: int) -> None:
     remove_carl(team, vandal, rng, since_ms)
 
     expected = public_view(team["erik"])
-    for name in WITNESSES:
+    for name in (*WITNESSES, "phone"):
         assert public_view(team[name]) == expected, name
-    assert public_view(team["phone"], ERASED_ROOM) == public_view(
-        team["bert"], ERASED_ROOM
-    )
     assert personal_view(team["bert"]) == personal_view(team["phone"])
 
     assert team["erik"].texts("#replies") == ["stop it"]
     assert "thanks for the invitation" in team["phone"].texts(PRIVATE_ROOM)
     assert "an answer" in team["erik"].texts(ERASED_ROOM)
     assert "a question" not in team["erik"].texts(ERASED_ROOM)
+    assert not team["phone"].api.items_of("search", words="secret")
     members = team["bert"].api.call("room", room=KICKED_ROOM)["private"]["members"]
     assert [member["id"] for member in members] == [team.builder.person("bert")]
 
@@ -233,6 +230,88 @@ def test_removal_undoes_everything_that_a_vandal_did_after_a_time(seed: int) -> 
 @pytest.mark.parametrize("seed", range(3, 200))
 def test_removal_undoes_vandalism_with_many_seeds(seed: int) -> None:
     check_removal_undoes_vandalism(seed)
+
+
+@pytest.mark.full
+@pytest.mark.promise("theft")
+def test_offline_node_gets_only_the_erasures_that_the_remover_had_received() -> None:
+    """
+    Carl erases more messages than the store handles in one step. After the removal,
+    which Anna repeats with an earlier time, he erases another, and an accomplice
+    delivers his whole log to Bert.
+    """
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl"))
+    anna = team["anna"]
+    bert = team["bert"]
+    carl = team["carl"]
+    spared = carl.say("spared")
+    ids = []
+    for number in range(3 * MAX_BATCHES_PER_STEP):
+        ids.append(carl.say(f"erased {number}"))
+        team.run(0.1)
+    team.run()
+    earlier_ms = anna.wall_ms
+    team.run()
+    carl.say("kept at first")
+    team.run()
+    since_ms = anna.wall_ms
+    team.disconnect("bert")
+    team.run()
+
+    carl.say("discarded")
+    for id in ids:
+        carl.api.call("redact", target=id)
+    team.run()
+    team.disconnect("carl")
+    team.remove_since("carl", since_ms)
+    team.announce("anna")
+    team.remove_since("carl", earlier_ms)
+    team.announce("anna", "bert")
+    carl.api.call("redact", target=spared)
+    team.run()
+    database = carl.store.reader.database
+    numbers = [n for (n,) in database.execute("SELECT n FROM runs")]
+    log = [batch for batch, _ in read_arrivals(database, numbers)]
+    team.inject("bert", *log)
+    team.connect("anna", "bert")
+    team.run(5)
+    team.inject("bert", *log)
+
+    assert bert.texts() == anna.texts() == ["spared"]
+    assert public_view(bert) == public_view(anna)
+    bert.restart()
+    team.run()
+    assert bert.texts() == ["spared"]
+
+
+def test_offline_node_keeps_a_kick_made_under_a_discarded_appointment() -> None:
+    builder = TeamBuilder.of("anna", "bert", "carl", "dora")
+    team = InlineTeam(builder)
+    carl = team["carl"]
+    carl.api.call("create_room", room=KICKED_ROOM, private=True)
+    for guest in ("anna", "bert", "dora"):
+        carl.api.call("invite_to", room=KICKED_ROOM, user=guest)
+        team.run()
+        team[guest].api.call("join", room=KICKED_ROOM)
+    team.run()
+    since_ms = team["anna"].wall_ms
+    team.disconnect("bert")
+    team.run()
+    carl.api.call("mode", room=KICKED_ROOM, text="+o anna")
+    team.run()
+    team["anna"].api.call("kick", room=KICKED_ROOM, user=builder.person("dora"))
+    team.run()
+
+    team.disconnect("carl")
+    team.remove_since("carl", since_ms)
+    team.announce("anna", "bert", "dora")
+    team.connect("anna", "bert", "dora")
+    team.run(5)
+
+    for name in ("anna", "bert"):
+        members = team[name].api.call("room", room=KICKED_ROOM)["private"]["members"]
+        ids = {member["id"] for member in members}
+        assert ids == {builder.person("anna"), builder.person("bert")}, name
 
 
 def test_member_cannot_change_a_restricted_topic_by_backdating() -> None:
