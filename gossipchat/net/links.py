@@ -11,7 +11,8 @@ them. A link goes through three stages:
    The dialer goes first, so a client without the key never receives anything that was
    derived from it. In a team, the frame proves knowledge of the team's ID instead. The
    peer then remains subject to the limits for unauthenticated connections until
-   ``gossipchat.admission`` has found it on the roster.
+   ``gossipchat.admission`` has found it on the roster. Outside a team, the frame or
+   its rejection also says which keys were removed, in case the peer still has one.
 3. **Frames** flow in both directions until one side sends a ``Close`` frame with the
    reason. ``ReadScheduler`` paces reading, and ``Link.send`` paces writing.
 
@@ -23,12 +24,12 @@ from __future__ import annotations
 import hmac
 import socket
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
 from math import ceil, exp, inf
-from typing import Any
+from typing import Any, Protocol
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -73,6 +74,7 @@ from gossipchat.wire.frames import (
     Close,
     Frame,
     Hello,
+    KeyChange,
     LinkAck,
     encode_frame,
     take_frame,
@@ -156,6 +158,16 @@ MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
 """Maximum number of bytes accepted from a peer in a team until it has been admitted."""
 
 
+class KeyHistory(Protocol):
+    """The recent changes to a shared keyring, which the two ends of a link compare."""
+
+    def describe(self, session_secret: bytes) -> tuple[KeyChange, ...]:
+        """Return the changes, in a form that is valid only on one connection."""
+
+    def learn(self, changes: Sequence[KeyChange], session_secret: bytes) -> object:
+        """Apply a peer's changes to the keys that this node has."""
+
+
 @implementer(IOpenSSLContextFactory)
 class LinkManager:
     """
@@ -166,6 +178,7 @@ class LinkManager:
             link by its number.
         transfers: The manager that takes over an incoming transfer connection, or None
             if the node does not transfer files.
+        key_history: The changes to the keyring, or None unless the cluster shares keys.
     """
 
     is_for_transfers = False
@@ -175,6 +188,7 @@ class LinkManager:
         self.net = net
         self.numbers: Iterator[int] = parent.numbers if parent else count(1)
         self.transfers: LinkManager | None = None
+        self.key_history: KeyHistory | None = None
         self.open: dict[int, Link] = {}
         self.scheduler = ReadScheduler(net, self.open.values(), self.emit)
         self.routed_backlog: Counter[Link] = Counter()
@@ -248,6 +262,13 @@ class LinkManager:
         link = Link(self, address, expected_peer=None, is_seed=True)
         link.outcome.addErrback(report)
         link.dial()
+
+    def compare_keys(self, address: Address) -> None:
+        """Dial a node that has refused our primary key, to learn if it was removed."""
+        if self.key_history is not None:
+            link = Link(self, address, expected_peer=None, is_seed=True)
+            link.outcome.addErrback(lambda _: None)
+            link.dial()
 
     def trust(self, number: int) -> None:
         """
@@ -520,8 +541,18 @@ class Link(TcpConnection):
                 is_team=is_team,
                 is_transfer=self._manager.is_for_transfers,
                 wants_acks=self._wants_acks,
+                key_changes=self._key_changes(),
             )
         )
+
+    def _key_changes(self) -> tuple[KeyChange, ...]:
+        history = self._manager.key_history
+        return () if history is None else history.describe(self._session_secret)
+
+    def _learn_key_changes(self, changes: Sequence[KeyChange]) -> None:
+        history = self._manager.key_history
+        if history is not None and changes:
+            history.learn(changes, self._session_secret)
 
     def _read_hello(self) -> None:
         try:
@@ -535,6 +566,8 @@ class Link(TcpConnection):
             case Hello():
                 self._handle_hello(frame)
             case Close(reason=reason) if reason in MISMATCHES:
+                if self.dialed:
+                    self._learn_key_changes(frame.key_changes)
                 self._fail_handshake(MISMATCHES[reason])
             case Close(reason=reason):
                 self._fail_handshake(f"rejected the link: {short_repr(reason)}")
@@ -542,8 +575,11 @@ class Link(TcpConnection):
                 self.abort(DecodeError("first frame", frame, "a hello frame"))
 
     def _handle_hello(self, hello: Hello) -> None:
-        self.cluster_key = self._find_cluster_key(hello)
-        if self.cluster_key is not None:
+        cluster_key = self._find_cluster_key(hello)
+        if cluster_key is not None:
+            self._learn_key_changes(hello.key_changes)
+        if cluster_key in self._manager.cluster_keys:
+            self.cluster_key = cluster_key
             self._open(hello)
             return
         is_team = self.net.team_id is not None
@@ -555,7 +591,10 @@ class Link(TcpConnection):
                 f" version {LINK_VERSION})"
             )
         self.settle(Failure(PeerError(f"{self.address} {problem}")))
-        self.end(_mismatch(is_team=is_team, is_peer_team=hello.is_team))
+        reason = _mismatch(is_team=is_team, is_peer_team=hello.is_team)
+        removals = tuple(each for each in self._key_changes() if each.is_removal)
+        if not self.is_ended:
+            self._close(reason, final_frames=[Close(reason, key_changes=removals)])
 
     def _find_cluster_key(self, hello: Hello) -> bytes | None:
         """Return the key in our keyring that the peer's MAC was made with, if any."""
@@ -596,7 +635,7 @@ class Link(TcpConnection):
             has_log=hello.has_log and not is_older,
             is_older=is_older,
         )
-        if self._is_seed:
+        if self._is_seed and self.net.team_id is not None:
             self.net.emit(events.SeedReached(address=self.address, opened=opened))
         else:
             self._manager.emit(opened)

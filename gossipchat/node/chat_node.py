@@ -31,7 +31,6 @@ from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.attachments.file_links import FileLinks
 from gossipchat.node.attachments.file_service import FileService, new_file_thread
-from gossipchat.node.datadir.data_dir import ONLY_REMOVED_KEYS, KeyringManager
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.messaging.messages import MessageService
@@ -224,15 +223,14 @@ class ChatNode:
         storage.on_trimmed = self._history_trimmed
         # Most of chat's events are of no interest to the member, so they stop here.
         member.driver.on_event = self._handle_event
-        revocation_feed = StoredRevocationFeed(member, storage)
-        self.revocations = Revocations(revocation_feed, self._reactor)
+        self.revocations = Revocations(
+            StoredRevocationFeed(member, storage), self._reactor
+        )
         self._follow_devices()
         member.warning_sources.append(self.revocations.warnings)
-        if keys := member.keyring_manager:
-            keys.use_revocations(revocation_feed)
-            member.warning_sources.append(partial(self._keyring_warnings, keys))
-            if stored.is_restored:
-                log.warn(RESTORED_KEYRING)
+        if stored.is_restored and member.keyring and member.team_device is None:
+            log.warn(RESTORED_KEYRING)
+            member.warning_sources.append(self._keyring_warnings)
         self.people = PeopleService(
             member.peer.chat,
             member.driver.feed,
@@ -319,14 +317,11 @@ class ChatNode:
         if self.team_admin is not None:
             self.team_admin.roster_changed()
 
-    def _keyring_warnings(self, keys: KeyringManager) -> list[str]:
+    def _keyring_warnings(self) -> list[str]:
         """Warn about a restored keyring, unless it has proved to be current."""
-        if keys.has_only_removed_keys:
-            return [ONLY_REMOVED_KEYS]
-        has_one_key = keys.ring is not None and len(keys.ring.keys) == 1
-        is_current = has_one_key and self.member.joined.has_fired
-        is_doubtful = self.revocations.is_restored and not is_current
-        return [RESTORED_KEYRING] if is_doubtful else []
+        member = self.member
+        has_one_key = member.keyring is not None and len(member.keyring.keys) == 1
+        return [] if has_one_key and member.joined.has_fired else [RESTORED_KEYRING]
 
     async def _record_use_of_sessions(self) -> None:
         while True:
@@ -336,8 +331,6 @@ class ChatNode:
     def _handle_event(self, event: object) -> None:
         if isinstance(event, events.RevocationsFound):
             self.revocations.learn(event.ids)
-            if keys := self.member.keyring_manager:
-                keys.learn(event.ids)
         elif isinstance(event, events.HostedDeviceErased) and self.host is not None:
             self.host.handle_erased(event.device)
             self._history_trimmed()

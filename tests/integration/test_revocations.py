@@ -35,7 +35,11 @@ from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.chat_node import RESTORED_KEYRING, ChatNode
 from gossipchat.node.daemon.service import MemberService
-from gossipchat.node.datadir.data_dir import read_keyring, replace_file
+from gossipchat.node.datadir.data_dir import (
+    ONLY_REMOVED_KEYS,
+    read_keyring,
+    replace_file,
+)
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.people.revocations import SIGNED_OUT_WARNING, SUSPENDED_WARNING
 from gossipchat.node.push import PushSubscription
@@ -684,50 +688,87 @@ class WithoutChatTests(NodeTestCase):
 
 
 class KeyRemovalTests(NodeTestCase):
-    """Without chat, the keys are only in a file, which one write replaces."""
+    """Nodes in a shared-key cluster remove a key. Most of them have no chat."""
+
+    def directory_with(self, *keys: bytes) -> Path:
+        data = self.make_directory()
+        replace_file(data / KEYRING, format_keyring_file(keys).encode())
+        return data
 
     async def start(self, data: Path) -> MemberService:
         return await self.start_without_chat("anna", data_dir=data)
 
-    async def test_key_removal_against_a_full_disk_a_crash_and_a_restore(self) -> None:
-        current = CURRENT_KEY
-        leaked = LEAKED_KEY
-        data = self.make_directory()
-        keyring = data / "keyring.json"
-        backup = format_keyring_file([current, leaked]).encode()
-        replace_file(keyring, backup, sync=False)
+    @pytest.mark.promise("revocation")
+    async def test_key_removal_against_a_full_disk_and_a_crash(self) -> None:
+        both = [CURRENT_KEY, LEAKED_KEY]
+        data = self.directory_with(*both)
         service = await self.start(data)
+        for name in ("key-changes.json", KEYRING):
+            obstacle = data / f"{name}.new"
+            obstacle.mkdir()
+            result = await service.member.keys("remove", LEAKED_KEY)
+            self.assertIn("cannot write", str(result))
+            self.assertEqual(_keys_of(service), both)
+            obstacle.rmdir()
 
-        obstacle = data / "keyring.json.new"
-        obstacle.mkdir()
-        result = await service.member.keys("remove", leaked)
-        self.assertIn("cannot write the keyring", str(result))
-        self.assertEqual(_keys_of(service), [current, leaked])
-        obstacle.rmdir()
+        # Only the first of the two files has been written, as after a crash. An even
+        # older keyring has the removed key as its primary key.
+        for keys in (both, both[::-1]):
+            await service.stopService()
+            replace_file(data / KEYRING, format_keyring_file(keys).encode())
+            service = await self.start(data)
+            self.assertEqual(_keys_of(service), [CURRENT_KEY])
+            self.assertEqual(_saved_keys(data), [CURRENT_KEY])
 
-        # A crash during the write leaves a partial file next to the old keyring.
-        obstacle.write_text("[")
+        await service.member.keys("install", LEAKED_KEY)
         await service.stopService()
         service = await self.start(data)
-        self.assertEqual(_keys_of(service), [current, leaked])
+        self.assertEqual(_keys_of(service), both)
 
-        await service.member.keys("remove", leaked)
-        when_confirmed = keyring.read_bytes()
-        self.assertEqual(_keys_of(service), [current])
+        await service.member.keys("remove", LEAKED_KEY)
+        await service.stopService()
+        replace_file(data / KEYRING, format_keyring_file([LEAKED_KEY]).encode())
+        service = self.make_service("anna", "--no-chat", data_dir=data)
+        self.addCleanup(lambda: Deferred.fromCoroutine(service.member.close()))
+        with self.raises(SystemExit, "has been removed from the cluster"):
+            service.startService()
 
-        # A backup brings the key back, until the current keyring is copied over it.
-        for content, keys in ((backup, [current, leaked]), (when_confirmed, [current])):
-            await service.stopService()
-            keyring.write_bytes(content)
-            service = await self.start(data)
-            self.assertEqual(_keys_of(service), keys)
+    @pytest.mark.full
+    @pytest.mark.promise("revocation")
+    async def test_backups_from_each_step_of_a_rotation_learn_of_the_removal(
+        self,
+    ) -> None:
+        data = self.directory_with(LEAKED_KEY)
+        anna = await self.start(data)
+        await anna.member.keys("install", CURRENT_KEY)
+        await anna.member.keys("use", CURRENT_KEY)
+        await anna.member.keys("remove", LEAKED_KEY)
+        await anna.stopService()
+        anna = await self.start(data)
+        seed = f"--seed={anna.member.bound}"
+
+        rejoined = [anna]
+        for keys in ([CURRENT_KEY, LEAKED_KEY], [LEAKED_KEY, CURRENT_KEY]):
+            for start in (self.start_without_chat, self.start_service):
+                backup = self.directory_with(*keys)
+                rejoined.append(await start(f"n{len(rejoined)}", seed, data_dir=backup))
+                await wait_until(partial(_has_only_the_current_key, backup))
+        await wait_until_all_alive(*rejoined)
+        for service in rejoined:
+            self.assertEqual(_keys_of(service), [CURRENT_KEY])
+
+        oldest = self.directory_with(LEAKED_KEY)
+        cut_off = (await self.start_without_chat("old", seed, data_dir=oldest)).member
+        sources = cut_off.warning_sources
+        await wait_until(lambda: any(ONLY_REMOVED_KEYS in each() for each in sources))
+        self.assertEqual(cut_off.names(), ["old"])
 
 
-class SharedKeyTests(NodeTestCase):
-    """Anna's node, which has chat, removes a cluster key and an account."""
+class AccountRemovalTests(NodeTestCase):
+    """Anna's node, in a shared-key cluster, removes an account."""
 
     async def set_up_anna(self) -> None:
-        self.data = self.directory_with(CURRENT_KEY, LEAKED_KEY)
+        self.data = self.directory_with_key()
         await self.start_anna()
         accounts = self.service.node.accounts
         self.dora = (await accounts.add("dora")).id
@@ -736,79 +777,50 @@ class SharedKeyTests(NodeTestCase):
         self.backup = self.make_directory()
         shutil.copytree(self.data, self.backup, dirs_exist_ok=True)
         await self.start_anna()
-        self.assertEqual(await self.working(), {"key", "account"})
+        self.assertTrue(await self.is_working())
 
-    def directory_with(self, *keys: bytes) -> Path:
+    def directory_with_key(self) -> Path:
         data = self.make_directory()
-        replace_file(data / KEYRING, format_keyring_file(keys).encode())
+        replace_file(data / KEYRING, format_keyring_file([CURRENT_KEY]).encode())
         return data
 
     async def start_anna(self, *options: str) -> None:
         self.service = await self.start_service("anna", *options, data_dir=self.data)
 
-    async def working(self) -> set[str]:
-        works = {
-            "key": LEAKED_KEY in _keys_of(self.service),
-            "account": await accepts_token(self.token, self.service.node),
-        }
-        return {name for name in works if works[name]}
-
-    async def revoke_all(self) -> None:
-        await self.service.node.accounts.remove(self.dora)
-        await self.service.member.keys("remove", LEAKED_KEY)
-        self.assertEqual(await self.working(), set())
-
-    async def wait_until_key_is_gone_from_the_file(self) -> None:
-        path = self.data / KEYRING
-        await wait_until(lambda: read_keyring(path, False).keys == (CURRENT_KEY,))
+    async def is_working(self) -> bool:
+        return await accepts_token(self.token, self.service.node)
 
     @pytest.mark.full
     @pytest.mark.promise("revocation")
-    async def test_removed_key_and_account_survive_a_full_disk_and_a_crash(
-        self,
-    ) -> None:
+    async def test_account_stays_removed_after_a_full_disk_and_a_crash(self) -> None:
         await self.set_up_anna()
         store = self.service.node.storage.store
         before_commit = store.before_commit
         store.before_commit = refuse_commit
-        result = await self.service.member.keys("remove", LEAKED_KEY)
-        self.assertIn("the disk is full", str(result))
         with self.assertRaises(StoreError):
             await self.service.node.accounts.remove(self.dora)
-        self.assertEqual(await self.working(), {"key"})
+        self.assertFalse(await self.is_working())
 
         store.before_commit = before_commit
         await self.service.node.revocations.flush()
-        await self.service.member.keys("remove", LEAKED_KEY)
-        result = await self.service.member.keys("install", LEAKED_KEY)
-        self.assertIn("that key has been removed", str(result))
 
-        # The database is written first, so a crash can leave the other files behind.
-        # An even older keyring has the removed key as its primary key.
-        for keys in ([CURRENT_KEY, LEAKED_KEY], [LEAKED_KEY, CURRENT_KEY]):
-            await self.service.stopService()
-            shutil.copy(self.backup / CREDENTIALS, self.data)
-            replace_file(self.data / KEYRING, format_keyring_file(keys).encode())
-            await self.start_anna()
-            self.assertEqual(await self.working(), set())
-            await self.wait_until_key_is_gone_from_the_file()
-
+        # The database is written first, so a crash can leave the other file behind.
         await self.service.stopService()
-        replace_file(self.data / KEYRING, format_keyring_file([LEAKED_KEY]).encode())
-        service = self.make_service("anna", data_dir=self.data)
-        self.addCleanup(lambda: Deferred.fromCoroutine(service.member.close()))
-        with self.raises(SystemExit, "has been removed from the cluster"):
-            service.startService()
+        shutil.copy(self.backup / CREDENTIALS, self.data)
+        await self.start_anna()
+        self.assertFalse(await self.is_working())
 
     @pytest.mark.full
     @pytest.mark.promise("revocation")
-    async def test_restored_node_drops_a_removed_key_when_it_catches_up(self) -> None:
+    async def test_restored_node_ends_a_removed_account_when_it_catches_up(
+        self,
+    ) -> None:
         await self.set_up_anna()
-        await self.revoke_all()
+        await self.service.node.accounts.remove(self.dora)
         bert = await self.start_service(
             "bert",
             f"--seed={self.service.member.bound}",
-            data_dir=self.directory_with(CURRENT_KEY),
+            data_dir=self.directory_with_key(),
         )
         await wait_until_all_alive(self.service, bert)
         ours = self.service.member.peer.replication
@@ -817,15 +829,21 @@ class SharedKeyTests(NodeTestCase):
 
         self.data = self.backup
         await self.start_anna(f"--seed={bert.member.bound}")
-        await self.wait_until_key_is_gone_from_the_file()
         await wait_until(lambda: not self.service.node.revocations.warnings())
 
-        self.assertEqual(await self.working(), set())
-        self.assertEqual(_keys_of(bert), [CURRENT_KEY])
+        self.assertFalse(await self.is_working())
         sources = self.service.member.warning_sources
         await wait_until(
             lambda: not any(RESTORED_KEYRING in each() for each in sources)
         )
+
+
+def _saved_keys(data: Path) -> list[bytes]:
+    return list(read_keyring(data / KEYRING, is_ours=False).keys)
+
+
+def _has_only_the_current_key(data: Path) -> bool:
+    return _saved_keys(data) == [CURRENT_KEY]
 
 
 def _keys_of(service: MemberService) -> list[bytes]:

@@ -108,7 +108,7 @@ class AuthorIntroduction(Struct, frozen=True):
 
 
 class Revocation(Struct, frozen=True):
-    """The IDs of credentials and cluster keys that the author no longer accepts."""
+    """The IDs of the credentials that the author no longer accepts."""
 
     ids: Annotated[
         tuple[Annotated[str, Meta(max_length=64)], ...],

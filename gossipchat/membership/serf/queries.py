@@ -495,7 +495,10 @@ def _start_key_task(state: MembershipState, query: Query) -> list[Effect]:
         key = request.key
     query_id = (query.ltime, query.id)
     state.serf.key_tasks[query_id] = query
-    return [events.KeyTask(task=query_id, operation=operation, key=key)]
+    task = events.KeyTask(
+        task=query_id, operation=operation, key=key, ltime=query.ltime
+    )
+    return [task]
 
 
 def _encode_key_list(

@@ -5,13 +5,14 @@ docs/reference/storage-format.md lists the files. A file that cannot be opened o
 causes a ``StoreError`` whose message is suitable for showing to the user.
 """
 
+import hmac
 import json
 import os
-from collections.abc import Callable, Collection, Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Annotated, Any, Protocol, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -21,7 +22,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from gossipchat.errors import GossipChatError, RefusedError, StoreError, UsageError
+from gossipchat.errors import GossipChatError, StoreError, UsageError
 from gossipchat.membership import events
 from gossipchat.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.node.async_utils import CoalescedCall, deferred
@@ -37,6 +38,7 @@ from gossipchat.system.platforms import (
 )
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
+from gossipchat.wire.frames import MAX_KEY_CHANGES, KeyChange
 
 log = Logger()
 
@@ -49,6 +51,8 @@ ONLY_REMOVED_KEYS = (
     "every key in this node's keyring has been removed from the cluster; copy"
     " keyring.json from another member and restart"
 )
+
+_MAX_LTIME = 2**63 - 1
 
 _PrivateKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
@@ -144,14 +148,11 @@ def create_keyring(path: Path, key: bytes) -> None:
         raise StoreError(f"cannot write the keyring {path}: {exc.strerror}") from None
 
 
-class RevocationRecord(Protocol):
-    """The part of ``people.revocations.RevocationFeed`` that the keyring needs."""
+class _Change(Struct, frozen=True):
+    """The latest installation or removal of a key. See ``KeyChange``."""
 
-    def find_revoked(self, ids: Collection[str]) -> Set[str]:
-        """Return those of the IDs that have been revoked. This blocks briefly."""
-
-    def publish(self, ids: Collection[str]) -> Deferred[Any]:
-        """Durably revoke IDs."""
+    ltime: Annotated[int, Meta(ge=0, le=_MAX_LTIME)]
+    is_removal: bool
 
 
 class KeyringManager(Struct):
@@ -161,9 +162,10 @@ class KeyringManager(Struct):
     Each change is written to disk before it takes effect. A node that used a key
     without persisting it would be locked out of its cluster after a restart.
 
-    A node with chat also revokes each removed key in its feed, like a session. It then
-    refuses to install that key again, and drops it from a restored keyring. Only the
-    node itself can sign such a revocation, so it does not matter who returns it.
+    The node also remembers the latest change to each key, and tells the peer of every
+    new link. A node that was restored or offline thus drops a key that was removed
+    meanwhile. Describing a change takes the key itself, so someone who has only a
+    removed key cannot make a node drop another one.
     """
 
     ring: keyring.KeyRing | None
@@ -176,35 +178,59 @@ class KeyringManager(Struct):
     """Called after the keys have changed."""
     lock: DeferredLock = msgspec.field(default_factory=DeferredLock)
     """Held while an operation is in progress."""
-    revocations: RevocationRecord | None = None
-    """The record of removed keys, or None if the node has no feed."""
-    has_only_removed_keys: bool = False
-    """Whether a removed key is still in use, because the keyring has no other."""
+    _history: dict[str, _Change] = msgspec.field(default_factory=dict)
+    """The latest change to each key by the key's ID, oldest first."""
+    _history_path: Path | None = None
+    _has_only_removed_keys: bool = False
 
-    def use_revocations(self, revocations: RevocationRecord) -> None:
+    def open_history(self, data_dir: Path | None) -> None:
         """
-        Record removals from now on, and drop the keys that were removed earlier.
-
-        Call this before the node starts. It blocks briefly.
+        Read the earlier changes, and drop any removed keys. This blocks briefly.
 
         Raises:
             StoreError: The keyring has no other key.
         """
-        self.revocations = revocations
-        keys = () if self.ring is None else self.ring.keys
-        remaining = self._drop(revocations.find_revoked([_id_of(key) for key in keys]))
-        if self.has_only_removed_keys:
+        self._history_path = None if data_dir is None else data_dir / "key-changes.json"
+        saved = read_json(self._history_path, dict[str, _Change]) or {}
+        remaining = self._keys_after(saved)
+        if not remaining:
             raise StoreError(ONLY_REMOVED_KEYS)
-        if remaining is not None:
-            self._try_to_write(remaining)
+        self._history = self._history_with(saved)
+        if self._reduce_to(remaining):
+            self._try_to_write(self._history, remaining)
+
+    def describe(self, session_secret: bytes) -> tuple[KeyChange, ...]:
+        """Return the changes, in a form that is valid only on one connection."""
+        return tuple(
+            KeyChange(
+                ltime=change.ltime,
+                is_removal=change.is_removal,
+                mac=_mac_of(id, change, session_secret),
+            )
+            for id, change in self._history.items()
+        )
 
     @deferred
-    async def learn(self, ids: Collection[str]) -> None:
-        """Apply revocations that another member has returned from our own feed."""
+    async def learn(self, changes: Sequence[KeyChange], session_secret: bytes) -> None:
+        """Apply a peer's changes to the keys that this node has. No key is added."""
         async with self.lock:
-            remaining = self._drop(ids)
-            if remaining is not None:
-                await self.in_thread(self._try_to_write, remaining)
+            newer = self._newer_among(changes, session_secret)
+            if not newer:
+                return
+            remaining = self._keys_after(newer)
+            if not remaining:
+                if not self._has_only_removed_keys:
+                    log.warn(ONLY_REMOVED_KEYS)
+                self._has_only_removed_keys = True
+                return
+            self._history = self._history_with(newer)
+            is_reduced = self._reduce_to(remaining)
+            keys = remaining if is_reduced else None
+            await self.in_thread(self._try_to_write, self._history, keys)
+
+    def warnings(self) -> list[str]:
+        """Return a warning if a member has said that all of our keys were removed."""
+        return [ONLY_REMOVED_KEYS] if self._has_only_removed_keys else []
 
     @deferred
     async def perform(self, task: events.KeyTask) -> events.KeyTaskDone:
@@ -220,7 +246,7 @@ class KeyringManager(Struct):
         async with self.lock:
             try:
                 if task.operation != "list":
-                    await self._modify(ring, task.operation, task.key or b"")
+                    await self._modify(ring, task)
             except GossipChatError as exc:
                 error = str(exc)
             except OSError as exc:
@@ -230,47 +256,79 @@ class KeyringManager(Struct):
             task=task.task, ok=not error, message=error, keys=keys, primary=keys[0]
         )
 
-    async def _modify(self, ring: keyring.KeyRing, operation: str, key: bytes) -> None:
+    async def _modify(self, ring: keyring.KeyRing, task: events.KeyTask) -> None:
+        key = task.key or b""
         updated = keyring.KeyRing(ring.keys)
-        _apply_key_operation(updated, operation, key)
+        _apply_key_operation(updated, task.operation, key)
         if updated.keys == ring.keys:
             return
-        if self.revocations is not None:
-            ids = [_id_of(key)]
-            if operation == "remove":
-                # After a crash between the two writes, the next start drops the key.
-                await self.revocations.publish(ids)
-            elif await self.in_thread(self.revocations.find_revoked, ids):
-                raise RefusedError("that key has been removed; generate a new one")
-        if self.path is not None:
-            await self.in_thread(self._write, updated.keys)
-        _apply_key_operation(ring, operation, key)
+        history = self._history
+        if task.operation != "use":
+            previous = history.get(_id_of(key))
+            ltime = max(task.ltime, 0 if previous is None else previous.ltime + 1)
+            change = _Change(
+                ltime=min(ltime, _MAX_LTIME), is_removal=task.operation == "remove"
+            )
+            history = self._history_with({_id_of(key): change})
+        await self.in_thread(self._write, history, updated.keys)
+        self._history = history
+        self._has_only_removed_keys = False
+        _apply_key_operation(ring, task.operation, key)
         self.on_change()
 
-    def _drop(self, ids: Collection[str]) -> list[bytes] | None:
-        """Stop using revoked keys. Return the others, or None if nothing changed."""
-        ring = self.ring
-        if ring is None:
-            return None
-        remaining = [key for key in ring.keys if _id_of(key) not in ids]
-        self.has_only_removed_keys |= not remaining
-        if not remaining or len(remaining) == len(ring.keys):
-            return None
+    @property
+    def _keys(self) -> tuple[bytes, ...]:
+        return () if self.ring is None else self.ring.keys
+
+    def _newer_among(
+        self, changes: Sequence[KeyChange], session_secret: bytes
+    ) -> dict[str, _Change]:
+        """Return a peer's changes that concern our keys and supersede ours, by ID."""
+        newer: dict[str, _Change] = {}
+        for id in map(_id_of, self._keys):
+            known = self._history.get(id)
+            for told in changes:
+                change = _Change(ltime=told.ltime, is_removal=told.is_removal)
+                mac = _mac_of(id, change, session_secret)
+                is_newer = known is None or change.ltime > known.ltime
+                if is_newer and hmac.compare_digest(mac, told.mac):
+                    newer[id] = change
+        return newer
+
+    def _history_with(self, changes: Mapping[str, _Change]) -> dict[str, _Change]:
+        others = [item for item in self._history.items() if item[0] not in changes]
+        return dict([*others, *changes.items()][-MAX_KEY_CHANGES:])
+
+    def _keys_after(self, changes: Mapping[str, _Change]) -> list[bytes]:
+        removed = {id for id, change in changes.items() if change.is_removal}
+        return [key for key in self._keys if _id_of(key) not in removed]
+
+    def _reduce_to(self, remaining: Sequence[bytes]) -> bool:
+        """Stop using all other keys, and return whether there were any."""
+        if self.ring is None or len(remaining) == len(self._keys):
+            return False
         log.warn("the keyring had a key that was removed earlier, and has dropped it")
-        ring.replace(remaining)
+        self.ring.replace(remaining)
         self.on_change()
-        return remaining
+        return True
 
-    def _write(self, keys: Sequence[bytes]) -> None:
-        if self.path is not None:
+    def _write(
+        self, history: Mapping[str, _Change], keys: Sequence[bytes] | None
+    ) -> None:
+        # After a crash between the two writes, the next start drops a removed key.
+        if self._history_path is not None:
+            write_json(self._history_path, history, sync=True)
+        if self.path is not None and keys is not None:
             content = keyring.format_keyring_file(keys).encode()
             # Resolve the path so that a symlink's target is replaced, not the symlink.
             replace_file(self.path.resolve(), content, sync=True)
 
-    def _try_to_write(self, keys: Sequence[bytes]) -> None:
-        # If this fails, the next start drops the revoked keys again.
-        with suppress(OSError):
-            self._write(keys)
+    def _try_to_write(
+        self, history: Mapping[str, _Change], keys: Sequence[bytes] | None
+    ) -> None:
+        # If this fails, the node learns of the change again after its next start.
+        with suppress(OSError, StoreError):
+            self._write(history, keys)
 
 
 class DelayedFile(CoalescedCall):
@@ -534,8 +592,13 @@ def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
 
 
 def _id_of(key: bytes) -> str:
-    """Return the ID under which a key is revoked. It reveals nothing about the key."""
-    return sha256(b"gossipchat removed key 1\0" + key).hexdigest()[:32]
+    """Return a key's ID. Only its holders can compute that, and it is never sent."""
+    return sha256(b"gossipchat key change 1\0" + key).hexdigest()
+
+
+def _mac_of(id: str, change: _Change, session_secret: bytes) -> bytes:
+    message = session_secret + change.ltime.to_bytes(8) + bytes([change.is_removal])
+    return hmac.digest(id.encode(), message, "sha256")
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:

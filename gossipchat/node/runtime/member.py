@@ -90,7 +90,6 @@ class RunningMember:
 
     Attributes:
         keyring: The keys in use, or None if the cluster is not encrypted.
-        keyring_manager: Changes the keys. It is None unless the cluster shares a key.
         joined: Fires when the member first knows another live member and has merged
             the member lists of the seeds that responded, or has no seed but itself.
         left: Fires when the leave has been announced, or the member has stopped.
@@ -121,7 +120,6 @@ class RunningMember:
         self.settings = settings
         self.reactor = reactor
         self.keyring = keyring
-        self.keyring_manager: data_dir.KeyringManager | None = None
         self.joined: Signal[None] = Signal()
         self.left: Signal[None] = Signal()
         self.is_leaving = False
@@ -629,7 +627,9 @@ class RunningMember:
             on_change=self.transport.links.keys_changed,
         )
         if team is None and self.keyring is not None:
-            self.keyring_manager = keys
+            keys.open_history(self.settings.data_dir)
+            self.transport.links.key_history = keys
+            self.warning_sources.append(keys.warnings)
         self.driver = Driver(
             peer=self.peer,
             transport=self.transport,
