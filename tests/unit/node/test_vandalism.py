@@ -1,9 +1,10 @@
 """
 A property test: ``remove --since`` undoes whatever a modified member did after a time.
 
-Carl sends random entries of every kind, before and after that time. Two nodes receive
-only those of the later ones whose effect lasts, and so show what the others must end up
-with: Bert's phone is offline until after the removal, and Erik joins after it.
+Carl sends random entries of every kind, before and after that time. Two nodes never
+accept the later ones as valid, and so show what the others must end up with: Bert's
+phone is offline until after the removal, and Erik joins after it. With an even seed,
+they receive few of those entries, and with an odd one nearly all.
 """
 
 from random import Random
@@ -202,6 +203,10 @@ def check_removal_undoes_vandalism(seed: int) -> None:
     if rng.random() < 0.5:
         vandal.fork()
     misbehave(team, vandal, rng, [*MOVES, *rng.choices(list(MOVES), k=20)])
+    if seed % 2:
+        vandal.end_feeds_with_deletions()
+        team.inject("anna", *vandal.forged)
+        vandal.forged.clear()
     # A new kind of entry needs a move. Presence is not kept in the log.
     assert discarded_kinds(team, since_ms) >= set(EntryKind) - {EntryKind.PRESENCE}
     remove_carl(team, vandal, rng, since_ms)
