@@ -272,7 +272,8 @@ class Services:
 
     def _sign_in(self, phone: Device, create_link: Callable[[Client], str]) -> None:
         """Give a phone a new session, with a subscription to notifications."""
-        allows_private_text = self._rng.random() < 0.5
+        # This gives even a short run one phone with each choice.
+        allows_private_text = len(self.browsers) % 3 != 0
 
         def sign_in(client: Client) -> Browser:
             started = self._recorder.now()
