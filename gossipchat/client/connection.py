@@ -19,6 +19,7 @@ import json
 import os
 import socket
 import sys
+import threading
 import time
 from collections import deque
 from collections.abc import Generator, Sequence
@@ -73,6 +74,9 @@ BACKLOG_RETRY_INTERVAL = 0.02
 """Seconds between connection attempts while the node's listen backlog is full."""
 
 READ_SIZE = 256 * 1024
+
+_CONVERSION_LOCK = threading.Lock()
+"""msgspec crashes the process if two threads convert to a new type at the same time."""
 
 
 def command_for(data_dir: Path, command: str) -> str:
@@ -428,7 +432,8 @@ class Client:
 
     def _convert(self, fields: object, result_type: type[ResultT]) -> ResultT:
         try:
-            return msgspec.convert(fields, result_type)
+            with _CONVERSION_LOCK:
+                return msgspec.convert(fields, result_type)
         except msgspec.ValidationError as exc:
             raise RefusedError(
                 f"cannot read a response from the node in {self._data_dir} ({exc});"

@@ -51,6 +51,7 @@ from gossipchat.store.database import (
     stat_file,
     to_store_error,
 )
+from gossipchat.store.decoders import prepare_decoding
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
 from gossipchat.store.room_records import RoomRecords
@@ -158,6 +159,7 @@ class Store:
     def __init__(
         self, path: Path, on_crash: Callable[[BaseException], None] = _ignore
     ) -> None:
+        prepare_decoding()
         self.path = path
         self.failure = ""
         self.corruption = ""

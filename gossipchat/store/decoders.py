@@ -1,0 +1,48 @@
+"""
+Prepare msgspec for the types that the store's threads decode.
+
+msgspec analyzes a type when it first decodes it, and other threads can see the result
+before it is complete. If two threads meet a new type at once, the process crashes with
+a segmentation fault (seen with msgspec 0.22).
+"""
+
+from msgspec import msgpack
+
+from gossipchat.chat.core.encryption import Envelope, RoomKey
+from gossipchat.chat.core.events import RoomsChecked
+from gossipchat.chat.core.room_roster import RoomChange, RoomTerms
+from gossipchat.chat.core.shared_items import ReadPage, SharedItem
+from gossipchat.chat.model.attachments import FileRecord
+from gossipchat.chat.model.entries import MessagePayload, Revocation
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.room_view import PrivateRoomSummary
+from gossipchat.identity.statements import NameStatement
+from gossipchat.log.feed import FeedEnd
+from gossipchat.store.handovers import DiscardedSpan
+from gossipchat.store.read_sets import Skippable
+
+DECODED_TYPES = (
+    ChatMessage,
+    DiscardedSpan,
+    Envelope,
+    FeedEnd,
+    FileRecord,
+    MessagePayload,
+    NameStatement,
+    PrivateRoomSummary,
+    ReadPage,
+    Revocation,
+    RoomChange,
+    RoomKey,
+    RoomTerms,
+    RoomsChecked,
+    SharedItem,
+    Skippable,
+)
+"""The types that the store, or code that it calls, decodes without a ``Decoder``."""
+
+
+def prepare_decoding() -> None:
+    """Have msgspec analyze the types. Call this before starting any threads."""
+    for decoded_type in DECODED_TYPES:
+        msgpack.Decoder(decoded_type)

@@ -1,0 +1,47 @@
+"""No thread may be the first to decode a type. See ``gossipchat.store.decoders``."""
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from gossipchat.store import decoders
+
+DECODED_TYPE = re.compile(r"(?:try_decode\(.*?, |decode\(.*, type=)(?:list\[)?(\w+)")
+
+LIST_PYTHON_CALLS = """
+import sys
+from pathlib import Path
+from gossipchat.chat.model.entries import try_decode
+from gossipchat.store.decoders import DECODED_TYPES
+from gossipchat.store.store import Store
+
+Store(Path("never opened"))
+calls = set()
+sys.setprofile(lambda frame, event, _: event == "call" and calls.add(frame.f_code))
+for decoded_type in DECODED_TYPES:
+    try_decode(b"", decoded_type)
+sys.setprofile(None)
+print(*(code.co_name for code in calls))
+"""
+
+
+def test_every_type_that_the_store_decodes_is_prepared() -> None:
+    paths = Path(decoders.__file__).parent.glob("*.py")
+    sources = [path.read_text(encoding="utf-8") for path in paths]
+    decoded = {name for source in sources for name in DECODED_TYPE.findall(source)}
+
+    assert "RoomKey" in decoded
+    assert decoded <= {each.__name__ for each in decoders.DECODED_TYPES}
+
+
+@pytest.mark.full
+def test_first_decoding_runs_no_python_code_once_a_store_exists() -> None:
+    """Only in Python code could another thread take over, and see a partial result."""
+    command = [sys.executable, "-c", LIST_PYTHON_CALLS]
+
+    result = subprocess.run(command, capture_output=True, text=True, check=True)
+
+    assert result.stdout.split() == ["try_decode"]
