@@ -219,7 +219,8 @@ class InlineTeam:
         person, device = pair
         former = node.roster.former_devices.get(pair)
         tips = former.tips if former else self.tips_on(by)[device]
-        rewound = rewind(node.store.reader.database, device, tips, since_ms)
+        database = node.store.reader.database
+        rewound = rewind(database, node.roster, device, tips, since_ms)
         editor = RosterEditor(
             roster=node.roster,
             person=self.builder.person(by),

@@ -6,12 +6,18 @@ nodes have other arrival times, so a removal records only the resulting tips.
 """
 
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 from contextlib import suppress
 from typing import NamedTuple
 
 from gossipchat.chat.core.discarded import has_lasting_effect
+from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.model.bodies import ModeChanges
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import DecodeError
+from gossipchat.identity.roster.admins import admins_of
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import MAX_SEQ
@@ -26,7 +32,8 @@ class Rewound(NamedTuple):
     discarded: list[int]
     """The arrival numbers of the batches that the tips no longer cover."""
     lasting: list[CutoffTip]
-    """On each hash chain, the last of those batches whose effect cannot be undone."""
+    """On each hash chain, the last of those batches that other nodes still need. Its
+    effect cannot be undone, or another cutoff names it."""
 
 
 class _Run(NamedTuple):
@@ -40,6 +47,7 @@ class _Run(NamedTuple):
 
 def rewind(
     database: sqlite3.Connection,
+    roster: TeamRoster,
     device: AuthorKey,
     tips: Iterable[CutoffTip],
     since_ms: int,
@@ -63,8 +71,37 @@ def rewind(
         if tip is not None and not feeds[tip.epoch].discard_if_detached(tip)
     ]
     discarded = sorted(n for feed in feeds.values() for n in feed.discarded)
-    lasting = [tip for feed in feeds.values() for tip in feed.lasting_tips()]
+    named = {tip.hash for tip in _other_cutoffs(database, roster, device)}
+    lasting = [tip for feed in feeds.values() for tip in feed.lasting_tips(named)]
     return Rewound(tips=attached_tips, discarded=discarded, lasting=lasting)
+
+
+def _other_cutoffs(
+    database: sqlite3.Connection, roster: TeamRoster, device: AuthorKey
+) -> Iterator[CutoffTip]:
+    """
+    Yield the tips at which a device's appointments and room memberships have ended.
+
+    A node that could not fetch the log up to these would be unable to verify anything
+    that the device did before them, including what the removal keeps.
+    """
+    for appointment in admins_of(roster).values():
+        yield from (appointment.cutoffs or {}).get(device, ())
+    for (encoded,) in database.execute(
+        "SELECT message FROM actions WHERE changes_operators AND verdict > 0"
+    ):
+        action = try_decode(encoded, ChatMessage)
+        if action is not None and isinstance(action.body, ModeChanges):
+            yield from action.body.cutoffs.get(device, ())
+    for (encoded,) in database.execute(
+        "SELECT body FROM room_records WHERE kind = ? AND instr(body, ?)",
+        (EntryKind.ROOM_CHANGE, device),
+    ):
+        change = try_decode(encoded, RoomChange)
+        statement = None if change is None else RoomStatement.load(change)
+        if statement is not None:
+            yield from statement.terms.cutoffs.get(device, ())
+            yield from statement.grant.cutoffs.get(device, ())
 
 
 def read_arrivals(
@@ -141,13 +178,13 @@ class _SignedFeed:
             hash = run.prev
         return False
 
-    def lasting_tips(self) -> Iterator[CutoffTip]:
-        """Yield the last discarded batch with a lasting effect on each hash chain."""
+    def lasting_tips(self, named: Set[bytes]) -> Iterator[CutoffTip]:
+        """Yield ``Rewound.lasting``, given the hashes that other cutoffs name."""
         covered: set[bytes] = set()
         for run in sorted(self.discarded.values(), key=lambda run: -run.last):
             if run.tip in covered:
                 covered.add(run.prev)
-            elif self._has_lasting_effect(run):
+            elif run.tip in named or self._has_lasting_effect(run):
                 covered.add(run.prev)
                 yield CutoffTip(epoch=self._epoch, seq=run.last, hash=run.tip)
 

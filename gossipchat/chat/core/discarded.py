@@ -16,7 +16,7 @@ from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import ValidRanges, is_still_valid
+from gossipchat.log.chains import CutoffTip, ValidRanges, is_still_valid
 from gossipchat.log.device_limits import DeviceLimits
 from gossipchat.log.entry import Entry
 from gossipchat.log.ranges import span
@@ -97,6 +97,10 @@ class DiscardedEntries:
         """
         is_former = self._limits is not None and entry.author in self._limits.tips
         return is_former and self.has_entry(entry)
+
+    def removal_tips(self, device: AuthorKey) -> list[CutoffTip]:
+        """Return the cutoff tips of a device's removal, if it has been removed."""
+        return [] if self._limits is None else sorted(self._limits.tips.get(device, ()))
 
     def valid_ranges(self, device: AuthorKey) -> ValidRanges | None:
         """

@@ -17,6 +17,7 @@ from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.log.clock import OrderClock
 from gossipchat.log.feed import Author, Feed, Segment
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
@@ -133,6 +134,17 @@ class ChatState:
             person=self.people.owner, account=OWNER, author=author, cipher=cipher
         )
         self.devices = LocalDevices(own, self.people)
+
+    def cutoff_tips(self, device: AuthorKey) -> list[CutoffTip]:
+        """
+        Return the tips for a cutoff that covers everything a device has written.
+
+        They include those of the device's removal, if any. This node may have later
+        entries that the removal has discarded, but a newcomer cannot fetch those, and
+        so could not follow the hash chain back from them.
+        """
+        received = cutoff_tips(self.log.feeds_by(device))
+        return list(dict.fromkeys([*self.discarded.removal_tips(device), *received]))
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

@@ -49,7 +49,7 @@ from gossipchat.chat.presence.tracker import PresenceTable
 from gossipchat.chat.private_rooms.room_actions import RoomActions
 from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId, PersonKind
-from gossipchat.log.chains import appointment_cutoffs, cutoff_tips
+from gossipchat.log.chains import appointment_cutoffs
 
 APPOINTMENT_ID_BYTES = 16
 
@@ -186,7 +186,7 @@ class Moderation:
             named for change in body.changes for named in self._name(room, change)
         )
         tips = {
-            device: cutoff_tips(self._state.log.feeds_by(device))
+            device: self._state.cutoff_tips(device)
             for change in changes
             if change.appointment and change.person and not change.is_set
             for device in (

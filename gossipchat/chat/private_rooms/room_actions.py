@@ -68,7 +68,7 @@ from gossipchat.identity.roster.statements import (
     StatementId,
     TeamRank,
 )
-from gossipchat.log.chains import CutoffTip, TipsByDevice, cutoff_tips
+from gossipchat.log.chains import CutoffTip, TipsByDevice
 from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.memory import KIB, Key, MemoryCap
 from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
@@ -950,7 +950,7 @@ class RoomActions:
         of_leave = {} if leave is None else known.roster.tips_in(leave)
         tips = {}
         for device in grant.all_devices(self._people):
-            found = cutoff_tips(self._state.log.feeds_by(device))
+            found = self._state.cutoff_tips(device)
             # Replication may not know of our latest batch yet.
             local = self._devices.get(device)
             if local is not None and local.author.next_seq > 1:

@@ -521,7 +521,9 @@ class TeamAdmin:
         starts = {**former, **restored, **departing}
         logs: dict[PersonDevice, Rewound] = await self._read(
             lambda reader: {
-                (person, device): rewind(reader.database, device, tips, since_ms)
+                (person, device): rewind(
+                    reader.database, roster, device, tips, since_ms
+                )
                 for (person, device), tips in starts.items()
             }
         )

@@ -7,6 +7,8 @@ phone is offline until after the removal, and Erik joins after it. With an even 
 they receive few of those entries, and with an odd one nearly all.
 """
 
+from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -160,7 +162,8 @@ def do_lasting_things(team: InlineTeam) -> None:
 def discarded_kinds(team: InlineTeam, since_ms: int) -> set[str]:
     database = team["anna"].store.reader.database
     carl = team["carl"].key
-    rewound = rewind(database, carl, team.tips_on("anna")[carl], since_ms)
+    tips = team.tips_on("anna")[carl]
+    rewound = rewind(database, team["anna"].roster, carl, tips, since_ms)
     arrivals = read_arrivals(database, rewound.discarded)
     return {entry.kind for batch, _ in arrivals for entry in batch.entries()}
 
@@ -317,6 +320,107 @@ def test_offline_node_keeps_a_kick_made_under_a_discarded_appointment() -> None:
         members = team[name].api.call("room", room=KICKED_ROOM)["private"]["members"]
         ids = {member["id"] for member in members}
         assert ids == {builder.person("anna"), builder.person("bert")}, name
+
+
+def admit_erik(team: InlineTeam) -> TeamNode:
+    """Admit a newcomer, who gets Anna's entries before anyone else's."""
+    team.builder.invite("erik")
+    team.announce("anna", "bert")
+    team.start("erik")
+    anna = team["anna"]
+    database = anna.store.reader.database
+    numbers = [n for (n,) in database.execute("SELECT n FROM runs")]
+    batches = [batch for batch, _ in read_arrivals(database, numbers)]
+    team.inject("erik", *(each for each in batches if each.feed.author == anna.key))
+    team.run()
+    team.connect("anna", "bert", "erik")
+    return team["erik"]
+
+
+def start_team_with(device: str, admins: Sequence[str] = ()) -> InlineTeam:
+    builder = TeamBuilder.of("anna", "bert", "carl", admins=admins)
+    if device == "laptop":
+        builder.link(device, to="carl")
+    return InlineTeam(builder)
+
+
+def end_at_a_discarded_entry(
+    team: InlineTeam, device: str, write: Callable[[], Any], end_role: Callable[[], Any]
+) -> None:
+    """
+    Write an entry, end one of Carl's roles there, and have a removal discard it.
+
+    If ``device`` is his laptop, it is unlinked first, by a device that has not received
+    the entry. Otherwise, Carl is removed afterward, with ``--since``.
+    """
+    team.run()
+    since_ms = team["anna"].wall_ms
+    team.run()
+    if device == "laptop":
+        team.disconnect("carl")
+    write()
+    team.run()
+    team.disconnect(device)
+    if device == "laptop":
+        team.builder.unlink(device, by="carl", tips=team.tips_on("carl"))
+        team.announce("anna", "bert")
+    end_role()
+    team.run()
+    if device == "carl":
+        team.remove_since("carl", since_ms)
+        team.announce("anna", "bert")
+
+
+@pytest.mark.parametrize("device", ["carl", "laptop"])
+def test_newcomer_reads_a_kicked_members_messages_that_a_removal_keeps(
+    device: str,
+) -> None:
+    team = start_team_with(device)
+    bert = team["bert"].api
+    bert.call("create_room", room=KICKED_ROOM, private=True)
+    bert.call("invite_to", room=KICKED_ROOM, user="carl")
+    team.run()
+    team[device].say("an early message", KICKED_ROOM)
+
+    kick = partial(bert.call, "kick", room=KICKED_ROOM, user="carl")
+    write = partial(team[device].say, "discarded")
+    end_at_a_discarded_entry(team, device, write, kick)
+    erik = admit_erik(team)
+    bert.call("invite_to", room=KICKED_ROOM, user="erik", history=True)
+    team.run(5)
+
+    assert "an early message" in erik.texts(KICKED_ROOM)
+    assert "discarded" not in erik.texts()
+
+
+@pytest.mark.parametrize("device", ["carl", "laptop"])
+@pytest.mark.parametrize("is_admin", [False, True])
+def test_newcomer_applies_a_former_moderators_rules_that_a_removal_keeps(
+    device: str, is_admin: bool
+) -> None:
+    team = start_team_with(device, admins=["carl"] if is_admin else [])
+    anna = team["anna"].api
+    if not is_admin:
+        anna.call("mode", room="#lobby", text="+o carl")
+        team.run()
+    set_mode = partial(team[device].api.call, "mode", room="#lobby")
+    set_mode(text="+b bert")
+
+    def end_appointment() -> None:
+        if is_admin:
+            team.builder.set_role("carl", TeamRank.MEMBER, tips=team.tips_on("anna"))
+            team.announce("anna", "bert")
+        else:
+            anna.call("mode", room="#lobby", text="-o carl")
+
+    write = partial(set_mode, text="+m")
+    end_at_a_discarded_entry(team, device, write, end_appointment)
+    erik = admit_erik(team)
+    team.run(5)
+
+    rules = anna.call("mode", room="#lobby")
+    assert len(rules["banned"]) == 1
+    assert erik.api.call("mode", room="#lobby") == rules
 
 
 def test_member_cannot_change_a_restricted_topic_by_backdating() -> None:
