@@ -53,8 +53,6 @@ from gossipchat.log.chains import appointment_cutoffs
 
 APPOINTMENT_ID_BYTES = 16
 
-UNDO_HINT = "in a team, an admin can undo it with `gossipchat team remove --since`"
-
 REFUSAL_REASONS = {
     "b": "you are banned",
     "i": "the room is invite-only",

@@ -112,11 +112,6 @@ class PersonFiles:
         self._find_message = find_message
         self._send_say = send_say
 
-    @property
-    def max_bytes(self) -> int:
-        """The size above which this node refuses every file."""
-        return self._service.max_file_bytes
-
     # --- Sending ----------------------------------------------------------------------
 
     @deferred

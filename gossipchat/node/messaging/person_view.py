@@ -20,7 +20,6 @@ from gossipchat.chat.core.events import (
     ReceiptChanged,
     SendRequest,
 )
-from gossipchat.chat.delivery.moderation import UNDO_HINT
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     Action,
@@ -519,13 +518,14 @@ class PersonView:
         raise RefusedError(f"message {target} has been {state}")
 
     async def _check_unhidden(self, target: EntryId) -> None:
-        """Say so if a hiding above the order key's ceiling has won over ours."""
+        """Raise ``RefusedError`` if a ``Hide`` sorts after our ``Unhide``."""
         moderator = (await self.require_message(target)).hidden_by
         if moderator is not None:
             nick = self._node.people.table.get(moderator).nick
             raise RefusedError(
                 f"the message is still hidden, because {nick} has hidden it again, or"
-                f" has forged a change that sorts after all others; {UNDO_HINT}"
+                " has forged a change that sorts after all others; in a team, an admin"
+                " can undo it with `gossipchat team remove --since`"
             )
 
     async def _send_amendment(
