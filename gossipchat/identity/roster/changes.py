@@ -161,7 +161,7 @@ def sign_grant(
         devices=tuple(devices),
         ratified=() if is_stepping_down else _choose_ratified(approved, person, rank),
         handle=_handle_of(roster, person, role) or handle,
-        team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
+        team_name=_team_name_in_grant(roster, rank, team_name),
         terms=terms,
         cutoffs=_demotion_cutoffs(roster, person, role, tips),
     )
@@ -284,6 +284,13 @@ def roster_without(roster: TeamRoster, discard: Collection[StatementId]) -> Team
     """Return the roster as it would be if some statements had never been signed."""
     remaining = roster.retained.keys() - set(discard)
     return evaluate(roster.team, [roster.retained[key] for key in remaining])
+
+
+def _team_name_in_grant(roster: TeamRoster, rank: TeamRank, new_name: str) -> str:
+    """Return the team's name if the root signs the grant, or else an empty string."""
+    if rank is not TeamRank.ROOT:
+        return ""
+    return new_name or roster.name
 
 
 def _handle_of(roster: TeamRoster, person: PersonId, role: TeamRank | None) -> str:

@@ -467,12 +467,7 @@ class _Evaluation:
             person, _ = key
             if _is_plain_removal_by_owner(records[key]) and self._was_member(person):
                 merged[key] = _narrow(merged[key], _merge(revised[key]))
-        # No later record can take back an erasure that some nodes have carried out.
-        for key, ranks in records.items():
-            every_record = chain.from_iterable(ranks.values())
-            if lasting := {tip for record in every_record for tip in record.lasting}:
-                merged[key] = replace(merged[key], lasting=tuple(sorted(lasting)))
-        return merged
+        return {key: _keep_lasting(merged[key], records[key]) for key in records}
 
     def _owners_of_former_devices(self) -> dict[AuthorKey, list[PersonId]]:
         owners = defaultdict(list)
@@ -637,6 +632,16 @@ def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
         is_removed=any(record.is_removed for record in records),
         tips=tuple(sorted({tip for record in latest for tip in record.tips})),
     )
+
+
+def _keep_lasting(
+    merged: FormerDevice, ranks: Mapping[int, Sequence[FormerDevice]]
+) -> FormerDevice:
+    """Add the ``lasting`` tips from the records of every rank to a merged record."""
+    # No later record can take back an erasure that some nodes have carried out.
+    every_record = chain.from_iterable(ranks.values())
+    lasting = {tip for record in every_record for tip in record.lasting}
+    return replace(merged, lasting=tuple(sorted(lasting))) if lasting else merged
 
 
 def _is_plain_removal_by_owner(ranks: Mapping[int, list[FormerDevice]]) -> bool:
