@@ -70,14 +70,9 @@ class Facts:
         self._faults = self.all(Fault)
         self._checkpoint_times = [checkpoint.at for checkpoint in self.all(Checkpoint)]
         self._by_id = {write.id: write for write in self.writes.values() if write.id}
-        self._changes: dict[tuple[str, WriteKind], list[Write]] = defaultdict(list)
-        for write in self.writes.values():
-            if write.outcome is not Outcome.REFUSED:
-                self._changes[write.target, write.kind].append(write)
-        self.first_shown: dict[tuple[str, str], float] = {}
+        self._changes = self._index_changes()
+        self.first_shown = self._index_first_shown()
         """When each device first showed each message, by device and message ID."""
-        for shown in self.all(Shown):
-            self.first_shown.setdefault((shown.device, shown.row.id), shown.at)
 
     def all(self, event_type: type[EventT]) -> list[EventT]:
         return self._events[event_type]
@@ -88,6 +83,20 @@ class Facts:
             write = self.writes.get(marker_in(shown.row.text))
             if write and write.kind in MESSAGE_KINDS and not write.id:
                 self.writes[write.marker] = replace(write, id=shown.row.id)
+
+    def _index_changes(self) -> dict[tuple[str, WriteKind], list[Write]]:
+        """Group the writes that may have taken effect by their target and kind."""
+        changes: dict[tuple[str, WriteKind], list[Write]] = defaultdict(list)
+        for write in self.writes.values():
+            if write.outcome is not Outcome.REFUSED:
+                changes[write.target, write.kind].append(write)
+        return changes
+
+    def _index_first_shown(self) -> dict[tuple[str, str], float]:
+        first_shown: dict[tuple[str, str], float] = {}
+        for shown in self.all(Shown):
+            first_shown.setdefault((shown.device, shown.row.id), shown.at)
+        return first_shown
 
     @cached_property
     def rows(self) -> list[tuple[str, Row, float]]:

@@ -72,6 +72,25 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
             roster=status.team.roster,
             cluster_key=status.team.key,
         )
+    return replace(
+        _with_files(snapshot, device, outbox, messages, seed),
+        members=members,
+        refusals=status.refusals,
+        version=version,
+        stored_markers=_markers_in(device.node.data_dir.rglob("*")),
+        logged_markers=_markers_in([device.node.log]),
+        memory_bytes=device.node.peak_memory(),
+    )
+
+
+def _with_files(
+    snapshot: Snapshot,
+    device: Device,
+    outbox: Outbox,
+    messages: list[schema.Message],
+    seed: float,
+) -> Snapshot:
+    """Add the state of each attachment to a snapshot, and download a few of them."""
     files = {
         outbox.by_id[message.id].marker: message
         for message in messages
@@ -88,9 +107,6 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
     download_count = 0 if device.is_removed else DOWNLOAD_COUNT
     return replace(
         snapshot,
-        members=members,
-        refusals=status.refusals,
-        version=version,
         downloads={
             marker: _download(device, files[marker])
             for marker in sample[:download_count]
@@ -103,9 +119,6 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
             for marker, status in statuses.items()
             if status.state is schema.Availability.STORED
         ),
-        stored_markers=_markers_in(device.node.data_dir.rglob("*")),
-        logged_markers=_markers_in([device.node.log]),
-        memory_bytes=device.node.peak_memory(),
     )
 
 

@@ -220,6 +220,17 @@ class User:
             room_members=rooms.get(conversation, ()),
             outcome=Outcome.UNKNOWN,
         )
+        result = self._send_with_retries(write, target, content)
+        self._recorder.record(replace(result, at=self._recorder.now()))
+        if result.outcome is Outcome.ACKNOWLEDGED:
+            self._outbox.by_id[result.id] = result
+        elif result.outcome is Outcome.REFUSED and self._device.host is None:
+            self._list_members()  # The user looks for the reason in the status.
+
+    def _send_with_retries(
+        self, write: Write, target: Write | None, content: bytes
+    ) -> Write:
+        """Repeat a write until its outcome is known or the round is over."""
         result = self._attempt(write, target, content)
         is_first_attempt = True
         while result.outcome is Outcome.UNKNOWN:
@@ -230,11 +241,7 @@ class User:
         if result.outcome is Outcome.REFUSED and not is_first_attempt:
             # An earlier attempt may still have succeeded.
             result = replace(result, outcome=Outcome.UNKNOWN)
-        self._recorder.record(replace(result, at=self._recorder.now()))
-        if result.outcome is Outcome.ACKNOWLEDGED:
-            self._outbox.by_id[result.id] = result
-        elif result.outcome is Outcome.REFUSED and self._device.host is None:
-            self._list_members()  # The user looks for the reason in the status.
+        return result
 
     def _attempt(self, write: Write, target: Write | None, content: bytes) -> Write:
         """Try once to send something, and return a record of the attempt's outcome."""
