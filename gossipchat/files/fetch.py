@@ -101,7 +101,7 @@ class FileFetch:
         self._writing = 0
 
         self._candidates = deque(candidates)
-        self._asked_at: dict[AuthorKey, float] = {}
+        self._queried_at: dict[AuthorKey, float] = {}
         self._next_query_at = -inf
         self._sources: dict[AuthorKey, _Source] = {}
         self._current: AuthorKey | None = None
@@ -132,7 +132,7 @@ class FileFetch:
 
         This becomes true only after all received blocks have been written.
         """
-        has_hope = self._sources or self._asked_at or self._candidates
+        has_hope = self._sources or self._queried_at or self._candidates
         return not has_hope and self._is_flushed
 
     @property
@@ -154,7 +154,7 @@ class FileFetch:
             self._unwritten = []
         if not self._missing_count:
             return
-        if now >= self._next_query_at or not (self._sources or self._asked_at):
+        if now >= self._next_query_at or not (self._sources or self._queried_at):
             self._ask_more_members(now)
         if self._current not in self._sources or now >= self._trial_ends_at:
             self._choose_source(now)
@@ -163,8 +163,8 @@ class FileFetch:
 
     def expire(self, now: float) -> None:
         """Give up on the members that have not responded in time."""
-        for peer, asked_at in list(self._asked_at.items()):
-            if now - asked_at > QUERY_TIMEOUT:
+        for peer, queried_at in list(self._queried_at.items()):
+            if now - queried_at > QUERY_TIMEOUT:
                 self.drop(peer)
         for peer, source in list(self._sources.items()):
             if source.requested and now - source.active_at > SOURCE_TIMEOUT:
@@ -174,14 +174,14 @@ class FileFetch:
         """
         Stop using a member as a source for this attempt, and ignore its responses.
         """
-        self._asked_at.pop(peer, None)
+        self._queried_at.pop(peer, None)
         self._sources.pop(peer, None)
 
     def handle_report(self, peer: AuthorKey, copy_state: CopyState) -> None:
         """Record whether a member has the file."""
         if copy_state not in (CopyState.CACHED, CopyState.PERSISTENT):
             self.drop(peer)
-        elif self._asked_at.pop(peer, None) is not None:
+        elif self._queried_at.pop(peer, None) is not None:
             self._sources[peer] = _Source()
 
     def handle_written(self) -> None:
@@ -285,7 +285,7 @@ class FileFetch:
         self._next_query_at = now + QUERY_INTERVAL
         for _ in range(min(QUERIES_PER_ROUND, len(self._candidates))):
             peer = self._candidates.popleft()
-            self._asked_at[peer] = now
+            self._queried_at[peer] = now
             self._channels.send(peer, FileQuery(self.file), now)
 
     def _choose_source(self, now: float) -> None:

@@ -64,16 +64,16 @@ REVIEWS_PER_TICK = 16
 
 
 class _Candidacy(Struct):
-    asked_at: float
+    requested_at: float
     has_agreed: bool = False
     has_refused: bool = False
 
     def expires_at(self, file: FileRef) -> float:
         if self.has_refused:
-            return self.asked_at + REFUSAL_MEMORY
+            return self.requested_at + REFUSAL_MEMORY
         if self.has_agreed:
-            return self.asked_at + FETCH_PATIENCE + file.size / SLOWEST_FETCH
-        return self.asked_at + RESPONSE_PATIENCE
+            return self.requested_at + FETCH_PATIENCE + file.size / SLOWEST_FETCH
+        return self.requested_at + RESPONSE_PATIENCE
 
 
 class _Placement(Struct):
@@ -176,7 +176,7 @@ class ReplicaPlanner:
                 self._handle_new_replica(file, now)
             return
 
-        candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
+        candidacy = placement.candidates.setdefault(peer, _Candidacy(requested_at=now))
         is_new_refusal = (
             report.copy_state is CopyState.REFUSED and not candidacy.has_refused
         )
@@ -253,7 +253,9 @@ class ReplicaPlanner:
                 break
             if peer in placement.replicas:
                 continue
-            candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
+            candidacy = placement.candidates.setdefault(
+                peer, _Candidacy(requested_at=now)
+            )
             if candidacy.has_refused:
                 continue
             # An overdue member is still asked, but is no longer counted on.
