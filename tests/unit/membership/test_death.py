@@ -10,6 +10,7 @@ from gossipchat.effects import (
     LinkMade,
     SendOverLinks,
     Stalled,
+    WantLink,
     WarningCleared,
 )
 from gossipchat.membership import events
@@ -23,7 +24,8 @@ from gossipchat.membership.events import (
     StreamResponseReceived,
 )
 from gossipchat.membership.members import LocalNode
-from gossipchat.wire.frames import ClaimKind, Verified, Verify
+from gossipchat.membership.state import GROUP_SIZE
+from gossipchat.wire.frames import ClaimKind, Claims, Verified, Verify
 from gossipchat.wire.memberlist import (
     Ack,
     Dead,
@@ -261,6 +263,30 @@ def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None
     # Eve may be a suspect too, and would get no accusations until she refutes.
     node.receive(b.signed_alive(EVE, incarnation=2))
     assert ClaimKind.SUSPECT in {kind for kind, _, _ in node.advance(2).flooded(to=EVE)}
+
+
+@pytest.mark.parametrize("claims_arrive", [False, True])
+def test_node_whose_links_all_cross_a_partition_links_to_a_member_that_acks(
+    claims_arrive: bool,
+) -> None:
+    """
+    Without a working link, the node would neither send nor receive the verdicts that
+    are flooded on its side. A frame of claims shows that it has such a link.
+    """
+    far_side = b.numbered_names(GROUP_SIZE)
+    node = Verifier(accuser=ME, others=[*OTHERS, *far_side], unresponsive=far_side)
+    node.link_to(EVE if claims_arrive else BOB)
+    node.receive(*(suspect(name, by=ME) for name in far_side))
+
+    node.advance(0.5)
+    if claims_arrive:
+        node.receive_frame(b.key_of(EVE), Claims())
+    node.advance(1.1)
+
+    assert node.status(BOB) is Status.DEAD
+    dialed = [link.peer for link in node.effects.of(WantLink)]
+    assert len(dialed) == (0 if claims_arrive else 1)
+    assert set(dialed) <= {b.key_of(name) for name in OTHERS}
 
 
 def test_node_waits_for_a_second_members_suspicion_before_declaring_death() -> None:
