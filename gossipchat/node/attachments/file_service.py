@@ -36,7 +36,7 @@ from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.files import events
 from gossipchat.files.config import FilesConfig
 from gossipchat.files.events import DownloadProgress, DownloadStage
-from gossipchat.files.reference import MAX_FILE_BYTES, MAX_REPLICATED_BYTES, FileRef
+from gossipchat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.identity.person import PersonId
 from gossipchat.node.async_utils import CoalescedCall, Signal, Watchers, deferred
 from gossipchat.node.attachments.uploads import Upload
@@ -211,11 +211,6 @@ class FileService:
     def usage(self) -> FileUsage:
         """Return how much of the disk quota for attachments is in use."""
         return self._disk.usage()
-
-    @property
-    def max_file_bytes(self) -> int:
-        """The size above which a file can never be uploaded on this node."""
-        return min(MAX_FILE_BYTES, self._config.max_bytes)
 
     def on_disk(self, work: Callable[[FileStore], T]) -> Deferred[T]:
         """Run a function in the file store's thread, after all earlier calls."""
