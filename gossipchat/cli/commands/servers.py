@@ -74,7 +74,7 @@ def add_server(session: NodeSession) -> None:
     if not server.online:
         text = (
             f"Added the server {server.name}, but it has not come online. Check its"
-            " log, and then run `gossipchat join` with its address."
+            " log, and then run `gossipchat cluster join` with its address."
         )
     elif server.is_local:
         text = (

@@ -107,7 +107,7 @@ class _Addition:
         if any(map(self._is_server, roster.servers)):
             raise RefusedError(
                 "this code has already been used, and its server is in the team; if it"
-                f" stays offline, run `gossipchat join {self._address}`"
+                f" stays offline, run `gossipchat cluster join {self._address}`"
             )
         raise RefusedError(_explain(response))
 
