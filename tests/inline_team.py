@@ -183,9 +183,10 @@ class InlineTeam:
 
     def host(self, name: str, *, on: str, to: str | None = None) -> PersonView:
         """
-        Have a host create a device, link it, and return its person's view there.
+        Add a hosted device to the team, and return its ``PersonView`` on the host.
 
-        See ``RosterBuilder.host``. All devices learn of the change.
+        The node named ``on`` hosts the device. It belongs to the person named ``to``,
+        or else to a new person. All devices learn of the change.
         """
         host = self[on]
         host.web_url = f"https://{on}.example/"

@@ -69,6 +69,8 @@ class Inventory:
     """
     An index of the entries that this node has, including those not yet on disk.
 
+    A *register* is a feed of which only the latest batch counts. Presence uses them.
+
     Attributes:
         feeds: All feeds, including branches and registers.
         buckets: The hashes from which digests are built.
@@ -76,8 +78,8 @@ class Inventory:
         entries: The total number of entries, excluding registers.
         authors: The IDs of each author's feeds and branches, excluding registers.
         index_size: The number of feeds and branches, excluding registers. Each gap in a
-            feed counts as half, because its extra segment takes half as much memory.
-        allowances: How much each person has had stored.
+            feed adds 0.5, because it takes half as much memory as a feed.
+        allowances: How much of their storage allowance each person has used.
         paused_by_store: The authors whose batches the store currently refuses.
         hints: Feeds that neighbors describe as branches, mapped to the original feed.
             These claims are unverified and only influence what we request.

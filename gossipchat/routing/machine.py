@@ -232,7 +232,7 @@ class Routing:
     def _open_stream(self, request: membership.OpenStream, now: float) -> list[Effect]:
         state = self.state
         if self.is_quiet:
-            reason = "this node has not tested its address yet"
+            reason = "this node is still testing whether other members can reach it"
             return [PassUp(membership.StreamFailed(request.stream, reason))]
         if state.is_relayed or request.to.is_relayed:
             return streams.open_stream(state, request, now)

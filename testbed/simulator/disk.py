@@ -843,9 +843,9 @@ class StoredRules(RoomSource):
         self._actions = actions
 
     def rule_changes(self, room: RoomName) -> list[ChatMessage]:
-        """Return a room's actions."""
+        """Return a room's moderation actions."""
         return [each for each in self._actions() if each.conversation.id == str(room)]
 
     def rooms_with_rules_about(self, person: PersonId) -> set[RoomName]:
-        """Return every room that has an action."""
+        """Return every room with a moderation action, whomever the action names."""
         return {RoomName(each.conversation.id) for each in self._actions()}

@@ -622,7 +622,7 @@ class RevocationTests(NodeTestCase):
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
 
     @pytest.mark.full
-    async def test_corrupt_backup_revives_nothing(self) -> None:
+    async def test_corrupt_backup_does_not_bring_back_revoked_credentials(self) -> None:
         await self.set_up_anna()
         await self.service.stopService()
 

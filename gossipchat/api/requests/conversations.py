@@ -25,9 +25,10 @@ class RoomInfo(Result, frozen=True, kw_only=True):
     """The room's name, which is also its conversation ID."""
     kind: ConversationKind
     users: int
-    """The number of people who are online in the room, or members of a private one."""
+    """The number of people online in a public room, or of members of a private room."""
     topic: str
     last: IsoTime | None
+    """The time of the room's latest message, if it has any."""
     is_archived: bool = False
 
 

@@ -335,9 +335,9 @@ class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="lin
     """
     Create a one-time link that signs you in to the web UI.
 
-    The node's owner can also create a link for any account. In a team, they and the
-    admins can create one for a person who has never had a computer. Every such link
-    after the first is announced to the team like a moved nick.
+    The node's owner can also create a link for any account. In a team, the node's owner
+    and the admins can create one for a person who has never had a computer. From that
+    person's second link on, the team is warned that someone else may have their nick.
     """
 
     access = Access.SIGNED_IN

@@ -285,7 +285,7 @@ class RoomSource:
         return ()
 
     def rooms_with_rules_about(self, person: PersonId) -> Iterable[RoomName]:
-        """Return at least the rooms in which such a change names a person."""
+        """Return at least the rooms in which a rule change names a person."""
         return ()
 
     def next_change(self, after: int) -> ChangedRoom | None:

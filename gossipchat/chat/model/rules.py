@@ -446,7 +446,7 @@ class Rules:
         return self._cache.usage()
 
     def flooded_room_usage(self) -> MemoryUsage:
-        """Return the usage of the last room in which a rule has been ignored."""
+        """Return the memory usage of the last room whose rules exceeded their cap."""
         return self._last_flooded.usage()
 
     def _load(self, room: RoomName) -> _LoadedRoom:

@@ -8,7 +8,7 @@ statement, and nobody can be allowed to deliver it later.
 
 Each member's device that has the statement therefore signs an *attestation*, which
 names it and lists cutoff tips for its person. Every node shows the messages that any of
-the current members' attestations cover, so no member can hide what another one has. An
+the current members' attestations cover, so no member can suppress what another has. An
 attestation gives nobody a role or a key.
 """
 

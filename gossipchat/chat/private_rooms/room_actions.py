@@ -829,7 +829,7 @@ class RoomActions:
     ) -> list[EntryDraft]:
         roster = known.roster
         grant = roster.decisions[person]
-        # A lapsed removal's own cutoffs may be a vandal's, chosen to hide everything.
+        # A lapsed removal's own cutoffs may be a vandal's, set to discard everything.
         tips = self._cutoff_tips(known, grant)
         ratified = self._grants_to_ratify(known, remover, person)
         ratified_bytes = len(msgpack.encode(ratified[:RATIFIED_PER_STATEMENT]))

@@ -62,11 +62,12 @@ class PartitionNotice(Struct, frozen=True, kw_only=True):
 
 class PersonPartitions:
     """
-    The partitions that one person should hear of. See ``PersonView.partitions``.
+    One person's notices about past partitions. See ``PersonView.partitions``.
 
-    A notice covers what the person may read and has not muted, and appears only if some
-    of that is in their own conversations. It goes when they dismiss it, or a while
-    after they have read the messages on any of their devices.
+    A notice counts the other side's messages that the person may read and has not
+    muted. It appears only if some of them are in a conversation that the person has
+    joined, or in a thread that they follow. It disappears when they dismiss it, or a
+    while after they have read the messages on any of their devices.
     """
 
     def __init__(

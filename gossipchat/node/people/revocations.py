@@ -259,7 +259,11 @@ class Revocations:
         return id in self._suspended
 
     def require_creator(self, creator: str | None) -> None:
-        """Raise ``RefusedError`` if a session has ended while its request waited."""
+        """
+        Raise ``RefusedError`` if the session that creates a credential has ended.
+
+        A session can be signed out while one of its requests is still in progress.
+        """
         if creator is None or creator in self._devices:
             return
         if creator not in self._credentials():

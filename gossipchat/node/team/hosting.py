@@ -217,7 +217,9 @@ class Hosting:
         nick = self._people.table.get(person).nick
         hosts = self._require_hosts(person)
         if len(hosts) < len(self._roster.people[person].devices):
-            raise RefusedError(f"{nick} has a computer, and can link others from there")
+            raise RefusedError(
+                f"{nick} already has a computer, and must link further devices from it"
+            )
         for host in hosts[1:]:
             with suppress(RefusedError):
                 return await self._fetch_computer(host, person)

@@ -102,7 +102,7 @@ def test_notification_that_is_rejected_for_good_is_not_sent_again(
 
 
 @pytest.mark.promise("sessions")
-def test_notification_survives_an_outage_and_a_crash_but_not_its_session(
+def test_push_is_retried_after_an_outage_and_a_crash_but_stops_at_sign_out(
     lab: Lab, service: PushService
 ) -> None:
     options = (*WEB_UI_OPTIONS, *service.trust("anna"))

@@ -63,7 +63,9 @@ def only_message(node: NodeProcess, room: str) -> Row:
 @pytest.mark.skipif(
     ALERTMANAGER is None, reason="not installed: prometheus-alertmanager"
 )
-def test_alertmanager_with_its_default_templates(nodes: list[NodeProcess]) -> None:
+def test_alert_with_alertmanagers_default_templates_is_shown_as_a_card(
+    nodes: list[NodeProcess],
+) -> None:
     monitor, anna = nodes
     slack = {"api_url": add_webhook(monitor, "#alertmanager"), "channel": "#elsewhere"}
     config = {
@@ -84,7 +86,9 @@ def test_alertmanager_with_its_default_templates(nodes: list[NodeProcess]) -> No
     assert "-alerts- ▌ [FIRING:1] DiskFull (critical) <http://alertmanager" in shown
 
 
-def test_slack_sdk_with_only_blocks(nodes: list[NodeProcess]) -> None:
+def test_slack_sdk_message_with_blocks_but_no_text_keeps_its_formatting(
+    nodes: list[NodeProcess],
+) -> None:
     monitor, anna = nodes
     text = {"type": "mrkdwn", "text": "*up* <https://example.org/|log>"}
     client = WebhookClient(add_webhook(monitor, "#sdk"))
@@ -96,7 +100,9 @@ def test_slack_sdk_with_only_blocks(nodes: list[NodeProcess]) -> None:
     assert [span["type"] for span in spans] == ["bold", "text", "link"]
 
 
-def test_apprise(nodes: list[NodeProcess]) -> None:
+def test_apprise_notification_arrives_with_its_title_and_body(
+    nodes: list[NodeProcess],
+) -> None:
     apprise = pytest.importorskip("apprise", reason="not installed: apprise")
     monitor, anna = nodes
     url = (
@@ -109,7 +115,7 @@ def test_apprise(nodes: list[NodeProcess]) -> None:
 
 
 @pytest.mark.skipif(GITEA is None, reason="not installed: gitea")
-def test_gitea(nodes: list[NodeProcess]) -> None:
+def test_new_gitea_issue_is_posted_to_the_room(nodes: list[NodeProcess]) -> None:
     monitor, anna = nodes
     call = start_gitea(monitor.lab)
     config = {

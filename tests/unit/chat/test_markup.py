@@ -370,7 +370,7 @@ def test_deeply_nested_emphasis_parses_to_a_shallow_span_tree() -> None:
 
 
 def source_pattern(spans: Spans) -> str:
-    """Return a pattern for the texts that differ from some spans only by markup."""
+    """Return a regular expression for any markup that could produce the spans."""
     return "".join(map(span_pattern, spans))
 
 

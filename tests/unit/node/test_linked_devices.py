@@ -615,7 +615,7 @@ def test_latest_preference_wins_on_both_devices_and_survives_a_crash(
     assert phone.owner.muted() == []
 
 
-def test_choices_outlive_the_database(team: Devices) -> None:
+def test_preferences_survive_the_loss_of_the_database(team: Devices) -> None:
     laptop = team.laptop
     phone = team.link("phone")
     result_of(phone.owner.mute(OPS))

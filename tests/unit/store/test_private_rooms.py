@@ -821,7 +821,7 @@ def test_reinviting_an_existing_member_cannot_change_their_copy_of_the_room_rule
         assert node.access.snapshot_topic(ROOM)[1] == ""
 
 
-def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
+def test_ban_in_an_invitation_with_the_highest_order_key_can_be_lifted() -> None:
     ann, bob, _, dan, _ = family("ann mode +o bob; sync")
     dan.receive([bob.forge(*invitation_with_ban(bob, dan, MAX_ORDER_KEY))])
     sync(ann, dan)

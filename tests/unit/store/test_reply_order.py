@@ -24,9 +24,10 @@ def answer(node: Node, room: Room) -> None:
 
 def streamed(node: Node) -> str:
     """
-    Return the texts that ``tail`` reads from the store, with ``*`` for the gap flag.
+    Return the texts that ``tail`` reads from the store.
 
-    This also checks that the node delivered the same texts live.
+    A reply that was shown before its parent is followed by ``*``. This also checks that
+    the node delivered the same texts live.
     """
     arrived: list[ChatMessage] = node.reader.messages(None, since=0, limit=100)
     messages = [message for message in arrived if message.kind is MessageKind.SAY]

@@ -111,7 +111,9 @@ async def test_answer_waits_for_the_disk_and_a_failure_asks_for_a_retry(
     assert "the disk is full" in body
 
 
-async def test_storm_beyond_the_burst_gets_429_until_retry_after(hooks: Hooks) -> None:
+async def test_posts_over_the_rate_limit_get_429_until_retry_after_has_passed(
+    hooks: Hooks,
+) -> None:
     assert await hooks.status("x" * 9_500) == 200  # This counts as about ten.
     statuses = [await hooks.status() for _ in range(BURST - 10)]
     assert set(statuses) == {200}

@@ -350,7 +350,7 @@ def test_no_retry_is_needed_when_two_admins_remove_the_same_person(
 
 
 @pytest.mark.promise("team-members")
-def test_flood_of_void_statements_cannot_push_an_undone_removal_down_the_list(
+def test_undone_removal_is_reported_before_a_flood_of_other_void_statements(
     team: FakeTeam,
 ) -> None:
     """

@@ -287,7 +287,7 @@ def tips_of_feeds(count: int) -> list[CutoffTip]:
     return [CutoffTip(2**63 + epoch, seq=20, hash=bytes(32)) for epoch in range(count)]
 
 
-def test_removal_keeps_every_feed_of_ten_years_of_daily_restores(
+def test_removal_records_a_cutoff_for_each_of_thousands_of_feeds(
     team: FakeTeam,
 ) -> None:
     laptop = team.invite(team.owner, MEMBER)

@@ -254,7 +254,7 @@ function PublicMembers({ room, change, modes, isOperator }) {
     ${
       canClaim &&
       html`<p class="small dim">
-      No room admin is here. <button type="button" class="link" onClick=${claim}>Become one</button>
+      None of this room’s admins is here now. <button type="button" class="link" onClick=${claim}>Become one</button>
     </p>`
     }
     ${banned.length > 0 && html`<h3>Banned</h3><ul class="item-list bans">${banned.map(banRow)}</ul>`}
