@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import re
 from base64 import urlsafe_b64decode
+from email.utils import parsedate_to_datetime
 from functools import cache
 from io import BytesIO
 from ipaddress import IPv4Address, IPv6Network, ip_address
@@ -62,7 +63,12 @@ SIGNATURE_LIFETIME = 12 * 3600
 """Seconds for which a signature is valid. This is half of the maximum, so that the
 node's clock can be wrong in either direction."""
 
+MAX_CLOCK_ERROR = 3600
+"""Seconds by which the push service's clock must differ from ours before a rejected
+message is signed again with the service's time."""
+
 _NAT64 = IPv6Network("64:ff9b::/96")
+_BAD_SIGNATURE = (401, 403)
 _GONE = (404, 410)
 _TRY_LATER = (408, 429)
 _PEM_CERTIFICATE = re.compile(rb"(?s)-+BEGIN CERTIFICATE-+.+?-+END CERTIFICATE-+")
@@ -86,6 +92,13 @@ class Target(NamedTuple):
     endpoint: str
     p256dh: str
     auth: str
+
+
+class _Response(NamedTuple):
+    status: int
+    body: bytes
+    date: int | None
+    """The push service's Unix time in seconds, if it has given a valid one."""
 
 
 class PushClient:
@@ -137,11 +150,24 @@ class PushClient:
             PushError: The message was not accepted. The text of the error is for the
                 subscription's owner, and may contain the secret endpoint.
         """
+        host = str(urlsplit(target.endpoint).hostname)
+        now = now_ms // 1000
+        response = await self._send_at(now, target, text, contact)
+        service_time = response.date or now
+        is_clock_wrong = abs(service_time - now) > MAX_CLOCK_ERROR
+        if is_clock_wrong and response.status in _BAD_SIGNATURE:
+            response = await self._send_at(service_time, target, text, contact)
+        _check_status(host, response.status, response.body)
+
+    async def _send_at(
+        self, now: int, target: Target, text: bytes, contact: str
+    ) -> _Response:
+        """Send a message with a signature that is valid at a Unix time in seconds."""
         url = urlsplit(target.endpoint)
         claims = {
             "aud": f"https://{url.netloc}",
             "sub": contact,
-            "exp": now_ms // 1000 + SIGNATURE_LIFETIME,
+            "exp": now + SIGNATURE_LIFETIME,
         }
         try:
             addresses = await self._addresses_of(target.endpoint)
@@ -160,12 +186,11 @@ class PushClient:
         )
         posted.addTimeout(REQUEST_TIMEOUT, self._reactor, _raise_timeout)
         try:
-            status, body = await posted
+            return await posted
         except _NETWORK_ERRORS as exc:
             raise PushError(
                 f"cannot reach the push service {url.hostname}: {_describe(exc)}"
             ) from None
-        _check_status(str(url.hostname), status, body)
 
     async def _addresses_of(self, endpoint: str) -> tuple[Address, ...]:
         host, port = _parse_endpoint(endpoint)
@@ -183,7 +208,7 @@ class PushClient:
         addresses: tuple[Address, ...],
         headers: dict[str, str],
         body: bytes,
-    ) -> tuple[int, bytes]:
+    ) -> _Response:
         host, _ = _parse_endpoint(endpoint)
         tls = ssl.optionsForClientTLS(host, trustRoot=self._trust_root)
         connection = _Connection(self._reactor, addresses, tls)
@@ -196,9 +221,11 @@ class PushClient:
                 client.FileBodyProducer(BytesIO(body)),
             )
             try:
-                return response.code, await client.readBody(response)
+                content = await client.readBody(response)
             except (client.PartialDownloadError, client.ResponseFailed):
-                return response.code, b""
+                content = b""
+            date = _date_in(response.headers)
+            return _Response(status=response.code, body=content, date=date)
         finally:
             connection.abort()
 
@@ -298,6 +325,14 @@ def _encrypt(target: Target, content: bytes) -> bytes:
     except (ValueError, http_ece.ECEException):
         raise UsageError("the keys of the push subscription are invalid") from None
     return encrypted
+
+
+def _date_in(headers: Headers) -> int | None:
+    date = headers.getRawHeaders(b"Date", [b""])[0]
+    try:
+        return int(parsedate_to_datetime(date.decode()).timestamp())
+    except (ValueError, OverflowError, OSError):
+        return None
 
 
 def _check_status(host: str, status: int, body: bytes) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from testbed.lab import Lab, Row
 from testbed.lab.browser import WEB_UI_OPTIONS
+from testbed.lab.processes import set_clock_offset, skewed_clock_prefix
 from testbed.lab.push import Phone, PushService
 from testbed.team_builder import TeamBuilder
 
@@ -99,6 +100,21 @@ def test_notification_that_is_rejected_for_good_is_not_sent_again(
 
     (notification,) = lab.wait_for(lambda: phone.notifications)
     assert (notification["body"], notification["count"]) == ("@anna second", 1)
+
+
+def test_node_whose_clock_is_days_off_still_notifies(
+    lab: Lab, service: PushService
+) -> None:
+    clock = lab.home / "clock"
+    lab.command_prefixes["anna"] = skewed_clock_prefix(clock, 0)
+    anna = lab.start("anna", *WEB_UI_OPTIONS, *service.trust("anna"))
+    phone = service.subscribe(anna)
+
+    for days in (3, -3):
+        set_clock_offset(clock, days * 24 * 3600)
+        assert "ok" in phone.request("send_test_push")
+
+    assert len(phone.notifications) == 2
 
 
 @pytest.mark.promise("sessions")
