@@ -39,7 +39,7 @@ MAX_FIRST_FRAME_BYTES = 4096
 
 MAX_KEY_CHANGES = 32
 """Number of cluster keys whose latest change a node remembers. A keyring that is older
-than that has no key in common with the cluster."""
+than that rarely has a key in common with the cluster."""
 
 MAX_EVIDENCE_BYTES = 512 * 1024
 """Maximum total size of the statements in an ``Evidence`` frame."""

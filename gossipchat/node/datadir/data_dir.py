@@ -49,7 +49,7 @@ WRITE_DELAY = 1.0
 
 ONLY_REMOVED_KEYS = (
     "every key in this node's keyring has been removed from the cluster; copy"
-    " keyring.json from another member and restart"
+    " keyring.json from another member, delete key-changes.json, and restart"
 )
 
 _MAX_LTIME = 2**63 - 1
@@ -261,6 +261,9 @@ class KeyringManager(Struct):
         updated = keyring.KeyRing(ring.keys)
         _apply_key_operation(updated, task.operation, key)
         if updated.keys == ring.keys:
+            if task.operation == "remove" and _id_of(key) in self._history:
+                # The node may have learned of this removal while its disk was full.
+                await self.in_thread(self._write, self._history, ring.keys)
             return
         history = self._history
         if task.operation != "use":

@@ -278,6 +278,41 @@ def test_node_that_missed_a_reinstallation_does_not_remove_the_key_again() -> No
     assert keys_after_link(copied, veteran) == [NEW_KEY]
 
 
+@pytest.mark.promise("revocation")
+def test_removal_that_was_learned_on_a_full_disk_is_saved_before_it_is_confirmed(
+    tmp_path: Path,
+) -> None:
+    member = manager_with(NEW_KEY, OLD_KEY)
+    change_key(member, "remove", OLD_KEY, 1)
+    full = manager_with(NEW_KEY, OLD_KEY)
+    full.open_history(tmp_path)
+    obstacle = tmp_path / "key-changes.json.new"
+    obstacle.mkdir()
+    assert keys_after_link(full, member) == [NEW_KEY]
+
+    (done,) = outcome(full.perform(KeyTask(7, "remove", OLD_KEY, 2)))
+    assert "cannot write" in done.message
+    obstacle.rmdir()
+    change_key(full, "remove", OLD_KEY, 3)
+
+    restarted = manager_with(NEW_KEY, OLD_KEY)
+    restarted.open_history(tmp_path)
+    assert keys_after_link(restarted) == [NEW_KEY]
+
+
+def test_node_that_missed_a_reinstallation_is_told_how_to_use_a_copied_keyring(
+    tmp_path: Path,
+) -> None:
+    stale = manager_with(NEW_KEY, OLD_KEY)
+    stale.open_history(tmp_path)
+    change_key(stale, "remove", OLD_KEY, 1)
+
+    with pytest.raises(StoreError, match=r"delete key-changes\.json"):
+        manager_with(OLD_KEY).open_history(tmp_path)
+    (tmp_path / "key-changes.json").unlink()
+    manager_with(OLD_KEY).open_history(tmp_path)
+
+
 def test_changes_to_many_keys_still_fit_in_a_hello_frame() -> None:
     manager = manager_with(OLD_KEY)
     for number in range(2 * MAX_KEY_CHANGES):
