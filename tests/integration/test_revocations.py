@@ -40,6 +40,7 @@ from gossipchat.node.datadir.data_dir import (
     read_keyring,
     replace_file,
 )
+from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.people.revocations import SIGNED_OUT_WARNING, SUSPENDED_WARNING
 from gossipchat.node.push import PushSubscription
@@ -293,6 +294,34 @@ async def admin(test: "RevocationTests", node: ChatNode) -> Grant:
     return Grant(is_admin, partial(edit_roster, demotion))
 
 
+async def edit_and_keep_all(
+    edit: RosterEdit, recovery_key: str, node: ChatNode
+) -> None:
+    assert node.team_admin is not None
+    keep = None
+    while review := await node.team_admin.edit(edit, keep, recovery_key):
+        keep = [change.statement.id.hex() for change in review.changes]
+
+
+async def primary_device(test: "RevocationTests", node: ChatNode) -> Grant:
+    fred = test.team.person("fred")
+
+    async def is_primary(node: ChatNode) -> bool:
+        return node.member.team.roster.people[fred].primary == test.team.device("fred")
+
+    change = RosterEdit(person=fred, primary=test.team.device("fred-laptop"))
+    return Grant(is_primary, partial(edit_roster, change))
+
+
+async def owner(test: "RevocationTests", node: ChatNode) -> Grant:
+    async def is_owner(node: ChatNode) -> bool:
+        return node.member.team.roster.people[node.people.owner].role is TeamRank.OWNER
+
+    handover = RosterEdit(person=test.team.person("bert"), role=TeamRank.OWNER)
+    recovery_key = format_recovery_key(test.team.recovery_key)
+    return Grant(is_owner, partial(edit_and_keep_all, handover, recovery_key))
+
+
 def send(room: Room, body: SendableBody, node: ChatNode) -> Awaitable[object]:
     return node.view(node.people.owner).send(room, body)
 
@@ -382,11 +411,14 @@ KINDS = {
     "own hosted device": Kind(partial(device, "anna-phone"), {ROSTER}),
     "someone else's device": Kind(partial(device, "gina-laptop"), {ROSTER}),
     "admin": Kind(admin, {ROSTER}),
+    "primary device": Kind(primary_device, {ROSTER}),
     "operator of a public room": Kind(public_operator, {DATABASE}),
     "operator of a private room": Kind(private_operator, {DATABASE}),
     "member of a private room": Kind(private_member, {DATABASE}),
     "own membership of a private room": Kind(own_membership, {DATABASE}),
     "right to write in a public room": Kind(right_to_write, {DATABASE}),
+    # Anna needs her rank for some of the others, so this is last, also when sorted.
+    "team owner": Kind(owner, {ROSTER}),
 }
 
 IN_ROSTER = {name for name, kind in KINDS.items() if kind.recorded_in == {ROSTER}}
@@ -410,7 +442,7 @@ class RevocationTests(NodeTestCase):
         self.team = TeamBuilder.of(
             "anna", "bert", "carl", "fred", "gina", admins=["fred"]
         )
-        for name in ("anna", "gina"):
+        for name in ("anna", "fred", "gina"):
             self.team.link(f"{name}-laptop", to=name)
         self.team.link("anna-tablet", to="anna")
         self.team.add_server("hub")
@@ -563,7 +595,7 @@ class RevocationTests(NodeTestCase):
         for obstacle in obstacles:
             obstacle.rmdir()
         await wait_until(lambda: not self.anna.revocations.warnings())
-        for name in (*sorted(WRITTEN_FIRST), "used invite"):
+        for name in ("used invite", *sorted(WRITTEN_FIRST)):
             await self.grants[name].revoke(self.anna)
         after = await self.stop_and_copy()
 
