@@ -256,7 +256,7 @@ def verify_chained(batch: Batch, trusted_tip: bytes) -> None:
     """
     if batch.tip != trusted_tip:
         raise DecodeError(
-            "batch.tip", batch.tip, "the hash that follows it in the feed"
+            "batch.tip", batch.tip, "the hash that the next batch in the feed names"
         )
     _check_entries(batch)
 

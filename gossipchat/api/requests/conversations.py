@@ -80,7 +80,8 @@ class PrivateRoomInfo(Result, frozen=True, kw_only=True):
     """The people whose removals have no effect, because the remover no longer had
     permission."""
     is_stranded: bool = False
-    """Whether the founder has left, so that any member can continue the room."""
+    """Whether the founder has left, so that any member can *continue* the room: create
+    a new room with the same members and history."""
     continued_in: str | None = None
     """The room in which a member has continued this one."""
     continues: str | None = None
