@@ -197,7 +197,9 @@ def has_lasting_effect(entry: Entry) -> bool:
     Erased text cannot return, and a membership of a private room stays ended. A node
     also needs an operator's appointment to see that their kicks were authorized.
     """
-    if entry.deletes is not None:
+    # An erased edit reveals its message's key, and so erases it as a deletion does.
+    is_erased_edit = entry.is_erased and entry.target is not None
+    if entry.deletes is not None or is_erased_edit:
         return True
     if entry.kind != EntryKind.ROOM_CHANGE:
         return False
