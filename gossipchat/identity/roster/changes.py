@@ -529,12 +529,17 @@ def _revise(
         if after.devices.get(device) != person
     }
     known.update((_pair_of(record), record) for record in records)
+    # A new record can override the lower-ranking ones that name earlier erasures.
+    # ``before`` may also have some from statements that the signer is discarding.
+    lasting = {pair: record.lasting for pair, record in after.former_devices.items()}
+    lasting.update((_pair_of(record), record.lasting) for record in records)
     revised = [
         FormerDevice(
             proof=known[person, device].proof,
             is_removed=True,
             tips=tuple(tips.get(device, ())),
             revision=_increment(revisions[person, device]),
+            lasting=lasting.get((person, device), ()),
         )
         for person, device in sorted(known.keys() & revise)
     ]

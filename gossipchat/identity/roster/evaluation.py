@@ -9,7 +9,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from hashlib import sha256
-from itertools import chain
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -467,7 +466,7 @@ class _Evaluation:
             person, _ = key
             if _is_plain_removal_by_owner(records[key]) and self._was_member(person):
                 merged[key] = _narrow(merged[key], _merge(revised[key]))
-        return {key: _keep_lasting(merged[key], records[key]) for key in records}
+        return merged
 
     def _owners_of_former_devices(self) -> dict[AuthorKey, list[PersonId]]:
         owners = defaultdict(list)
@@ -623,7 +622,8 @@ def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
     Combine the records of one former device that signers of equal rank have made.
 
     A log entry stays valid if it is valid according to any of the records with the
-    highest revision.
+    highest revision. No revision can take back an erasure that some nodes have carried
+    out, so ``lasting`` comes from all of the records.
     """
     revision = max(record.revision for record in records)
     latest = [record for record in records if record.revision == revision]
@@ -631,17 +631,8 @@ def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
         proof=records[0].proof,
         is_removed=any(record.is_removed for record in records),
         tips=tuple(sorted({tip for record in latest for tip in record.tips})),
+        lasting=tuple(sorted({tip for record in records for tip in record.lasting})),
     )
-
-
-def _keep_lasting(
-    merged: FormerDevice, ranks: Mapping[int, Sequence[FormerDevice]]
-) -> FormerDevice:
-    """Add the ``lasting`` tips from the records of every rank to a merged record."""
-    # No later record can take back an erasure that some nodes have carried out.
-    every_record = chain.from_iterable(ranks.values())
-    lasting = {tip for record in every_record for tip in record.lasting}
-    return replace(merged, lasting=tuple(sorted(lasting))) if lasting else merged
 
 
 def _is_plain_removal_by_owner(ranks: Mapping[int, list[FormerDevice]]) -> bool:
@@ -657,7 +648,8 @@ def _narrow(record: FormerDevice, other: FormerDevice) -> FormerDevice:
     lower = {tip for tip in other.tips if tip.seq <= highest.get(tip.epoch, 0)}
     exceeded = {tip.epoch for tip in other.tips if tip not in lower}
     tips = lower.union(tip for tip in record.tips if tip.epoch in exceeded)
-    return replace(record, tips=tuple(sorted(tips)))
+    lasting = {*record.lasting, *other.lasting}
+    return replace(record, tips=tuple(sorted(tips)), lasting=tuple(sorted(lasting)))
 
 
 def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:

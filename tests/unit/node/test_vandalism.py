@@ -14,12 +14,20 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat.chat.model.bodies import Hide, ModeChange, ModeChanges, Topic
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
-from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.log.entry import MAX_ORDER_KEY, Entry
+from gossipchat.identity.roster.changes import sign_device_list
+from gossipchat.identity.roster.statements import (
+    FormerDevice,
+    RosterStatement,
+    TeamRank,
+)
+from gossipchat.log.batch import Batch
+from gossipchat.log.chains import CutoffTip
+from gossipchat.log.entry import MAX_ORDER_KEY, SALT_BYTES, Entry, lock_of
 from gossipchat.store.cutoffs import read_arrivals, rewind
 from gossipchat.store.erasure import MAX_BATCHES_PER_STEP
 from gossipchat.types import Reference, RoomName
@@ -168,6 +176,12 @@ def discarded_kinds(team: InlineTeam, since_ms: int) -> set[str]:
     return {entry.kind for batch, _ in arrivals for entry in batch.entries()}
 
 
+def stored_batches(node: TeamNode) -> list[Batch]:
+    database = node.store.reader.database
+    numbers = [n for (n,) in database.execute("SELECT n FROM runs")]
+    return [batch for batch, _ in read_arrivals(database, numbers)]
+
+
 def remove_carl(team: InlineTeam, vandal: Vandal, rng: Random, since_ms: int) -> None:
     """Remove Carl, while he goes on in a partition that Anna's node is not in."""
     team.disconnect("anna")
@@ -277,9 +291,7 @@ def test_offline_node_gets_only_the_erasures_that_the_remover_had_received() -> 
     team.announce("anna", "bert")
     carl.api.call("redact", target=spared)
     team.run()
-    database = carl.store.reader.database
-    numbers = [n for (n,) in database.execute("SELECT n FROM runs")]
-    log = [batch for batch, _ in read_arrivals(database, numbers)]
+    log = stored_batches(carl)
     team.inject("bert", *log)
     team.connect("anna", "bert")
     team.run(5)
@@ -290,6 +302,131 @@ def test_offline_node_gets_only_the_erasures_that_the_remover_had_received() -> 
     bert.restart()
     team.run()
     assert bert.texts() == ["spared"]
+
+
+def erase_in_secret(team: InlineTeam, message_id: str) -> Batch:
+    """Have Carl erase a message while he is offline, and return the deletion."""
+    team.disconnect("carl")
+    team["carl"].api.call("redact", target=message_id)
+    team.run()
+    batches = stored_batches(team["carl"])
+    return next(batch for batch in batches if batch.entries()[-1].deletes)
+
+
+def add_records(builder: TeamBuilder, signer: str, *records: FormerDevice) -> None:
+    """Put records of former devices into the latest statement, as a forger could."""
+    body = replace(builder.statements.pop().body, former=records)
+    key = builder.identities[signer]
+    builder.statements.append(RosterStatement.sign(builder.team, key, body))
+
+
+def test_offline_node_gets_an_erasure_that_is_disguised_as_an_erased_edit() -> None:
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl"))
+    id = team["carl"].say("erased")
+    team.run()
+    since_ms = team["anna"].wall_ms
+    team.disconnect("bert")
+    thief = team.thief("carl")
+    deletion = erase_in_secret(team, id).entries()[-1]
+    key = deletion.deletes
+    assert key is not None
+    edit = replace(deletion, deletes=None, lock=lock_of(key), salt=bytes(SALT_BYTES))
+    team.inject("anna", thief.compose([edit.erase(key)]))
+
+    team.remove_since("carl", since_ms)
+    team.announce("anna", "bert")
+    team.connect("anna", "bert")
+    team.run(5)
+
+    assert "erased" not in team["anna"].texts()
+    assert team["bert"].texts() == team["anna"].texts()
+
+
+def test_admin_cannot_deliver_an_erasure_by_an_admin_whom_the_owner_removed() -> None:
+    builder = TeamBuilder.of("anna", "carl", "dora", admins=["carl", "dora"])
+    team = InlineTeam(builder)
+    id = team["carl"].say("kept")
+    team.run()
+    team.remove("carl")
+    team.announce("anna", "dora")
+
+    deletion = erase_in_secret(team, id)
+    tip = CutoffTip(epoch=deletion.feed.epoch, seq=deletion.last, hash=deletion.tip)
+    builder.invite("erik", by="dora")
+    proof = builder.proofs["carl"]
+    record = FormerDevice(proof=proof, is_removed=True, revision=1, lasting=(tip,))
+    add_records(builder, "dora", record)
+    team.announce("anna", "dora")
+    team.inject("anna", deletion)
+
+    assert team["anna"].texts() == ["kept"]
+
+
+@pytest.mark.parametrize("has_lost_host", [False, True])
+def test_host_cannot_extend_the_log_of_a_removed_device(has_lost_host: bool) -> None:
+    """Carl still has the key of Anna's phone, and claims that it left with its host."""
+    builder = TeamBuilder.of("anna", "carl")
+    builder.link("laptop", to="carl")
+    builder.host("phone", on="laptop", to="anna")
+    phone = builder.device("phone")
+    if has_lost_host:
+        builder.remove_device("laptop", by="anna")
+    removal = sign_device_list(
+        builder.roster,
+        builder.identities["anna"],
+        person=builder.person("anna"),
+        devices=[builder.proofs["anna"]],
+        revise=[(builder.person("anna"), phone)] if has_lost_host else [],
+    )
+    builder.statements.append(removal)
+
+    forged = (CutoffTip(epoch=1, seq=1, hash=bytes(32)),)
+    builder.link("tablet", to="carl")
+    proofs = builder.proofs
+    add_records(
+        builder,
+        "carl",
+        FormerDevice(proof=proofs["laptop"], is_removed=False),
+        FormerDevice(
+            proof=proofs["phone"], is_removed=False, tips=forged, lasting=forged
+        ),
+    )
+
+    limits = builder.roster.limits_for(builder.device("anna"))
+    assert not limits.tips[phone]
+    assert phone not in limits.lasting
+
+
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_offline_node_gets_an_erasure_when_the_owner_and_an_admin_both_remove(
+    is_concurrent: bool,
+) -> None:
+    """
+    Dora, an admin, discards the erasure. The owner either removes Carl without knowing
+    of that, or repeats Dora's removal with an earlier time.
+    """
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora", admins=["dora"]))
+    id = team["carl"].say("erased")
+    team.run()
+    earlier_ms = team["anna"].wall_ms
+    team.run()
+    team["carl"].say("kept at first", "#ops")
+    team.run()
+    since_ms = team["anna"].wall_ms
+    team.disconnect("bert")
+    team.inject("dora", erase_in_secret(team, id))
+
+    team.remove_since("carl", since_ms, by="dora")
+    if is_concurrent:
+        team.remove("carl")
+    else:
+        team.announce("anna", "dora")
+        team.remove_since("carl", earlier_ms)
+    team.announce("anna", "bert", "dora")
+    team.connect("anna", "bert", "dora")
+    team.run(5)
+
+    assert team["bert"].texts() == team["anna"].texts() == []
 
 
 def test_offline_node_keeps_a_kick_made_under_a_discarded_appointment() -> None:
@@ -328,9 +465,7 @@ def admit_erik(team: InlineTeam) -> TeamNode:
     team.announce("anna", "bert")
     team.start("erik")
     anna = team["anna"]
-    database = anna.store.reader.database
-    numbers = [n for (n,) in database.execute("SELECT n FROM runs")]
-    batches = [batch for batch, _ in read_arrivals(database, numbers)]
+    batches = stored_batches(anna)
     team.inject("erik", *(each for each in batches if each.feed.author == anna.key))
     team.run()
     team.connect("anna", "bert", "erik")
