@@ -170,8 +170,12 @@ class Chat:
         self.moderation = Moderation(
             state, self.presence, self.room_actions, random_bytes
         )
+        self._reply_wait = ReplyWait(state)
         self.receipts = Receipts(
-            state, self._persisted_range, self.room_actions.access.member_nodes
+            state,
+            self._persisted_range,
+            self.room_actions.access.member_nodes,
+            self._reply_wait,
         )
         self._typing = TypingHints(
             state,
@@ -187,7 +191,6 @@ class Chat:
         """Whether any restored messages or released replies wait for a ``Reveal``."""
         self._is_revealing = False
         """Whether a ``Reveal`` is in progress, or is waiting to be retried."""
-        self._reply_wait = ReplyWait(state)
         self._had_held_replies = stored.has_held_replies
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""

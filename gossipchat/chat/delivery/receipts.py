@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Effect, Receipt
 from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.delivery.reply_wait import ReplyWait
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.effects import (
     MemberIdentified,
@@ -95,6 +96,9 @@ class Receipts:
         persisted_range: Returns the last range of a feed that is on disk and starts at
             or before an entry.
         room_nodes: Returns the nodes in a private room.
+        reply_wait: Says whether any stored reply is not shown yet. Receipts are
+            cumulative, and only the store knows which replies those are, so this node
+            sends no receipts in the meantime.
     """
 
     def __init__(
@@ -102,12 +106,14 @@ class Receipts:
         state: ChatState,
         persisted_range: Callable[[EntryId], Segment | None],
         room_nodes: Callable[[PrivateRoom], frozenset[AuthorKey]],
+        reply_wait: ReplyWait,
     ) -> None:
         self._state = state
         self._local_key = state.local_key
         self._node_of = state.people.node_of
         self._persisted_range = persisted_range
         self._room_nodes = room_nodes
+        self._reply_wait = reply_wait
         self._members = {state.local_key: _Member(name=state.name, is_reachable=True)}
         """The members that have not left."""
         self._keys_by_name: dict[NodeName, set[AuthorKey]] = {}
@@ -172,6 +178,8 @@ class Receipts:
         sender = received.sender
         datagram = received.datagram
         if isinstance(datagram, ReceiptQueryDatagram):
+            if self._reply_wait.is_waiting:
+                return []  # The sender asks again.
             entry = datagram.feed.entry(datagram.seq)
             return [self._send_receipt(sender, entry, datagram.end)]
         if isinstance(datagram, ReceiptDatagram):
@@ -202,6 +210,8 @@ class Receipts:
         due = [author for author in self._unreported if author not in self._reported]
         if not due:
             return []
+        if self._reply_wait.is_waiting:
+            return self._state.call_later(REPORT_INTERVAL, self._report)
         self._reported.update(due)
         effects = self._state.call_later(REPORT_INTERVAL, self._end_interval)
         for author in due:
@@ -383,18 +393,19 @@ class Receipts:
 
     def _count_absent_people(self) -> int:
         """
-        Count the people who have stopped all of their nodes, in a team with a server.
+        Count the people in a team whose computers and hosts have all been stopped.
 
-        A message that only the server has is still waiting for them, and must not be
+        A message that only the others have is still waiting for them, and must not be
         shown as delivered.
         """
         roster = self._state.people.roster
-        if roster is None or not roster.servers:
+        if roster is None:
             return 0
+        members = self._members
         return sum(
-            all(proof.device not in self._members for proof in person.devices)
+            all((proof.host or proof.device) not in members for proof in person.devices)
             for person in roster.people.values()
-            if person.primary is not None and not person.is_server
+            if person.devices and not person.is_server
         )
 
     def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:

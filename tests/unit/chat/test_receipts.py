@@ -1,11 +1,14 @@
 """Tests for receipts, which report the nodes that have an entry on disk."""
 
+from msgspec.structs import replace
+
 from gossipchat.chat.core.events import (
     Effect,
     ReceiptChanged,
     ReceiptRequest,
     SendRequest,
 )
+from gossipchat.chat.model.bodies import Say
 from gossipchat.effects import (
     MemberForgotten,
     MemberIdentified,
@@ -14,7 +17,7 @@ from gossipchat.effects import (
 )
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
-from gossipchat.types import NodeName
+from gossipchat.types import NodeName, Reference
 from gossipchat.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
@@ -26,12 +29,13 @@ from tests.unit.chat.builders import (
     chat_node,
     is_idle,
     key_of,
+    lobby_entry,
     next_batch,
     of_type,
     owner_of,
     say,
 )
-from tests.unit.store.room_nodes import Node, signing_key
+from tests.unit.store.room_nodes import WALL, Node, signing_key
 
 SIGNING_KEYS = [signing_key(str(number)) for number in range(80)]
 KEYS = list(map(key_of, SIGNING_KEYS))
@@ -94,6 +98,25 @@ def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
     assert sent == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
     assert sorted(sent_to(node.advance(2))) == [1, 2]
     assert is_idle(node)
+
+
+def test_reply_is_not_confirmed_while_it_is_held_back_for_its_parent() -> None:
+    node = node_in_cluster(3)
+    question = next_batch(Author(SIGNING_KEYS[1], 9), "question", wall_ms=1)
+    parent = Reference(question.feed.entry(1), question.entries()[0].order_key)
+    reply = lobby_entry(Say(text="answer", reply_to=parent))
+    answer = Author(SIGNING_KEYS[2], 9).compose([replace(reply, wall_ms=WALL)])
+    query = DatagramMessage(KEYS[2], ReceiptQueryDatagram(answer.feed, 1, 1))
+
+    node.receive_together(answer)
+    assert sent_to(node.advance(2) + node.feed(query)) == []
+    assert node.delivered == []
+
+    node.receive_together(question)
+    assert [message.text for message in node.delivered] == ["question", "answer"]
+    receipt = SendDatagram(KEYS[2], ReceiptDatagram(answer.feed, 1, 1, answer.tip))
+    assert receipt in node.advance(1)
+    assert receipt in node.feed(query)
 
 
 def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages() -> (

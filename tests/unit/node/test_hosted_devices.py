@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.chat.model.bodies import Say
+from gossipchat.effects import MemberIdentified
 from gossipchat.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.identity.person import Person
 from gossipchat.identity.roster.admins import admins_of
@@ -26,9 +27,10 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.team.host import CreateLink, require_phone_only
 from gossipchat.node.team.hosting import Hosting
+from gossipchat.types import Address, NodeName
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.api.builders import InMemoryClient, items
 from tests.unit.node.builders import outcome
 
 
@@ -66,6 +68,35 @@ def sign_in(team: InlineTeam, name: str, *, by: str) -> str:
 
 def works(team: InlineTeam, token: str) -> bool:
     return team["hub"].accounts.check_token(token, SessionKind.BROWSER) is not None
+
+
+def stop_and_count_recipients(team: InlineTeam, name: str) -> int:
+    """Have a node leave, and return how many receipts Anna's next message needs."""
+    anna = team["anna"]
+    address = Address("127.0.0.1", 7946)
+    anna.driver.feed(
+        MemberIdentified(NodeName(f"{name}-host"), team[name].key, address, left=True)
+    )
+    client = anna.api
+    client.request(1, "receipts")
+    anna.say("are you there?")
+    team.run()
+    return int(items(client.receive())[-1]["of"])
+
+
+def test_message_is_not_delivered_while_a_teammate_has_quit() -> None:
+    team = InlineTeam(TeamBuilder.of("anna", "bert", "cleo"))
+
+    assert stop_and_count_recipients(team, "bert") == 3
+
+
+def test_message_is_not_delivered_while_the_only_host_of_a_person_has_quit(
+    builder: TeamBuilder,
+) -> None:
+    team = InlineTeam(builder)
+    team.host("wren", on="hub")
+
+    assert stop_and_count_recipients(team, "hub") == 4  # Wren is the fourth.
 
 
 @pytest.mark.promise("admins")
