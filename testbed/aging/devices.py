@@ -30,6 +30,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.log.batch import claimed_author
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.database import connect
@@ -45,6 +46,7 @@ from testbed.inline import (
 )
 
 T = TypeVar("T")
+Node = TypeVar("Node", bound="RunningDevice")
 
 REQUEST_TIMEOUT = 120.0
 """Virtual seconds after which a request is considered to hang."""
@@ -113,6 +115,14 @@ class Device:
             shutil.rmtree(self.backup.directory)
 
 
+class Client(NamedTuple):
+    """A person who is using a running device, which can be their host."""
+
+    nick: str
+    view: PersonView
+    node: RunningDevice
+
+
 class RunningDevice(InlineNode):
     """
     One run of a device, from its start until it is switched off.
@@ -146,6 +156,10 @@ class RunningDevice(InlineNode):
     @property
     def wall_ms(self) -> int:
         return self.network.wall_ms
+
+    @property
+    def client(self) -> Client:
+        return Client(self.device.nick, self.owner, self)
 
     def learn(self, roster: TeamRoster) -> None:
         """Tell the node about the current roster, as a neighbor would."""
@@ -197,7 +211,9 @@ class Network:
     def start(
         self, device: Device, authors: frozenset[AuthorKey] | None = None
     ) -> RunningDevice:
-        node = RunningDevice(self, device, authors)
+        return self.add(RunningDevice(self, device, authors))
+
+    def add(self, node: Node) -> Node:
         self._nodes.append(node)
         return node
 

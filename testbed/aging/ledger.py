@@ -1,10 +1,19 @@
 """Record what a team has written, and check what each person can read of it."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 SHOWN_DIFFERENCES = 5
+
+
+class Shown(NamedTuple):
+    """A message or an alert, as a device shows it."""
+
+    text: str
+    replies: int
+    """The number of replies in the thread that it starts."""
 
 
 @dataclass(eq=False)
@@ -18,6 +27,7 @@ class PrivateRoomRecord:
     """
 
     name: str
+    id: bytes
     founder: str
     texts: list[str] = field(default_factory=list)
     members: dict[str, int] = field(default_factory=dict)
@@ -39,12 +49,14 @@ class Ledger:
         public: The texts in each public room, by the room's name.
         private: The private rooms.
         direct: The texts in each direct conversation, by the nicks of its two people.
+        threads: For the text of each reply in a thread, that of the first message.
     """
 
     def __init__(self) -> None:
         self.public: defaultdict[str, list[str]] = defaultdict(list)
         self.private: list[PrivateRoomRecord] = []
         self.direct: defaultdict[frozenset[str], list[str]] = defaultdict(list)
+        self.threads: dict[str, str] = {}
 
     def rooms_of(self, nick: str) -> list[PrivateRoomRecord]:
         """Return the private rooms that a person is a member of."""
@@ -61,7 +73,7 @@ class Ledger:
                 expected[f"@{other}"] = texts
         return expected
 
-    def problems(self, nick: str, shown: Mapping[str, Sequence[str]]) -> list[str]:
+    def problems(self, nick: str, shown: Mapping[str, Sequence[Shown]]) -> list[str]:
         """
         Describe how a device's conversations differ from what its person should see.
 
@@ -70,8 +82,20 @@ class Ledger:
 
         Args:
             nick: The person.
-            shown: The texts that the device shows, by the conversation's name.
+            shown: What the device shows, by the conversation's name.
         """
+        texts = {name: [each.text for each in shown[name]] for name in shown}
+        problems = self._wrong_texts(nick, texts)
+        for name, messages in shown.items():
+            counts = Counter(map(self.threads.get, texts[name]))
+            problems += [
+                f"{name} counts {replies} replies to {text!r} instead of {counts[text]}"
+                for text, replies in messages
+                if replies != counts[text]
+            ]
+        return problems
+
+    def _wrong_texts(self, nick: str, shown: Mapping[str, Sequence[str]]) -> list[str]:
         expected = self.expected_for(nick)
         for room in self.private:
             if nick in room.former_members:

@@ -2,10 +2,12 @@
 
 import os
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
 
 from testbed.aging.devices import Device
+from testbed.aging.ledger import Shown
 from testbed.aging.team import AgingTeam
 from testbed.lab import Lab, NodeProcess
 
@@ -18,30 +20,31 @@ def new_fast_directory() -> Path:
     return Path(mkdtemp(prefix="gc-", dir=parent))
 
 
-def start_nodes(
-    lab: Lab, team: AgingTeam, devices: Sequence[Device]
-) -> list[NodeProcess]:
-    """Start devices that are switched off, and wait until they see each other."""
+def install(lab: Lab, team: AgingTeam, devices: Sequence[Device]) -> None:
+    """Let a lab start devices that are switched off, by their names."""
     for device in devices:
         team.builder.install(device.name, device.directory)
         # A copy would look like a restored backup.
         (lab.home / device.name).symlink_to(device.directory)
-    return lab.cluster(*(device.name for device in devices))
 
 
-def read_everything(node: NodeProcess) -> dict[str, list[str]]:
-    """Return the texts that a node shows its owner, by the conversation's name."""
+def read_everything(node: NodeProcess) -> dict[str, list[Shown]]:
+    """Return what a node shows its owner, by the conversation's name."""
     return {
         row["name"]: _read_conversation(node, row["id"])
         for row in node.stream("conversations")
     }
 
 
-def _read_conversation(node: NodeProcess, room: str) -> list[str]:
-    texts = []
-    page = node.stream("history", room=room, oldest=True, limit=PAGE_SIZE)
+def _read_conversation(node: NodeProcess, room: str) -> list[Shown]:
+    shown = []
+    read = partial(node.stream, "history", room=room, all=True, limit=PAGE_SIZE)
+    page = read(oldest=True)
     while page:
-        texts += [row["text"] for row in page if row["kind"] == "say"]
-        after = page[-1]["sort_key"]
-        page = node.stream("history", room=room, after=after, limit=PAGE_SIZE)
-    return texts
+        shown += [
+            Shown(row["text"], row["replies"]["count"] if row.get("replies") else 0)
+            for row in page
+            if row["kind"] == "say" or row.get("is_alert")
+        ]
+        page = read(after=page[-1]["sort_key"])
+    return shown

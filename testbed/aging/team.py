@@ -28,6 +28,7 @@ from random import Random
 
 from gossipchat.chat.model.bodies import Invitation, Kick, MessageKind, Say
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import RoomState
 from gossipchat.effects import RequestRejected
 from gossipchat.identity.person import PersonId
@@ -40,12 +41,13 @@ from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, EntryId, RoomName, batched
 from testbed.aging.devices import (
     LINGER_SECONDS,
+    Client,
     Device,
     Network,
     RunningDevice,
     restart_offline,
 )
-from testbed.aging.ledger import Ledger, PrivateRoomRecord
+from testbed.aging.ledger import Ledger, PrivateRoomRecord, Shown
 from testbed.attachments import send_file
 from testbed.inline import InlineExecutor
 from testbed.team_builder import TeamBuilder
@@ -88,6 +90,7 @@ class Habits:
     restores: float = 1 / 5
     backup_age_days: int = 10
     room_changes: float = 4
+    uses_threads: bool = False
 
 
 @dataclass(eq=False)
@@ -100,12 +103,12 @@ class Person:
     founder: str
     """The founder whose private rooms the person can be in, unless they are checked."""
     devices: list[Device] = field(default_factory=list)
-    """The primary device, and then the linked one."""
+    """The primary device, and then the linked one. Hosted devices are not listed."""
     keys: set[AuthorKey] = field(default_factory=set)
     """The keys of the person's current and former devices."""
     linked_on: int = 0
     """The day on which the linked device was added. Visits are counted from it."""
-    tasks: deque[Callable[[RunningDevice], None]] = field(default_factory=deque)
+    tasks: deque[Callable[[Client], None]] = field(default_factory=deque)
     """What the person will do the next time that one of their devices is online."""
 
 
@@ -224,6 +227,7 @@ class AgingTeam:
                     is_offline = is_restored or self._rng.random() < OFFLINE_SHARE
                     work = partial(self._work, person)
                     self._visit(person, device, work, writes_offline=is_offline)
+            self._end_day()
             for restart in restarts:
                 restart.result()
 
@@ -239,11 +243,7 @@ class AgingTeam:
         problems: list[str] = []
 
         def check(node: RunningDevice) -> None:
-            found = self.ledger.problems(node.device.nick, self._read_everything(node))
-            found += [
-                text for source in node.member.warning_sources for text in source()
-            ]
-            problems.extend(f"{node.name}: {problem}" for problem in found)
+            problems.extend(self._problems_of(node, [node.client]))
 
         for person, device in self._round():
             if person.is_checked:
@@ -258,6 +258,13 @@ class AgingTeam:
         return sum(
             (feed.signed.epoch in PERMANENT_EPOCHS) == permanent for feed in feeds
         )
+
+    def max_feed_count(self) -> int:
+        """Return how many feeds the devices and their restores can account for."""
+        counts = self.counts
+        # A restored snapshot forks a feed into two branches, and then begins a new one.
+        extra_feeds = counts["backups restored"] + 3 * counts["snapshots restored"]
+        return counts["devices"] + extra_feeds
 
     def switch_off(self) -> None:
         """Stop the device that is still running, so that its files can be used."""
@@ -316,19 +323,22 @@ class AgingTeam:
             return
         node = self._network.start(device, self._authors_for(person))
         if writes_offline:
-            self._write_in_public(node)
+            self._write_in_public(node.client)
 
-        node.learn(self._owners_machine.roster)
-        self._network.link(node, self._relay)
-        self._network.run(CATCH_UP_SECONDS)
-        behind = node.peer.replication.behind
-        self._network.run_until(lambda: not behind(), SETTLE_SECONDS)
+        self._catch_up(node)
         use(node)
         if person.is_checked:
             self._network.stop(self._relay)
             self._relay = node
         else:
             self._network.stop(node)
+
+    def _catch_up(self, node: RunningDevice) -> None:
+        node.learn(self._owners_machine.roster)
+        self._network.link(node, self._relay)
+        self._network.run(CATCH_UP_SECONDS)
+        behind = node.peer.replication.behind
+        self._network.run_until(lambda: not behind(), SETTLE_SECONDS)
 
     def _authors_for(self, person: Person) -> frozenset[AuthorKey] | None:
         """Return the authors whose logs a person's devices receive, or None for all."""
@@ -360,19 +370,36 @@ class AgingTeam:
     def _idle(self, node: RunningDevice) -> None:
         self._network.run(SETTLE_SECONDS)
 
+    def _end_day(self) -> None:
+        """Let a subclass act after the day's visits."""
+
+    def _problems_of(self, node: RunningDevice, clients: Iterable[Client]) -> list[str]:
+        found = [
+            f"for {client.nick}, {problem}"
+            for client in clients
+            for problem in self.ledger.problems(
+                client.nick, self._read_everything(client)
+            )
+        ]
+        found += [text for source in node.member.warning_sources for text in source()]
+        return [f"{node.name}: {problem}" for problem in found]
+
     # --- Writing ----------------------------------------------------------------------
 
     def _work(self, person: Person, node: RunningDevice) -> None:
-        ways = [self._write_in_public, self._write_directly]
         # A new device learns of the private rooms once the other device has run.
         is_new = self.day == person.linked_on and node.device is person.devices[-1]
-        if not is_new:
+        self._use(person, node.client, knows_rooms=not is_new)
+        self._network.run(LINGER_SECONDS)
+
+    def _use(self, person: Person, client: Client, *, knows_rooms: bool) -> None:
+        ways = [self._write_in_public, self._write_directly]
+        if knows_rooms:
             ways.append(self._write_in_private)
             while person.tasks:
-                person.tasks.popleft()(node)
+                person.tasks.popleft()(client)
         for _ in range(self._habits.messages_per_visit):
-            self._rng.choice(ways)(node)
-        self._network.run(LINGER_SECONDS)
+            self._rng.choice(ways)(client)
 
     def _send_first_file(self) -> tuple[EntryId, bytes]:
         text = "the first file"
@@ -381,57 +408,79 @@ class AgingTeam:
         self.ledger.public[room.name].append(text)
         return self._network.wait(sending), text.encode()
 
-    def _write_in_public(self, node: RunningDevice) -> None:
+    def _write_in_public(self, client: Client) -> None:
         name = self._rng.choice(PUBLIC_ROOMS)
-        self._write(node, PublicRoom(RoomName(name)), self.ledger.public[name])
+        self._write(client, PublicRoom(RoomName(name)), self.ledger.public[name])
 
-    def _write_in_private(self, node: RunningDevice) -> None:
-        rooms = self.ledger.rooms_of(node.device.nick)
+    def _write_in_private(self, client: Client) -> None:
+        rooms = self.ledger.rooms_of(client.nick)
         if rooms:
             record = self._rng.choice(rooms)
-            self._write(node, self._enter(node, record), record.texts)
+            self._write(client, self._enter(client, record), record.texts)
         else:
-            self._write_in_public(node)
+            self._write_in_public(client)
 
-    def _write_directly(self, node: RunningDevice) -> None:
-        nick = node.device.nick
-        known = node.device.roster.people
+    def _write_directly(self, client: Client) -> None:
+        nick = client.nick
+        known = client.node.roster.people
         others = [each for each in self.staff if each.nick != nick and each.id in known]
         if others:
             other = self._rng.choice(others)
             texts = self.ledger.direct[frozenset({nick, other.nick})]
-            self._write(node, node.owner.direct(other.id), texts)
+            self._write(client, client.view.direct(other.id), texts)
         else:
-            self._write_in_public(node)
+            self._write_in_public(client)
 
     def _write(
-        self, node: RunningDevice, conversation: Conversation, texts: list[str]
+        self, client: Client, conversation: Conversation, texts: list[str]
     ) -> None:
         """Send a file, a reply or a plain message, and add it to ``texts``."""
         self.counts["messages"] += 1
         text = f"message {self.counts['messages']} from day {self.day}"
-        view = node.owner
+        view = client.view
         wait = self._network.wait
         is_reply_due = self.counts["replies"] < self.counts["messages"] * REPLY_SHARE
         if self.counts["files"] < self.counts["messages"] * FILE_SHARE:
             self.counts["files"] += 1
             wait(send_file(view, conversation, text.encode(), caption=text))
-        elif is_reply_due and (parent := self._latest_message(node, conversation)):
+        elif is_reply_due and (parent := self._latest_message(client, conversation)):
             self.counts["replies"] += 1
-            wait(view.reply(parent, Say(text=text)))
+            # Half of the replies are in threads, and half of those in the oldest one.
+            turn = self.counts["replies"] % 4 if self._habits.uses_threads else 0
+            if turn == 3:
+                parent = self._oldest_message(client, conversation)
+            self._reply(client, parent, text, in_thread=turn in (1, 3))
         else:
             wait(view.send(conversation, Say(text=text)))
         texts.append(text)
         wait(view.reading.mark_read(conversation))
 
-    def _latest_message(
-        self, node: RunningDevice, conversation: Conversation
-    ) -> EntryId | None:
-        page = self._network.wait(node.owner.history(conversation, limit=1))
-        return next((each.id for each in page if each.kind is MessageKind.SAY), None)
+    def _reply(
+        self, client: Client, parent: ChatMessage, text: str, *, in_thread: bool
+    ) -> None:
+        reply = client.view.reply(parent.id, Say(text=text), in_thread=in_thread)
+        self._network.wait(reply)
+        threads = self.ledger.threads
+        if in_thread or parent.text in threads:
+            threads[text] = threads.get(parent.text, parent.text)
+            self.counts["thread replies"] += 1
 
-    def _read_everything(self, node: RunningDevice) -> dict[str, list[str]]:
-        view = node.owner
+    def _oldest_message(
+        self, client: Client, conversation: Conversation
+    ) -> ChatMessage:
+        page = client.view.span(
+            conversation, None, None, limit=1, oldest=True, kinds=[MessageKind.SAY]
+        )
+        return self._network.wait(page)[0]
+
+    def _latest_message(
+        self, client: Client, conversation: Conversation
+    ) -> ChatMessage | None:
+        page = self._network.wait(client.view.history(conversation, limit=1))
+        return next((each for each in page if each.kind is MessageKind.SAY), None)
+
+    def _read_everything(self, client: Client) -> dict[str, list[Shown]]:
+        view = client.view
         wait = self._network.wait
         shown = {}
         for state in wait(view.conversations()):
@@ -441,22 +490,25 @@ class AgingTeam:
                 page = wait(view.history(state.conversation, before, limit=1000))
                 messages = page + messages
             shown[view.name_of(state.conversation)] = [
-                message.text for message in messages if message.kind is MessageKind.SAY
+                Shown(message.text, message.replies.count if message.replies else 0)
+                for message in messages
+                if message.kind is MessageKind.SAY or message.is_alert
             ]
         return shown
 
     # --- Private rooms ----------------------------------------------------------------
 
-    def _create_room(self, name: str, node: RunningDevice) -> None:
-        self._network.wait(node.owner.create_private_room(name))
-        record = PrivateRoomRecord(name=name, founder=node.device.nick)
+    def _create_room(self, name: str, client: Client) -> None:
+        self._network.wait(client.view.create_private_room(name))
+        room = client.view.private_room(PrivateRoom(RoomName(name)))
+        assert room is not None
+        record = PrivateRoomRecord(name=name, id=room.id, founder=client.nick)
         record.add(record.founder, shares_history=True)
         self.ledger.private.append(record)
-        self._fill_room(record, node)
+        self._fill_room(record, client)
 
-    def _fill_room(self, record: PrivateRoomRecord, node: RunningDevice) -> None:
+    def _fill_room(self, record: PrivateRoomRecord, client: Client) -> None:
         """Invite people until a room has its usual size again."""
-        room = self._enter(node, record)
         candidates = [
             person
             for person in self.staff[self._founders :]
@@ -464,46 +516,55 @@ class AgingTeam:
             and (person.is_checked or person.founder == record.founder)
         ]
         self._rng.shuffle(candidates)
-        for person in candidates[: self._room_size - len(record.members)]:
-            is_returning = person.nick in record.former_members
-            shares_history = is_returning or self._rng.random() < 3 / 4
-            invitation = Invitation(person=person.id, shares_history=shares_history)
-            self._network.wait(node.owner.send(room, invitation))
-            record.add(person.nick, shares_history=shares_history)
-            self.counts["room invitations"] += 1
+        for person in candidates[: max(0, self._room_size - len(record.members))]:
+            self._invite(record, person, client)
 
-    def _kick(self, record: PrivateRoomRecord, nick: str, node: RunningDevice) -> None:
+    def _invite(
+        self, record: PrivateRoomRecord, person: Person, client: Client
+    ) -> None:
+        if person.nick in record.members or person not in self.staff:
+            return
+        is_returning = person.nick in record.former_members
+        shares_history = is_returning or self._rng.random() < 3 / 4
+        invitation = Invitation(person=person.id, shares_history=shares_history)
+        self._network.wait(client.view.send(self._enter(client, record), invitation))
+        record.add(person.nick, shares_history=shares_history)
+        self.counts["room invitations"] += 1
+
+    def _kick(self, record: PrivateRoomRecord, nick: str, client: Client) -> None:
         if nick in record.members:
             kick = Kick(person=self._ids[nick])
-            self._network.wait(node.owner.send(self._enter(node, record), kick))
+            self._network.wait(client.view.send(self._enter(client, record), kick))
             self.counts["room removals"] += 1
             self._record_departure(record, nick)
 
-    def _leave(self, record: PrivateRoomRecord, node: RunningDevice) -> None:
-        if node.device.nick in record.members:
-            self._network.wait(node.owner.leave_private_room(self._enter(node, record)))
+    def _leave(self, record: PrivateRoomRecord, client: Client) -> None:
+        if client.nick in record.members:
+            self._network.wait(
+                client.view.leave_private_room(self._enter(client, record))
+            )
             self.counts["room departures"] += 1
-            self._record_departure(record, node.device.nick)
+            self._record_departure(record, client.nick)
 
     def _record_departure(self, record: PrivateRoomRecord, nick: str) -> None:
         record.remove(nick)
         self._leaving.discard((record, nick))
         self._person(record.founder).tasks.append(partial(self._fill_room, record))
 
-    def _enter(self, node: RunningDevice, record: PrivateRoomRecord) -> PrivateRoom:
-        """Return a room of the node's owner, who first accepts any invitation to it."""
+    def _enter(self, client: Client, record: PrivateRoomRecord) -> PrivateRoom:
+        """Return a room of the client's person, who first accepts any invitation."""
         room = PrivateRoom(RoomName(record.name))
 
         def state() -> RoomState | None:
-            view = node.owner.private_room(room)
+            view = client.view.private_room(room)
             return None if view is None else view.state
 
         # A former member already knows the room before a new invitation arrives.
         expected = (RoomState.INVITED, RoomState.JOINED)
         self._network.run_until(lambda: state() in expected, SETTLE_SECONDS)
-        assert state() in expected, f"{node.name} is {state()} in {record.name}"
+        assert state() in expected, f"{client.nick} is {state()} in {record.name}"
         if state() is RoomState.INVITED:
-            self._network.wait(node.owner.join_private_room(room))
+            self._network.wait(client.view.join_private_room(room))
         return room
 
     def _change_a_room(self) -> bool:
@@ -539,8 +600,8 @@ class AgingTeam:
             self.counts[event] += 1
 
     def _can_lose_a_device(self, person: Person) -> bool:
-        """Return False if a person's device has the baton, or is to be restored."""
-        return not any(
+        """Return whether a person has devices, none of which is needed right now."""
+        return bool(person.devices) and not any(
             device is self._relay.device or device in self._restores
             for device in person.devices
         )
@@ -596,14 +657,17 @@ class AgingTeam:
         if not candidates:
             return False
         person = self._rng.choice(candidates)
+        self._dismiss(person)
+        self._hire(is_checked=person.is_checked, founder=person.founder)
+        return True
+
+    def _dismiss(self, person: Person) -> None:
         self._publish(self.builder.remove(person.nick, tips=self._cutoffs(person)))
         self.staff.remove(person)
         for device in person.devices:
             device.discard()
         for record in self.ledger.rooms_of(person.nick):
             self._record_departure(record, person.nick)
-        self._hire(is_checked=person.is_checked, founder=person.founder)
-        return True
 
     def _replace_a_laptop(self) -> bool:
         """Remove a person's older device, which is wiped, and link a new one."""

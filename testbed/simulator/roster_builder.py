@@ -214,6 +214,8 @@ class RosterBuilder:
         """Remove someone else's device. The signer, ``by``, must have a higher role."""
         listed = self.roster.people[self.person(name)]
         remaining = [proof for proof in listed.devices if proof != self.proofs[name]]
+        # The first device becomes the primary one, which a hosted device cannot be.
+        remaining.sort(key=lambda proof: proof.host is not None)
         return self._grant(by, name, listed.role, remaining, view=None, tips=tips)
 
     def set_role(

@@ -7,16 +7,21 @@ import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import suppress
+from http import HTTPStatus
 from multiprocessing import get_context
 from pathlib import Path
 
 import pytest
 
-from testbed.aging.ledger import Ledger
-from testbed.aging.real_nodes import new_fast_directory, read_everything, start_nodes
+from gossipchat.chat.core.events import RevocationsFound
+from gossipchat.node.webhooks import URL_PATH
+from testbed.aging.ledger import Ledger, Shown
+from testbed.aging.real_nodes import install, new_fast_directory, read_everything
+from testbed.aging.server import ALERT_ROOM, SERVER, RunningServer, TeamWithServer
 from testbed.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import invite
+from testbed.lab.webhooks import post
 from tests.compat.contents import download
 
 pytestmark = pytest.mark.processes
@@ -34,6 +39,14 @@ EVENTS = (
     "room removals",
     "replies",
     "files",
+    "thread replies",
+    "alerts",
+    "private alerts",
+    "webhooks removed",
+    "sign-outs",
+    "hosted devices removed",
+    "server backups",
+    "server snapshots",
 )
 """The things that must have happened in every run."""
 
@@ -45,10 +58,11 @@ HECTIC = Habits(
     restores=12,
     backup_age_days=4,
     room_changes=20,
+    uses_threads=True,
 )
 """With these habits, three weeks contain every kind of event."""
 
-TACITURN = Habits(days_between_visits=20)
+TACITURN = Habits(days_between_visits=20, uses_threads=True)
 """The long runs have few messages, because the daily restarts take most of the time."""
 
 PROGRESS_REPORTS = 50
@@ -71,12 +85,45 @@ def home(request: pytest.FixtureRequest) -> Iterator[Path]:
 @pytest.mark.minute
 def test_team_works_after_a_few_hectic_weeks(home: Path, lab: Lab) -> None:
     with new_workers(1) as workers:
-        team = AgingTeam(
+        team = TeamWithServer(
             home, people=5, days=15, checked=4, habits=HECTIC, workers=workers
         )
         team.live_until(team.days)
 
     check_aging(lab, team)
+
+
+class ForgetfulServer(RunningServer):
+    """A server that ignores the revocations that it finds in its own feed."""
+
+    def _handle_event(self, event: object) -> None:
+        if not isinstance(event, RevocationsFound):
+            super()._handle_event(event)
+
+
+def test_checker_notices_credentials_that_a_restore_brings_back(home: Path) -> None:
+    team = TeamWithServer(home, people=3, days=3, checked=3, habits=Habits())
+    team.server_class = ForgetfulServer
+    team.live_until(team.days)
+
+    problems = team.problems()
+    team.switch_off()
+
+    assert "hub: on day 3, a revoked webhook works" in problems
+    assert "hub: on day 3, a revoked session works" in problems
+    assert "hub: on day 3, a revoked push subscription is back" in problems
+
+
+def test_checker_notices_a_wrong_number_of_replies() -> None:
+    ledger = Ledger()
+    ledger.public["#lobby"] = ["first", "reply"]
+    ledger.threads["reply"] = "first"
+
+    problems = ledger.problems(
+        "anna", {"#lobby": [Shown("first", 2), Shown("reply", 0)]}
+    )
+
+    assert problems == ["#lobby counts 2 replies to 'first' instead of 1"]
 
 
 @pytest.mark.soak
@@ -100,7 +147,7 @@ def test_team_works_after_years(
     days = years * DAYS_PER_YEAR
     with new_workers(os.cpu_count() or 1) as workers, capsys.disabled():
         print(f"\nThe data directories are in {home}, and stay there after a failure.")
-        team = AgingTeam(
+        team = TeamWithServer(
             home,
             people=people,
             days=days,
@@ -153,15 +200,12 @@ def live_and_report(team: AgingTeam) -> None:
 def check_stores(team: AgingTeam) -> None:
     """Check what the checked devices show, and how many feeds they store."""
     team.settle()
-    counts = team.counts
     assert team.problems() == []
-    # A restored snapshot forks a feed into two branches, and then begins a new feed.
-    extra_feeds = counts["backups restored"] + 3 * counts["snapshots restored"]
-    assert team.feed_count() <= counts["devices"] + extra_feeds
+    assert team.feed_count() <= team.max_feed_count()
     assert team.feed_count(permanent=True) <= team.feed_count()
 
 
-def check_aging(lab: Lab, team: AgingTeam) -> None:
+def check_aging(lab: Lab, team: TeamWithServer) -> None:
     check_stores(team)
     for event, count in team.counts.items():
         lab.record_timing(event, count)
@@ -172,9 +216,12 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
     # The owner comes first, and the people who have joined most recently come last.
     first, *others = team.checked_devices
     devices = [first, *others[1 - REAL_NODES :]]
-    nodes = start_nodes(lab, team, devices)
+    install(lab, team, [*devices, team.server])
+    nodes = lab.cluster(*(device.name for device in devices))
     nicks = {node: device.nick for node, device in zip(nodes, devices, strict=True)}
     owner = nodes[0]
+    server = lab.start(SERVER, "--web", "tcp:0", seeds=[owner])
+    post_alerts(team, server)
     newcomer = invite(owner, "newcomer", "--nick=newcomer")
     nicks[newcomer] = "newcomer"
     invite_to_a_private_room(team.ledger, owner, newcomer)
@@ -185,10 +232,25 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
         greet(node, list(nicks))
     message, content = team.oldest_file
     assert download(newcomer, str(message)) == content
-    for node in nicks:
+    for node in (*nicks, server):
         status = node.status()
         assert status["warnings"] == []
         assert status["healthy"]
+
+
+def post_alerts(team: TeamWithServer, server: NodeProcess) -> None:
+    """Check over HTTP that the server's current webhook works, and no removed one."""
+    text = "an alert for the real nodes"
+    url = server.status()["frontends"]["web"] + URL_PATH
+
+    def status_for(secret: str) -> int:
+        status, _ = post(server, url + secret, {"text": text})
+        return status
+
+    assert status_for(team.webhooks[0].secret) == HTTPStatus.OK
+    team.ledger.public[ALERT_ROOM].append(text)
+    assert status_for(team.revoked_webhooks[0]) == HTTPStatus.NOT_FOUND
+    assert status_for(team.revoked_webhooks[-1]) == HTTPStatus.NOT_FOUND
 
 
 def invite_to_a_private_room(
