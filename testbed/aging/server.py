@@ -20,7 +20,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar, cast
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, ensureDeferred
 
 from gossipchat.chat.model.bodies import Invitation, Say
 from gossipchat.chat.model.conversation import PublicRoom
@@ -101,9 +101,8 @@ class RunningServer(RunningDevice):
     def answer(self, asker: Asker, request: HostRequest[T]) -> T:
         """Carry out a host request, as if it had arrived and been authenticated."""
         _, handler = self.host_requests._handlers[request.__struct_config__.tag]
-        return self.network.wait(
-            Deferred.fromCoroutine(cast(Any, handler(asker, request)))
-        )
+        answering: Deferred[T] = ensureDeferred(cast(Any, handler(asker, request)))
+        return self.network.wait(answering)
 
     def post(self, secret: str, text: str) -> bool:
         """Post an alert, and return False if no webhook has the secret."""
