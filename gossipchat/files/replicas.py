@@ -78,7 +78,7 @@ class _Candidacy(Struct):
 
 class _Placement(Struct):
     replicas: dict[AuthorKey, float]
-    """When each replica last confirmed that it has the file."""
+    """When each replica is next due to confirm that it has the file."""
     candidates: dict[AuthorKey, _Candidacy] = field(default_factory=dict)
     is_stalled: bool = False
 
@@ -118,8 +118,10 @@ class ReplicaPlanner:
         """Start tracking a file's replicas, given the members known to have one."""
         if file in self._placements or file.size > MAX_REPLICATED_BYTES:
             return
-        self._placements[file] = _Placement(dict.fromkeys(replicas, -inf))
         self._audit_at = min(self._audit_at, now + FIRST_AUDIT_DELAY)
+        # Known replicas are left to the audit. If a file that lacks one asked the other
+        # at once, a team with only two nodes online would list its files at each start.
+        self._placements[file] = _Placement(dict.fromkeys(replicas, self._audit_at))
         if self._shortfall(file):
             self._to_review.appendleft(file)
 
@@ -171,7 +173,7 @@ class ReplicaPlanner:
             return
         if report.copy_state is CopyState.PERSISTENT:
             placement.candidates.pop(peer, None)
-            placement.replicas[peer] = now
+            placement.replicas[peer] = now + CONFIRMATION_INTERVAL
             if not was_replica:
                 self._handle_new_replica(file, now)
             return
@@ -218,12 +220,11 @@ class ReplicaPlanner:
 
     def _review(self, file: FileRef, now: float) -> None:
         placement = self._placements[file]
-        for peer, confirmed_at in list(placement.replicas.items()):
-            is_stale = now - confirmed_at >= CONFIRMATION_INTERVAL
+        for peer, due_at in list(placement.replicas.items()):
             if self._members.absence_of(peer, now) >= MAX_ABSENCE:
                 del placement.replicas[peer]
                 self._notify(file)
-            elif is_stale and self._members.is_live(peer):
+            elif now >= due_at and self._members.is_live(peer):
                 self._channels.send(peer, FileQuery(file), now)
         if not self._shortfall(file):
             self._short.pop(file, None)

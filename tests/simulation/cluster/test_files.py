@@ -16,6 +16,7 @@ from gossipchat.files.messages import (
     encode_message,
 )
 from gossipchat.files.reference import MAX_BLOCK_BYTES, FileRef
+from gossipchat.files.replicas import FIRST_AUDIT_DELAY
 from gossipchat.peer import Event
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.wire.frames import SegmentAck, TransferSegment
@@ -236,6 +237,26 @@ def test_sender_that_restarts_finishes_replicating_its_file() -> None:
     cluster.start("n0")
 
     assert cluster.run_until(lambda: sender.files.is_safe(file), timeout=10)
+
+
+def test_restart_asks_about_no_files_until_the_audit_finds_a_lost_replica() -> None:
+    """With only two members, every file lacks a replica for as long as it exists."""
+    cluster = start_cluster(seed=0, size=2)
+    sender = cluster.nodes["n0"]
+    holder = cluster.nodes["n1"]
+    files = [sender.files.upload(contents(size)) for size in range(1, 21)]
+    assert cluster.run_until(lambda: all(map(sender.files.replicas.get, files)), 30)
+    cluster.crash("n0")
+    holder.files.remove(files[0])
+    cluster.run(IDLE_TIMEOUT + 5)
+    effects: list[object] = []
+    cluster.on_effect = lambda node, effect: effects.append(effect)
+
+    cluster.start("n0")
+    cluster.run(60)
+
+    assert not [item for item in effects if isinstance(item, events.ConnectionEffect)]
+    assert cluster.run_until(lambda: holder.files.has(files[0]), FIRST_AUDIT_DELAY)
 
 
 # --- Downloads ------------------------------------------------------------------------
