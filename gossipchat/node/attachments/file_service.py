@@ -601,21 +601,18 @@ class FileService:
         for step in batched(list(locks.items()), FILES_PER_STEP):
             try:
                 records = await self._find_records(dict(step))
+                await self._adopt(records)
                 for file, lock in step:
-                    await self._apply_record(file, lock, records[file])
+                    if not self._counts(records[file]):
+                        await self._handle_orphan(file, lock, records[file])
             except GossipChatError:
                 needs_recheck = True
         if (needs_recheck or self._orphaned_at) and not self._is_closed:
             self._check_timer.schedule(RECHECK_INTERVAL)
 
-    async def _apply_record(
+    async def _handle_orphan(
         self, file: FileRef, lock: bytes, record: RecordedFile | NoRecord
     ) -> None:
-        if isinstance(record, RecordedFile) and self._counts(record):
-            self._orphaned_at.pop(file, None)
-            if file not in self._recorded:
-                await self._adopt(file, record)
-            return
         is_unknown = record is NoRecord.UNKNOWN
         is_trimmed = is_unknown and file in self._recorded
         now = self.reactor.seconds()
@@ -633,13 +630,30 @@ class FileService:
         else:
             await self.on_disk(lambda disk: disk.close_download(file))
 
-    async def _adopt(self, file: FileRef, record: RecordedFile) -> None:
-        has_copies = bool(record.replicas)
-        stored = await self.on_disk(
-            lambda disk: disk.adopt(file, record.lock, has_copies=has_copies)
-        )
-        if stored is None or file in self._recorded:
+    async def _adopt(self, records: Mapping[FileRef, RecordedFile | NoRecord]) -> None:
+        """Begin to serve those files whose log entries are valid."""
+        new: dict[FileRef, RecordedFile] = {}
+        for file, record in records.items():
+            if isinstance(record, RecordedFile) and self._counts(record):
+                self._orphaned_at.pop(file, None)
+                if file not in self._recorded:
+                    new[file] = record
+        if not new:
             return
+
+        # A start adopts every file, and switching threads costs more than the work.
+        def adopt_all(disk: FileStore) -> list[DiskFile | None]:
+            return [
+                disk.adopt(file, record.lock, has_copies=bool(record.replicas))
+                for file, record in new.items()
+            ]
+
+        for stored in await self.on_disk(adopt_all):
+            if stored is not None and stored.file not in self._recorded:
+                self._serve(stored, new[stored.file])
+
+    def _serve(self, stored: DiskFile, record: RecordedFile) -> None:
+        file = stored.file
         self._recorded.add(file)
         if stored.role is not FileRole.PARTIAL:
             is_persistent = stored.role is FileRole.PERSISTENT
