@@ -7,12 +7,16 @@ several times, and the table gives the medians. It has missed nothing when it
 reconnects, so the traffic is the fixed cost of a reconnection, in both directions and
 including TLS. Counting it needs ``ss`` from iproute2.
 
+The rooms are opened as soon as the node is up. A young team's rooms have only a few
+messages, so at every age the same full page is written on top of their history.
+
 Examples:
     python bench/aging.py
     python bench/aging.py --people 5 --days 5,50
-    python bench/aging.py --people 5 --interval 5 --messages 5
+    python bench/aging.py --people 5 --interval 5 --messages 5 --histories /tmp/aged
 """
 
+import json
 import re
 import shutil
 import statistics
@@ -23,14 +27,26 @@ from collections.abc import Sequence
 from contextlib import ExitStack, closing
 from dataclasses import asdict, astuple, dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from bench.harness import options
+from bench.harness.history import add_histories_option
 from bench.harness.results import markdown_table, save_results
+from bench.harness.usage import cpu_seconds
 from testbed.aging.real_nodes import new_fast_directory
 from testbed.aging.team import DAYS_PER_YEAR, FOUNDERS, AgingTeam, Habits
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.waiting import DEFAULT_TIMEOUT, wait_until
 
 CHECKED_PEOPLE = 3
+
+PUBLIC_ROOM = "#lobby"
+PAGE_SIZE = 50
+
+SEND_INTERVAL = 0.2
+"""Seconds between messages, which keeps a person within the default rate limit."""
+
+START_POLL_INTERVAL = 0.005
 
 RECONNECT_SECONDS = 5.0
 """Seconds after a restart for which the traffic is counted."""
@@ -46,7 +62,7 @@ class Age:
 
     day: int
     counts: dict[str, int]
-    directories: list[Path]
+    directories: list[str]
     private_room: str
     """A room that the second device can read."""
 
@@ -56,6 +72,7 @@ class Costs:
     """What one restart of a node costs."""
 
     start_s: float
+    start_cpu_s: float
     memory_mb: float
     reconnect_kb: float
     public_room_ms: float
@@ -65,21 +82,9 @@ class Costs:
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print the table and save the results."""
     args = _parse_args(argv)
-    with ExitStack() as stack:
-        home = new_fast_directory()
-        stack.callback(shutil.rmtree, home)
-        team = AgingTeam(
-            home,
-            people=args.people,
-            days=max(args.days),
-            checked=CHECKED_PEOPLE,
-            habits=Habits(
-                days_between_visits=args.interval, messages_per_visit=args.messages
-            ),
-        )
-        ages = [_copy_at(team, day, home / f"day{day}") for day in sorted(args.days)]
-        # Measuring all ages together keeps the machine's condition the same for each.
-        results = [(age, measure(age, args.restarts)) for age in ages]
+    with TemporaryDirectory() as scratch:
+        ages = _load_ages(args, args.histories or Path(scratch))
+        results = list(zip(ages, measure(ages, args.restarts), strict=True))
     rows = [_format_row(age, costs) for age, costs in results]
     data = {f"day {age.day}": asdict(costs) | age.counts for age, costs in results}
     header = [
@@ -87,6 +92,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         "Restarts",
         "Messages",
         "Start (s)",
+        "Start, CPU (s)",
         "Memory (MB)",
         "Reconnect (kB)",
         "Open a public room (ms)",
@@ -97,18 +103,47 @@ def main(argv: Sequence[str] | None = None) -> None:
     print(report, end="")
 
 
-def measure(age: Age, restarts: int) -> Costs:
-    """Return the median costs of restarting one of the team's devices."""
-    with closing(Lab(record_timing=lambda description, seconds: None)) as lab:
-        for directory in age.directories:
-            shutil.copytree(directory, lab.home / directory.name)
-        nodes = lab.cluster(*(directory.name for directory in age.directories))
-        for node in nodes:
-            _wait_until_idle(node)
-        samples = [
-            astuple(_restart(nodes[-1], age.private_room)) for _ in range(restarts)
-        ]
-    return Costs(*map(statistics.median, zip(*samples, strict=True)))
+def measure(ages: Sequence[Age], restarts: int) -> list[Costs]:
+    """Return the median costs of restarting one of the team's devices, at each age."""
+    with ExitStack() as stack:
+        nodes = []
+        for age in ages:
+            lab = Lab(record_timing=lambda description, seconds: None)
+            stack.enter_context(closing(lab))
+            nodes.append(_start_copies(lab, age))
+        # Taking turns keeps the machine's condition the same for each age.
+        samples: list[list[Costs]] = [[] for _ in ages]
+        for _ in range(restarts):
+            for age, node, costs in zip(ages, nodes, samples, strict=True):
+                costs.append(_restart(node, age.private_room))
+    return [_median(costs) for costs in samples]
+
+
+def _load_ages(args: Namespace, cache: Path) -> list[Age]:
+    """Return the copies of a team at each age, which are generated only once."""
+    days = sorted(args.days)
+    size = (args.people, args.interval, args.messages, *days)
+    parent = cache.absolute() / "-".join(map(str, ("aging", *size)))
+    # This file is written last, so an interrupted run leaves nothing that is reused.
+    index = parent / "ages.json"
+    if not index.exists():
+        shutil.rmtree(parent, ignore_errors=True)
+        home = new_fast_directory()
+        try:
+            team = AgingTeam(
+                home,
+                people=args.people,
+                days=days[-1],
+                checked=CHECKED_PEOPLE,
+                habits=Habits(
+                    days_between_visits=args.interval, messages_per_visit=args.messages
+                ),
+            )
+            ages = [_copy_at(team, day, parent / f"day{day}") for day in days]
+        finally:
+            shutil.rmtree(home)
+        index.write_text(json.dumps([asdict(age) for age in ages]), encoding="utf-8")
+    return [Age(**fields) for fields in json.loads(index.read_text(encoding="utf-8"))]
 
 
 def _copy_at(team: AgingTeam, day: int, parent: Path) -> Age:
@@ -124,22 +159,43 @@ def _copy_at(team: AgingTeam, day: int, parent: Path) -> Age:
     return Age(
         day=day,
         counts=dict(team.counts),
-        directories=[parent / device.name for device in devices],
+        directories=[str(parent / device.name) for device in devices],
         private_room=team.ledger.rooms_of(devices[-1].nick)[0].name,
     )
 
 
+def _start_copies(lab: Lab, age: Age) -> NodeProcess:
+    """Start copies of the devices, and return the one that is to be restarted."""
+    directories = [Path(directory) for directory in age.directories]
+    for directory in directories:
+        shutil.copytree(directory, lab.home / directory.name)
+    nodes = lab.cluster(*(directory.name for directory in directories))
+    for room in (PUBLIC_ROOM, age.private_room):
+        for number in range(PAGE_SIZE):
+            nodes[-1].say(f"message {number} of the latest page", room)
+            time.sleep(SEND_INTERVAL)
+    for node in nodes:
+        _wait_until_idle(node)
+    return nodes[-1]
+
+
 def _restart(node: NodeProcess, private_room: str) -> Costs:
     node.stop()
+    node.listen = node.address
     started_at = time.monotonic()
-    node.restart()
+    node.launch()
+    wait_until(
+        node.is_up, "the node is up", DEFAULT_TIMEOUT, interval=START_POLL_INTERVAL
+    )
     start_s = time.monotonic() - started_at
-    public_room_ms = _open_room(node, "#lobby")
+    start_cpu_s = cpu_seconds(node.pid)
+    public_room_ms = _open_room(node, PUBLIC_ROOM)
     private_room_ms = _open_room(node, private_room)
     node.lab.wait_for(node.links)
     time.sleep(RECONNECT_SECONDS)
     return Costs(
         start_s=start_s,
+        start_cpu_s=start_cpu_s,
         memory_mb=node.memory() / 1e6,
         reconnect_kb=_tcp_bytes(node) / 1e3,
         public_room_ms=public_room_ms,
@@ -148,10 +204,10 @@ def _restart(node: NodeProcess, private_room: str) -> Costs:
 
 
 def _open_room(node: NodeProcess, room: str) -> float:
-    """Return the milliseconds that it takes to get a room's latest 50 messages."""
+    """Return the milliseconds that it takes to get a room's latest page."""
     with node.connect() as client:
         started_at = time.monotonic()
-        list(client.stream("history", room=room, limit=50))
+        list(client.stream("history", room=room, limit=PAGE_SIZE))
         return (time.monotonic() - started_at) * 1000
 
 
@@ -174,12 +230,18 @@ def _wait_until_idle(node: NodeProcess) -> None:
             return
 
 
+def _median(samples: Sequence[Costs]) -> Costs:
+    columns = zip(*map(astuple, samples), strict=True)
+    return Costs(*map(statistics.median, columns))
+
+
 def _format_row(age: Age, costs: Costs) -> list[str]:
     return [
         str(age.day),
         f"{age.counts['starts']:,}",
         f"{age.counts['messages']:,}",
         f"{costs.start_s:.2f}",
+        f"{costs.start_cpu_s:.2f}",
         f"{costs.memory_mb:.0f}",
         f"{costs.reconnect_kb:.1f}",
         f"{costs.public_room_ms:.0f}",
@@ -218,9 +280,10 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--restarts",
         type=options.integer(),
-        default=5,
+        default=9,
         help="number of restarts that are measured at each age (default: %(default)s)",
     )
+    add_histories_option(parser)
     return options.parse(parser, argv)
 
 
