@@ -53,6 +53,13 @@ MEMORY_LIMIT = 200 * MB
 PRIVATE_ROOM = "&family"
 MODERATED_ROOM = "#ops"
 
+NEVER_DELETED = {
+    *("person", "room-change", "room-key", "room-welcome", "room-history"),
+    *("mode", "invite", "kick", "archive"),
+}
+"""The floods that consist of data that retention keeps. Outside a team, a node can stay
+within ``max_bytes`` only by pausing all incoming messages."""
+
 Flood = Callable[[Attacker], Iterator[Batch]]
 
 
@@ -105,6 +112,9 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
 ) -> None:
     """
     Such a flood fills a single table, so the node cannot free space in other tables.
+
+    The attackers send only batches. Their other frames would be the same for every
+    kind, and the tests above cover them.
     """
 
     def flood(attacker: Attacker) -> Iterator[Batch]:
@@ -112,8 +122,14 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
             volume = 1_000_000 if shape is Shape.LARGE else 150_000
             yield from attacker.flood(kind, shape, volume)
 
-    # Presence is kept only in memory.
-    run_attack(lab, flood, seed=1, fills_storage=kind != EntryKind.PRESENCE)
+    run_attack(
+        lab,
+        flood,
+        seed=1,
+        only_batches=True,
+        fills_storage=kind != EntryKind.PRESENCE,  # Presence is kept only in memory.
+        may_pause=kind in NEVER_DELETED,
+    )
 
 
 def every_kind(volume_per_kind: int) -> Flood:
@@ -157,9 +173,16 @@ def run_attack(
     *,
     scale: Scale = FULL_SCALE,
     is_interleaved: bool = True,
+    only_batches: bool = False,
     fills_storage: bool = True,
+    may_pause: bool = False,
 ) -> None:
-    """Attack Anna's node while the honest users chat, then check and restart it."""
+    """
+    Attack Anna's node while the honest users chat, then check and restart it.
+
+    With ``may_pause``, the node may pause Ben's new messages, provided that it says so
+    and receives them once Anna has followed its advice to raise ``max_bytes``.
+    """
     team = HonestTeam(lab, scale.max_bytes)
     anna = team.anna
     watchdog = Watchdog(anna)
@@ -185,13 +208,16 @@ def run_attack(
         for number, attacker in enumerate(hostile.attackers):
             start = number * per_link
             hostile.send_batches(attacker, batches[start : start + per_link])
-            hostile.send_every_other_message(attacker)
+            if not only_batches:
+                hostile.send_every_other_message(attacker)
             if number % 10 == 0:
                 team.chat(f"during the attack, round {number}")
 
         team.chat(LAST_MESSAGE)
-        team.check_history()
-        team.check_shown_once(tail)
+        is_paused = may_pause and team.check_pause()
+        if not is_paused:
+            team.check_history()
+            team.check_shown_once(tail)
         lab.wait_for(irc.has_last_message.is_set, timeout=120)
         if fills_storage:
             check_limit_was_reached(anna)
@@ -200,6 +226,11 @@ def run_attack(
             check_memory(node, "during the attack")
 
     assert anna.stop() == 0
+    max_bytes = scale.max_bytes
+    assert watchdog.largest_size < 1.5 * max_bytes
+    if may_pause:
+        max_bytes *= 20
+        team.set_max_bytes(max_bytes)
     anna.restart()
     with in_background(watchdog.run):
         team.chat("after the restart")
@@ -208,7 +239,7 @@ def run_attack(
     check_memory(anna, "after the restart")
 
     lab.record_timing("largest data directory in MB", watchdog.largest_size / MB)
-    assert watchdog.largest_size < 1.5 * scale.max_bytes
+    assert watchdog.largest_size < 1.5 * max_bytes
 
 
 def check_limit_was_reached(node: NodeProcess) -> None:
@@ -240,9 +271,11 @@ class HonestTeam:
     def __init__(self, lab: Lab, max_bytes: int) -> None:
         self._lab = lab
         lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
-        limit = lab.config_option(f"store.max_bytes = {max_bytes}\nchat.say_rate = 0")
+        config = lab.config_option("")
+        self._annas_settings = Path(config[1])
+        self.set_max_bytes(max_bytes)
         self.anna = lab.start(
-            "anna", "--nick", "anna", *WITH_GUESTS, "--irc-guests", *limit
+            "anna", "--nick", "anna", *WITH_GUESTS, "--irc-guests", *config
         )
         self.ben = lab.start(
             "ben", "--nick", "ben", *lab.no_rate_limit(), seeds=[self.anna]
@@ -264,6 +297,12 @@ class HonestTeam:
             self._write_history(node)
         self.chat("before the attack")
         self.check_history()
+        self._sent_before_attack = {id for ids in self._sent.values() for id in ids}
+
+    def set_max_bytes(self, max_bytes: int) -> None:
+        """Set the limit that Anna's node has from its next start."""
+        settings = f"store.max_bytes = {max_bytes}\nchat.say_rate = 0"
+        self._annas_settings.write_text(settings, encoding="utf-8")
 
     def target(self) -> Target:
         """Return what an attacker can learn about Anna's node."""
@@ -291,7 +330,7 @@ class HonestTeam:
 
         def is_intact(room: str) -> bool:
             checks[room] += 1
-            damage[room] = self._find_damage(room)
+            damage[room] = list(self._find_damage(room).values())
             return not damage[room]
 
         try:
@@ -317,6 +356,27 @@ class HonestTeam:
         assert nicks == ["anna", "ben"]
         assert "troll!*@*" in str(self.anna.request("mode", room=MODERATED_ROOM))
 
+    def check_pause(self) -> bool:
+        """
+        Return whether Anna's node pauses incoming messages before it has them all.
+
+        If it does, it must be unhealthy, and must still have the older messages.
+        """
+
+        def is_paused() -> bool:
+            return "incoming messages are paused" in str(self.anna.status()["refusals"])
+
+        def is_complete() -> bool:
+            return not any(map(self._find_damage, self._sent))
+
+        self._lab.wait_for(lambda: is_paused() or is_complete(), timeout=120)
+        if not is_paused():
+            return False
+        assert not self.anna.status()["healthy"]
+        for room in self._sent:
+            assert not self._find_damage(room).keys() & self._sent_before_attack
+        return True
+
     def check_shown_once(self, tail: Follower) -> None:
         """Check that a client has seen each honest message in the shared room once."""
         expected = self._sent[SHARED_ROOM]
@@ -336,15 +396,16 @@ class HonestTeam:
         for row, text in zip(node.say_many(texts, SHARED_ROOM), texts, strict=True):
             self._sent[SHARED_ROOM][row["id"]] = text
 
-    def _find_damage(self, room: str) -> list[str]:
-        """Describe each honest message that is missing or changed on Anna's node."""
+    def _find_damage(self, room: str) -> dict[str, str]:
+        """Describe, by ID, each honest message that Anna's node lacks or changed."""
         expected = self._sent[room]
         texts = current_texts(self.anna, room, expected)
-        return [
-            f"{id} ({text[:30]!r}) is {repr(texts[id]) if id in texts else 'missing'}"
+        found = {id: repr(text) for id, text in texts.items()}
+        return {
+            id: f"{id} ({text[:30]!r}) is {found.get(id, 'missing')}"
             for id, text in expected.items()
             if texts.get(id) != text
-        ]
+        }
 
     def _say(
         self, node: NodeProcess, room: str, text: str, room_on_annas_node: str = ""
