@@ -53,13 +53,6 @@ MEMORY_LIMIT = 200 * MB
 PRIVATE_ROOM = "&family"
 MODERATED_ROOM = "#ops"
 
-NEVER_DELETED = {
-    *("person", "room-change", "room-key", "room-welcome", "room-history"),
-    *("mode", "invite", "kick", "archive"),
-}
-"""The floods that consist of data that retention keeps. Outside a team, a node can stay
-within ``max_bytes`` only by pausing all incoming messages."""
-
 Flood = Callable[[Attacker], Iterator[Batch]]
 
 
@@ -115,6 +108,9 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
 
     The attackers send only batches. Their other frames would be the same for every
     kind, and the tests above cover them.
+
+    Retention keeps some kinds, and the new feeds and deletions in every such flood.
+    Outside a team, the node's last resort is then to pause all incoming messages.
     """
 
     def flood(attacker: Attacker) -> Iterator[Batch]:
@@ -128,7 +124,7 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
         seed=1,
         only_batches=True,
         fills_storage=kind != EntryKind.PRESENCE,  # Presence is kept only in memory.
-        may_pause=kind in NEVER_DELETED,
+        may_pause=True,
     )
 
 
@@ -226,20 +222,23 @@ def run_attack(
             check_memory(node, "during the attack")
 
     assert anna.stop() == 0
-    max_bytes = scale.max_bytes
-    assert watchdog.largest_size < 1.5 * max_bytes
-    if may_pause:
-        max_bytes *= 20
-        team.set_max_bytes(max_bytes)
     anna.restart()
     with in_background(watchdog.run):
         team.chat("after the restart")
-        team.check_history()
+        is_paused = may_pause and team.check_pause()
+        if not is_paused:
+            team.check_history()
         read_everything(anna)
     check_memory(anna, "after the restart")
 
     lab.record_timing("largest data directory in MB", watchdog.largest_size / MB)
-    assert watchdog.largest_size < 1.5 * max_bytes
+    assert watchdog.largest_size < 1.5 * scale.max_bytes
+
+    if is_paused:
+        assert anna.stop() == 0
+        team.set_max_bytes(20 * scale.max_bytes)
+        anna.restart()
+        team.check_history()
 
 
 def check_limit_was_reached(node: NodeProcess) -> None:
