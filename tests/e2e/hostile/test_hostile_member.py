@@ -94,8 +94,9 @@ def test_node_withstands_every_kind_of_entry_and_frame_from_50_identities(
 def test_node_withstands_a_prolonged_flood_of_every_kind(
     lab: Lab, seed: int, is_interleaved: bool
 ) -> None:
+    """This much data that retention keeps can make the node pause incoming messages."""
     flood = every_kind(volume_per_kind=200_000)
-    run_attack(lab, flood, seed=seed, is_interleaved=is_interleaved)
+    run_attack(lab, flood, seed=seed, is_interleaved=is_interleaved, may_pause=True)
 
 
 @pytest.mark.soak
