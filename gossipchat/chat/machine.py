@@ -456,8 +456,9 @@ class Chat:
         arrivals = []
         for batch in arrived.batches:
             try:
-                if batch.feed.author == state.local_key and (ids := revoked_in(batch)):
-                    result.append(Notify(events.RevocationsFound(tuple(ids))))
+                if ids := revoked_in(batch):
+                    found = events.RevocationsFound(batch.feed.author, tuple(ids))
+                    result.append(Notify(found))
                 is_live = batch.tip in arrived.live
                 arrival = incoming.receive_batch(
                     state, self.private_rooms, batch, is_live=is_live

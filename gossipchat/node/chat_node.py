@@ -330,7 +330,10 @@ class ChatNode:
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, events.RevocationsFound):
-            self.revocations.learn(event.ids)
+            if event.author == self.member.key:
+                self.revocations.learn(event.ids)
+            else:
+                self.revocations.learn_from(event.author, event.ids)
         elif isinstance(event, events.HostedDeviceErased) and self.host is not None:
             self.host.handle_erased(event.device)
             self._history_trimmed()

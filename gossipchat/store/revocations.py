@@ -1,15 +1,21 @@
 """
-Index the IDs of the credentials that this device has revoked.
+Look up the IDs of revoked credentials.
 
-Retention never deletes the rows. Other devices' revocations are not indexed.
+This device's revocations are indexed, and retention never deletes the rows. Those of
+other devices are not, because only a host looks for them, and only when it starts.
 """
 
 import json
 import sqlite3
 from collections.abc import Iterable
+from contextlib import suppress
 
 from gossipchat.chat.model.entries import revoked_in
+from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
+from gossipchat.log.feed import PERMANENT_EPOCHS
+from gossipchat.store.database import to_signed
+from gossipchat.types import AuthorKey
 
 
 def write_revocations(database: sqlite3.Connection, batch: Batch) -> None:
@@ -21,9 +27,30 @@ def write_revocations(database: sqlite3.Connection, batch: Batch) -> None:
 
 
 def find_revoked(database: sqlite3.Connection, ids: Iterable[str]) -> set[str]:
-    """Return those of the given IDs that have been revoked."""
+    """Return those of the given IDs that this device has revoked."""
     rows = database.execute(
         "SELECT id FROM revocations WHERE id IN (SELECT value FROM json_each(?))",
         (json.dumps(list(ids)),),
     )
     return {id for (id,) in rows}
+
+
+def find_revoked_by(
+    database: sqlite3.Connection, device: AuthorKey, ids: Iterable[str]
+) -> set[str]:
+    """Return those of the given IDs that another device's permanent feeds revoke."""
+    return {id for id in ids if _has_revoked(database, device, id)}
+
+
+def _has_revoked(database: sqlite3.Connection, device: AuthorKey, id: str) -> bool:
+    first, last = to_signed(PERMANENT_EPOCHS[0]), to_signed(PERMANENT_EPOCHS[-1])
+    rows = database.execute(
+        "SELECT encoded FROM feeds JOIN runs ON id = feed"
+        " WHERE author = ? AND signed BETWEEN ? AND ? AND instr(encoded, ?)",
+        (device, first, last, id.encode()),
+    )
+    for (encoded,) in rows:
+        with suppress(DecodeError):
+            if id in revoked_in(Batch.parse(encoded)):
+                return True
+    return False

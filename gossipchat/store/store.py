@@ -542,15 +542,20 @@ class Store:
 
         self._queue_write(write)
 
-    def find_revoked(self, ids: Iterable[str]) -> set[str]:
+    def find_revoked(
+        self, ids: Iterable[str], device: AuthorKey | None = None
+    ) -> set[str]:
         """
-        Return those of some credentials' IDs that this device has revoked. This blocks.
+        Return those of some credentials' IDs that have been revoked. This blocks.
 
-        The result is empty if the table is corrupt, so that the node can still start.
+        The credentials belong to ``device``, or by default to this device. The result
+        is empty if a table is corrupt, so that the node can still start.
         """
         try:
             with closing(database.connect(self.path, mode="ro")) as connection:
-                return revocations.find_revoked(connection, ids)
+                if device is None:
+                    return revocations.find_revoked(connection, ids)
+                return revocations.find_revoked_by(connection, device, ids)
         except sqlite3.Error as exc:
             if error_code(exc) != sqlite3.SQLITE_CORRUPT:
                 raise to_store_error(exc, self.path) from exc

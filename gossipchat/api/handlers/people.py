@@ -281,7 +281,9 @@ async def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLin
     if hosting is not None and person != caller.person.id:
         if caller.node.people.table.hosted_device(person) is None:
             caller.require_own_computer("create this link", "web --account NICK")
-        return _link_info(await hosting.sign_in_other(person, caller.session))
+        link = await hosting.sign_in_other(person, caller.session)
+        await caller.node.accounts.record_hosted_link(caller.session)
+        return _link_info(link)
     url = caller.node.web_url
     if url is None:
         raise RefusedError(WEB_UI_DISABLED)
@@ -330,7 +332,10 @@ async def irc_settings(
 async def _phone(caller: Caller, request: schema.PhoneRequest) -> schema.PhoneLink:
     caller.require_own_computer("sign in at a server", "phone")
     hosting = _hosting(caller)
-    host, link = await hosting.sign_in_phone(request.server, has_agreed=request.agree)
+    host, link = await hosting.sign_in_phone(
+        request.server, caller.session, has_agreed=request.agree
+    )
+    await caller.node.accounts.record_hosted_link(caller.session)
     return schema.PhoneLink(
         link=_link_info(link),
         host=caller.node.people.node_name(host),

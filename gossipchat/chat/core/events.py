@@ -414,8 +414,9 @@ class RevokeRequest(Struct, frozen=True, kw_only=True):
 
 
 class RevocationsFound(Struct, frozen=True):
-    """Another node has returned revocations that this device wrote before a restore."""
+    """Revocations have arrived: another device's, or our own from before a restore."""
 
+    author: AuthorKey
     ids: tuple[str, ...]
 
 

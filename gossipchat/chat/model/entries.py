@@ -60,7 +60,7 @@ class EntryKind(StrEnum):
     FILE = "file"
     """A ``FileRecord`` for the attachment of the preceding message."""
     REVOCATION = "revocation"
-    """A ``Revocation``, which only its own author reads."""
+    """A ``Revocation``, which only its author and hosts read."""
 
 
 class EntryDraft(NamedTuple):

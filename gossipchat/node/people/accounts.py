@@ -100,7 +100,9 @@ class Session(Struct, frozen=True, kw_only=True):
     created_ms: int
     last_used_ms: int
     creator: str | None = None
-    """The ID of the session or chosen password that this session ends with."""
+    """The ID of the session, chosen password or device that this session ends with."""
+    has_created_hosted_link: bool = False
+    """Whether sessions on a host may end with this one."""
     is_local: bool = False
     """Whether the browser signed in on the node's own computer, as did any browser that
     gave it its link."""
@@ -128,6 +130,8 @@ class SignInLink(NamedTuple):
     person: PersonId
     created_ms: int
     creator: str | None
+    is_invitation: bool = False
+    """Whether the link, like an invite, ends with its creator only until it is used."""
 
 
 class _Password(Struct, frozen=True, kw_only=True):
@@ -273,9 +277,17 @@ class Accounts:
     # --- Signing in -------------------------------------------------------------------
 
     def create_sign_in_link(
-        self, person: PersonId, *, creator: str | None = None
+        self,
+        person: PersonId,
+        *,
+        creator: str | None = None,
+        is_invitation: bool = False,
     ) -> str:
-        """Return a one-time code, which a user can type or a URL's fragment carry."""
+        """
+        Return a one-time code, which a user can type or a URL's fragment carry.
+
+        The arguments are those of ``SignInLink``.
+        """
         self._require_can_sign_in(person)
         self._revocations.require_creator(creator)
         unused = [key for key, link in self._links.items() if link.person == person]
@@ -286,6 +298,7 @@ class Accounts:
             person=person,
             created_ms=self._wall_ms(),
             creator=creator,
+            is_invitation=is_invitation,
         )
         return "-".join(textwrap.wrap(encode_typed("", secret), 4))
 
@@ -298,7 +311,24 @@ class Accounts:
         link = self._links.pop(sha256(secret).hexdigest(), None)
         if link is None or abs(self._wall_ms() - link.created_ms) >= LINK_LIFETIME_MS:
             return None
-        return link if self._can_sign_in(link.person) else None
+        if not self._can_sign_in(link.person):
+            return None
+        return link._replace(creator=None) if link.is_invitation else link
+
+    @deferred
+    async def record_hosted_link(self, session_id: str | None) -> None:
+        """
+        Record that a host has created a link for a session, before handing it out.
+
+        Raises:
+            RefusedError: The session was signed out meanwhile. The host may have heard
+                of that before it created the link, so the link must stay secret.
+        """
+        self._revocations.require_creator(session_id)
+        session = self._sessions.get(SessionId(session_id or ""))
+        if session is not None:
+            self._sessions[session.id] = replace(session, has_created_hosted_link=True)
+            await self._try_to_save(revoking=[])
 
     def create_browser_token(
         self,
@@ -640,6 +670,7 @@ class Accounts:
             return []
         # Ending a session that has created others would sign those out too.
         creators = set(self.credentials().values())
+        creators.update(row.id for row in stored if row.has_created_hosted_link)
         idlest = min(
             stored,
             key=lambda row: (row.is_connected, row.id in creators, row.last_used_ms),

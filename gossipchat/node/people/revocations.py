@@ -6,6 +6,9 @@ has an ID, which is not secret, and belongs to an ``Issuer``, which keeps the va
 in a file. A revocation takes effect in memory at once. Its ID is then written to the
 device's permanent feed, the issuers rewrite their files, and only then is it confirmed.
 
+A credential ends with its *creator*, which is another credential of this node, or on a
+host the result of ``remote_creator``.
+
 docs/explanation/revocation.md explains the design.
 """
 
@@ -21,6 +24,7 @@ from twisted.logger import Logger
 
 from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.types import AuthorKey
 
 log = Logger()
 
@@ -50,6 +54,16 @@ _UNSAVED = (
 )
 
 
+def remote_creator(device: AuthorKey, session: str | None = None) -> str:
+    """Return the creator ID of another device, or of one of that device's sessions."""
+    return device.hex() if session is None else f"{device.hex()}/{session}"
+
+
+def _origin(creator: str | None) -> str | None:
+    """Return the device's ID for a session on another device, or else ``creator``."""
+    return creator and creator.partition("/")[0]
+
+
 class Issuer(Protocol):
     """A service that hands out credentials, and keeps the valid ones in a file."""
 
@@ -57,7 +71,7 @@ class Issuer(Protocol):
         """
         Return the IDs of the credentials that have not been revoked.
 
-        Each maps to the ID of the credential or device that created it, or to None.
+        Each maps to the ID of its creator, or to None.
         """
 
     def discard(self, ids: Set[str]) -> None:
@@ -83,8 +97,10 @@ class RevocationFeed:
     is_restored = True
     suspended: Collection[str] = ()
 
-    def find_revoked(self, ids: Collection[str]) -> Set[str]:
-        """Return those of the IDs that the feed revokes. This blocks briefly."""
+    def find_revoked(
+        self, ids: Collection[str], device: AuthorKey | None = None
+    ) -> Set[str]:
+        """Return the IDs that we, or ``device``, have revoked. This blocks briefly."""
         return frozenset()
 
     def publish(self, ids: Collection[str]) -> Deferred[Any]:
@@ -150,7 +166,9 @@ class Revocations:
         self._issuers.append(issuer)
         loaded = issuer.credentials()
         known = {None, *self._credentials(), *self._devices}
-        outdated = {id for id, creator in loaded.items() if creator not in known}
+        outdated = {
+            id for id, creator in loaded.items() if _origin(creator) not in known
+        }
         if loaded:
             outdated |= self._feed.find_revoked(loaded)
         if self.is_restored and survives_restore:
@@ -158,6 +176,9 @@ class Revocations:
         elif self.is_restored:
             outdated.update(loaded)
         self._discard(outdated)
+        # The node may have crashed between storing a revocation and acting on it.
+        revoked = filter(self._is_revoked_elsewhere, set(loaded.values()))
+        self._unpublished |= self._discard(self._created_by(set(revoked)))
 
     async def run(self) -> None:
         """Save what was discarded at startup, and lift any suspension when possible."""
@@ -194,14 +215,22 @@ class Revocations:
 
         An issuer also calls this for a single-use credential that has been used.
         """
-        self._unpublished.update(ids)
-        self._discard(ids)
+        # A host cannot tell which sessions ended with these, so the feed names all.
+        self._unpublished |= self._discard(ids)
         return self.flush()
 
     def learn(self, ids: Collection[str]) -> None:
         """Apply revocations that another member has returned from our own feed."""
         self._discard(ids)
         self.try_to_flush()
+
+    def learn_from(self, device: AuthorKey, ids: Collection[str]) -> None:
+        """Revoke what was created here by sessions that another device has revoked."""
+        created = self._created_by({remote_creator(device, id) for id in ids})
+        if created:
+            # A restored host waits only for its own feed, so that has to name them too.
+            self._unpublished |= self._discard(created)
+            self.try_to_flush()
 
     def follow_devices(self, ids: Set[str]) -> None:
         """
@@ -264,7 +293,7 @@ class Revocations:
 
         A session can be signed out while one of its requests is still in progress.
         """
-        if creator is None or creator in self._devices:
+        if creator is None or _origin(creator) in self._devices:
             return
         if creator not in self._credentials():
             raise RefusedError("this session has been signed out")
@@ -287,20 +316,34 @@ class Revocations:
             for id, creator in issuer.credentials().items()
         }
 
-    def _discard(self, ids: Iterable[str]) -> None:
-        creators = self._credentials()
+    def _created_by(self, creators: Set[str | None]) -> set[str]:
+        return {
+            id
+            for id, creator in self._credentials().items()
+            if creator in creators or _origin(creator) in creators
+        }
+
+    def _is_revoked_elsewhere(self, creator: str | None) -> bool:
+        device, _, session = (creator or "").partition("/")
+        if not session:
+            return False
+        key = AuthorKey(bytes.fromhex(device))
+        return bool(self._feed.find_revoked([session], key))
+
+    def _discard(self, ids: Iterable[str]) -> set[str]:
+        """End credentials and all that were created with them, and return their IDs."""
         ended: set[str] = set()
         generation = set(ids)
         while generation:
             ended |= generation
-            created = {id for id, creator in creators.items() if creator in generation}
-            generation = created - ended
+            generation = self._created_by(generation) - ended
         self._suspended -= ended
         for issuer in self._issuers:
             issued = issuer.credentials().keys() & ended
             if issued:
                 self._unwritten.add(issuer)
                 issuer.discard(issued)
+        return ended
 
     async def _publish(self) -> None:
         while self._unpublished:

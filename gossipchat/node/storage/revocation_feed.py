@@ -8,6 +8,7 @@ from gossipchat.node.async_utils import deferred
 from gossipchat.node.people.revocations import RevocationFeed
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
+from gossipchat.types import AuthorKey
 
 
 class StoredRevocationFeed(RevocationFeed):
@@ -19,9 +20,11 @@ class StoredRevocationFeed(RevocationFeed):
         self._member = member
         self._store = storage.store
 
-    def find_revoked(self, ids: Collection[str]) -> Set[str]:
-        """Return those of the IDs that the feed revokes. This blocks briefly."""
-        return self._store.find_revoked(ids)
+    def find_revoked(
+        self, ids: Collection[str], device: AuthorKey | None = None
+    ) -> Set[str]:
+        """Return the IDs that we, or ``device``, have revoked. This blocks briefly."""
+        return self._store.find_revoked(ids, device)
 
     @deferred
     async def publish(self, ids: Collection[str]) -> None:

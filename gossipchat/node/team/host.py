@@ -28,6 +28,7 @@ from gossipchat.node.async_utils import deferred
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys, write_hosted_keys
 from gossipchat.node.people.accounts import Accounts
 from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.revocations import remote_creator
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.team.host_requests import Asker, Done, HostRequest, HostRequests
 from gossipchat.node.team.invites import InviteManager
@@ -83,6 +84,8 @@ class CreateLink(HostRequest[HostedLink], frozen=True, kw_only=True, tag="sign_i
     """Create a sign-in link for the asker, or as an admin for someone else."""
 
     person: CheckedPersonId
+    session: Annotated[str, Meta(pattern=r"\A[0-9a-f]{12,64}\Z")] | None = None
+    """The asker's session that the link ends with, or None for the command line."""
 
 
 class SignedOut(Struct, frozen=True):
@@ -228,8 +231,7 @@ class Host:
         else:
             self.allow_admin_sign_in(person)
         node = self._node
-        creator = self._creator_of_link(asker, person)
-        secret = node.accounts.create_sign_in_link(person, creator=creator)
+        secret = self._create_link(asker, request)
         fingerprint = "" if node.web_access is None else node.web_access.fingerprint
         return HostedLink(f"{url}#{secret}", fingerprint, has_history())
 
@@ -289,16 +291,19 @@ class Host:
         if person != asker.person and asker.device != self._member.key:
             asker.require_admin("do this for someone else")
 
-    def _creator_of_link(self, asker: Asker, person: PersonId) -> str | None:
-        """Return the session or the device that a new link's sessions end with."""
+    def _create_link(self, asker: Asker, request: CreateLink) -> str:
+        """Return the code of a link that ends with the asker's session and device."""
+        accounts, person = self._node.accounts, request.person
         if asker.device == self._member.key:
-            return asker.session
+            return accounts.create_sign_in_link(person, creator=request.session)
         record = self._people.record(person)
         is_first = record is not None and record.statement.admin_sign_ins == 1
-        if person != asker.person and is_first:
+        return accounts.create_sign_in_link(
+            person,
+            creator=remote_creator(asker.device, request.session),
             # The person arrives through this link, and stays when the admin leaves.
-            return None
-        return asker.device.hex()
+            is_invitation=person != asker.person and is_first,
+        )
 
     async def _create(self, person: PersonId | None) -> HostedKeys:
         if person is not None:
@@ -348,7 +353,7 @@ def session_creators(roster: TeamRoster) -> set[str]:
         for person, device in roster.former_devices
         if person in roster.people and roster.people[person].has_only_hosted_devices
     )
-    return {device.hex() for device in (*roster.devices, *former)}
+    return {remote_creator(device) for device in (*roster.devices, *former)}
 
 
 def require_phone_only(roster: TeamRoster, person: Person) -> None:

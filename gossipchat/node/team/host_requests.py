@@ -70,8 +70,6 @@ class Asker(NamedTuple):
     device: AuthorKey
     is_admin: bool
     """Whether the person is an admin or the team's owner. Outside a team, they are."""
-    session: str | None = None
-    """If the node asks itself, the session with which anything it creates must end."""
 
     def require_admin(self, action: str) -> None:
         """Raise ``RefusedError`` unless the asker is an admin."""
@@ -125,13 +123,7 @@ class HostRequests:
         self._handlers[kind.__struct_config__.tag] = (kind, handler)
 
     @deferred
-    async def ask(
-        self,
-        host: AuthorKey,
-        request: HostRequest[Response],
-        *,
-        session: str | None = None,
-    ) -> Response:
+    async def ask(self, host: AuthorKey, request: HostRequest[Response]) -> Response:
         """
         Have a node carry out a request. It can be this node, even outside a team.
 
@@ -141,7 +133,7 @@ class HostRequests:
         """
         if host == self._member.key:
             _, handler = self._handlers[request.__struct_config__.tag]
-            asker = self._asker(self._people.owner, host)._replace(session=session)
+            asker = self._asker(self._people.owner, host)
             response: Response = await handler(asker, request)
             return response
         name = self._name_of(host)

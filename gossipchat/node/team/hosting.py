@@ -84,10 +84,12 @@ class Hosting:
 
     @deferred
     async def sign_in_phone(
-        self, server: str | None, *, has_agreed: bool
+        self, server: str | None, session: str | None, *, has_agreed: bool
     ) -> tuple[AuthorKey, HostedLink]:
         """
         Return a host and a link that signs in there, linking a device if necessary.
+
+        The link ends with ``session``, as does whatever signs in with it.
 
         Raises:
             ConfirmationNeededError: The person has yet to agree to that host.
@@ -121,7 +123,8 @@ class Hosting:
             await self._edit(
                 RosterEdit(person=person, link=(proof,), unlink=frozenset(linked))
             )
-        return host, await self._requests.ask(host, CreateLink(person=person))
+        request = CreateLink(person=person, session=session)
+        return host, await self._requests.ask(host, request)
 
     @deferred
     async def end(self, server: str | None) -> dict[AuthorKey, bool]:
@@ -208,8 +211,8 @@ class Hosting:
         """Return a sign-in link for a person who has never had a computer."""
         require_phone_only(self._roster, self._people.table.get(person))
         (host,) = self._require_hosts(person)
-        request = CreateLink(person=person)
-        return await self._requests.ask(host, request, session=session)
+        request = CreateLink(person=person, session=session)
+        return await self._requests.ask(host, request)
 
     @deferred
     async def waiting_computer(self, person: PersonId) -> DeviceProof:

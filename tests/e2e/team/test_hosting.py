@@ -26,7 +26,7 @@ class Phone:
 
     def __init__(self, tab: WebSocketClient, link: str) -> None:
         self._tab = tab
-        assert "token" in tab.sign_in(link=urlsplit(link).fragment)
+        self.token = tab.sign_in(link=urlsplit(link).fragment)["token"]
         self.nick = tab.receive()["nick"]
 
     def request(self, do: str, **fields: Any) -> Any:
@@ -69,6 +69,12 @@ def add_hub(admin: NodeProcess, name: str, *others: NodeProcess) -> ServerProces
     for node in others:
         wait_for_server(node, server)
     return server
+
+
+def accepts(server: NodeProcess, token: str) -> bool:
+    port = urlsplit(server.status()["frontends"]["web"]).port
+    with closing(WebSocketClient(port or 0)) as tab:
+        return "nick" in tab.sign_in(token=token)
 
 
 def has_text(node: NodeProcess, text: str) -> bool:
@@ -206,6 +212,36 @@ def test_hosted_people_carry_on_after_an_old_backup_of_the_server_is_restored(
     with open_link(run(anna, "phone")) as phone:
         lab.wait_for(lambda: phone.texts("@wren") == ["before", "after"])
     assert len(describe(anna, "anna")["devices"]) == 2
+
+
+@pytest.mark.promise("revocation")
+def test_signing_out_a_browser_signs_out_its_phones_even_after_a_restore(
+    lab: Lab,
+) -> None:
+    (anna,) = lab.start_team(TeamBuilder.of("anna"), options=["--web=tcp:0"])
+    hub = add_hub(anna, "hub")
+    with open_link(run(anna, "phone", "--yes")) as phone:
+        annas_token = phone.token
+    with open_link(run(anna, "web", "--link")) as browser:
+        link = browser.request("phone")["ok"]["link"]["url"]
+    with open_link(link) as phone:
+        thiefs_token = phone.token
+    assert hub.stop() == 0
+    backup = shutil.copytree(hub.data_dir, lab.home / "backup")
+    hub.restart()
+    lab.wait_for(lambda: accepts(hub, thiefs_token))
+
+    (session,) = anna.stream("sessions")
+    run(anna, "sessions", "--revoke", session["id"])
+    lab.wait_for(lambda: not accepts(hub, thiefs_token))
+    assert accepts(hub, annas_token)
+
+    assert hub.stop() == 0
+    shutil.rmtree(hub.data_dir)
+    backup.rename(hub.data_dir)
+    hub.restart()
+    lab.wait_for(lambda: accepts(hub, annas_token))
+    assert not accepts(hub, thiefs_token)
 
 
 @pytest.mark.promise("impostors")

@@ -337,6 +337,29 @@ async def test_session_beyond_the_limit_replaces_an_idle_one_of_the_same_kind(
     await host.sign_in_irc("alice", irc_password)
 
 
+async def test_session_that_has_signed_in_a_phone_on_a_host_is_replaced_last(
+    host: Host,
+) -> None:
+    token, login = await host.sign_in_browser(host.owner)
+    await host.accounts.record_hosted_link(login.session)
+
+    for _ in range(MAX_SESSIONS):
+        host.wall_ms += 1
+        await host.sign_in_browser(host.owner)
+
+    assert host.accepts(token)
+
+
+async def test_link_from_a_host_is_withheld_if_its_session_has_just_ended(
+    host: Host,
+) -> None:
+    _, login = await host.sign_in_browser(host.owner)
+    await host.accounts.revoke(login.session)
+
+    with pytest.raises(RefusedError, match="signed out"):
+        await host.accounts.record_hosted_link(login.session)
+
+
 async def test_failing_disk_prevents_neither_signing_in_nor_signing_out(
     host: Host,
 ) -> None:

@@ -9,6 +9,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs
 
 from gossipchat.chat.model.bodies import Say
 from gossipchat.effects import MemberIdentified
@@ -24,7 +25,7 @@ from gossipchat.identity.roster.statements import (
     public_key_of,
     sign_consent,
 )
-from gossipchat.node.people.accounts import SessionKind
+from gossipchat.node.people.accounts import CREDENTIALS_FILE, SessionKind
 from gossipchat.node.team.host import CreateLink, require_phone_only
 from gossipchat.node.team.hosting import Hosting
 from gossipchat.types import Address, NodeName
@@ -55,12 +56,25 @@ def result(team: InlineTeam, pending: Deferred[Any]) -> Any:
     return results[0]
 
 
-def sign_in(team: InlineTeam, name: str, *, by: str) -> str:
-    """Have a device ask the server for a person's link, and return a browser token."""
+def ask_for_link(team: InlineTeam, name: str, by: str, session: str | None) -> str:
+    """Have a device ask the server for a person's link, and return its code."""
+    request = CreateLink(person=team.builder.person(name), session=session)
+    url = result(team, team[by].host_requests.ask(team["hub"].key, request)).url
+    return str(url.partition("#")[2])
+
+
+def open_browser(team: InlineTeam, name: str, *, creator: str | None = None) -> str:
+    """Sign in a browser on a person's computer, and return its session's ID."""
+    node = team[name]
+    owner = node.people.owner
+    result(team, node.accounts.create_browser_token(owner, "", creator=creator))
+    return node.accounts.sessions()[-1].id
+
+
+def sign_in(team: InlineTeam, name: str, *, by: str, session: str | None = None) -> str:
+    """Sign in at the server with a link from a device, and return the token."""
     hub = team["hub"]
-    request = CreateLink(person=team.builder.person(name))
-    url = result(team, team[by].host_requests.ask(hub.key, request)).url
-    link = hub.accounts.redeem_link(url.partition("#")[2])
+    link = hub.accounts.redeem_link(ask_for_link(team, name, by, session))
     assert link is not None
     token = hub.accounts.create_browser_token(link.person, "", creator=link.creator)
     return str(result(team, token))
@@ -282,6 +296,103 @@ def test_sessions_end_with_the_computer_that_asked_for_their_link(
     team["hub"].restart()
     assert works(team, berts)
     assert not works(team, thiefs)
+
+
+@pytest.mark.promise("revocation")
+def test_sessions_end_with_the_browser_that_asked_for_their_link(
+    builder: TeamBuilder,
+) -> None:
+    team = InlineTeam(builder)
+    team.host("phone", on="hub", to="bert")
+    stolen = open_browser(team, "bert")
+    second_browser = open_browser(team, "bert", creator=stolen)
+    thiefs = [
+        sign_in(team, "bert", by="bert", session=session)
+        for session in (stolen, second_browser)
+    ]
+    unused = ask_for_link(team, "bert", "bert", stolen)
+    berts = sign_in(team, "bert", by="bert", session=open_browser(team, "bert"))
+    team.disconnect("hub")
+    result(team, team["bert"].accounts.revoke(stolen))
+    team.run()
+    team.disconnect("bert")
+
+    team.connect("anna", "hub")
+
+    assert not any(works(team, token) for token in thiefs)
+    assert team["hub"].accounts.redeem_link(unused) is None
+    assert works(team, berts)
+
+
+@pytest.mark.promise("revocation")
+@pytest.mark.parametrize("fault", ["crash", "full disk"])
+def test_host_that_fails_to_save_the_end_of_a_session_ends_it_when_it_starts(
+    builder: TeamBuilder, fault: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    team = InlineTeam(builder)
+    team.host("phone", on="hub", to="bert")
+    hub = team["hub"]
+    stolen = open_browser(team, "bert")
+    thiefs = sign_in(team, "bert", by="bert", session=stolen)
+    berts = sign_in(team, "bert", by="bert", session=open_browser(team, "bert"))
+    if fault == "crash":
+        monkeypatch.setattr(hub.revocations, "learn_from", lambda device, ids: None)
+    else:
+        (hub.member.settings.data / f"{CREDENTIALS_FILE}.new").mkdir()
+
+    with capturedLogs():
+        result(team, team["bert"].accounts.revoke(stolen))
+        team.run()
+    assert works(team, thiefs) is (fault == "crash")
+    hub.restart()
+
+    assert not works(team, thiefs)
+    assert works(team, berts)
+
+
+def test_member_cannot_revoke_a_session_of_another_device(builder: TeamBuilder) -> None:
+    team = InlineTeam(builder)
+    team.host("phone", on="hub", to="bert")
+    browser = open_browser(team, "bert")
+    token = sign_in(team, "bert", by="bert", session=browser)
+    (phone,) = team["hub"].accounts.sessions()
+
+    result(team, team["cleo"].revocations.revoke([browser, phone.id]))
+    team.run()
+    assert works(team, token)
+    team["hub"].restart()
+    assert works(team, token)
+
+
+def test_sessions_from_a_browser_also_end_with_its_computer(
+    builder: TeamBuilder,
+) -> None:
+    builder.link("stolen", to="bert")
+    team = InlineTeam(builder)
+    team.host("phone", on="hub", to="bert")
+    thiefs = sign_in(team, "bert", by="stolen", session=open_browser(team, "stolen"))
+
+    builder.unlink("stolen", by="bert", tips=team.tips_on("bert"))
+    team.announce("anna", "bert", "hub")
+
+    assert not works(team, thiefs)
+
+
+def test_first_link_ends_with_the_admins_session_only_until_it_is_used(
+    builder: TeamBuilder,
+) -> None:
+    team = InlineTeam(builder)
+    team.host("wren", on="hub")
+    team.host("ida", on="hub")
+    browser = open_browser(team, "anna")
+    wrens = sign_in(team, "wren", by="anna", session=browser)
+    unused = ask_for_link(team, "ida", "anna", browser)
+
+    result(team, team["anna"].accounts.revoke(browser))
+    team.run()
+
+    assert works(team, wrens)
+    assert team["hub"].accounts.redeem_link(unused) is None
 
 
 def test_removing_an_admin_ends_the_sessions_from_their_later_links(
