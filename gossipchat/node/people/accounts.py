@@ -102,7 +102,8 @@ class Session(Struct, frozen=True, kw_only=True):
     creator: str | None = None
     """The ID of the session, chosen password or device that this session ends with."""
     has_created_hosted_link: bool = False
-    """Whether sessions on a host may end with this one."""
+    """Whether sessions on a host may end with this one. This node cannot tell if they
+    are still in use, so ``MAX_SESSIONS`` does not apply to it."""
     is_local: bool = False
     """Whether the browser signed in on the node's own computer, as did any browser that
     gave it its link."""
@@ -326,7 +327,8 @@ class Accounts:
         """
         self._revocations.require_creator(session_id)
         session = self._sessions.get(SessionId(session_id or ""))
-        if session is not None:
+        # Only a local session can ask another node. This node knows what others create.
+        if session is not None and session.is_local:
             self._sessions[session.id] = replace(session, has_created_hosted_link=True)
             await self._try_to_save(revoking=[])
 
@@ -664,13 +666,14 @@ class Accounts:
         stored = [
             session
             for session in self.sessions(new.person)
-            if session.kind is new.kind and session.id in with_token
+            if session.kind is new.kind
+            and session.id in with_token
+            and not session.has_created_hosted_link
         ]
         if len(stored) < MAX_SESSIONS:
             return []
         # Ending a session that has created others would sign those out too.
         creators = set(self.credentials().values())
-        creators.update(row.id for row in stored if row.has_created_hosted_link)
         idlest = min(
             stored,
             key=lambda row: (row.is_connected, row.id in creators, row.last_used_ms),

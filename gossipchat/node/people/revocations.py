@@ -49,8 +49,8 @@ SIGNED_OUT_WARNING = (
 )
 
 _UNSAVED = (
-    "{reason}; the latest changes to sessions, passwords and invites are in effect, but"
-    " may be lost if the node restarts before it can save them"
+    "{reason}; the latest changes to sessions, passwords and invites are in effect on"
+    " this node, but may be lost if it restarts before it can save them"
 )
 
 

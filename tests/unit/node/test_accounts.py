@@ -337,17 +337,18 @@ async def test_session_beyond_the_limit_replaces_an_idle_one_of_the_same_kind(
     await host.sign_in_irc("alice", irc_password)
 
 
-async def test_session_that_has_signed_in_a_phone_on_a_host_is_replaced_last(
+async def test_sessions_that_have_signed_in_phones_at_a_host_are_never_replaced(
     host: Host,
 ) -> None:
-    token, login = await host.sign_in_browser(host.owner)
-    await host.accounts.record_hosted_link(login.session)
-
-    for _ in range(MAX_SESSIONS):
+    accounts = host.accounts
+    tokens = []
+    for _ in range(MAX_SESSIONS + 2):
         host.wall_ms += 1
-        await host.sign_in_browser(host.owner)
+        token = await accounts.create_browser_token(host.owner, "", is_local=True)
+        await accounts.record_hosted_link(accounts.sessions()[-1].id)
+        tokens.append(token)
 
-    assert host.accepts(token)
+    assert all(map(host.accepts, tokens))
 
 
 async def test_link_from_a_host_is_withheld_if_its_session_has_just_ended(

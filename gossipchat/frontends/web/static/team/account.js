@@ -79,7 +79,8 @@ export function SessionsDialog({ onClose }) {
     <div class="dialog-body stack">
       <p class="dim">
         These browsers and IRC clients are signed in through this computer. Signing one out also
-        ends the sessions, passwords and invites that it created.
+        ends the sessions, passwords and invites that it created. That includes phones, yours or a
+        colleague’s, that signed in at a server with its links.
       </p>
       <ul class="item-list sessions">${sessions.value?.map(row)}</ul>
       <${ErrorMessage} text=${error ?? sessions.error} />
