@@ -8,12 +8,15 @@ along with the messages that name them.
 
 import json
 import sqlite3
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 
 from msgspec import DecodeError, msgpack
+from msgspec.structs import replace
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
+from gossipchat.store.database import fetch_value
+from gossipchat.types import AuthorKey
 
 _DECODER = msgpack.Decoder(PersonRecord)
 
@@ -39,6 +42,30 @@ def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
     rows = [_row(record, is_loaded=True) for record in request.records]
     rows += [_row(record, is_loaded=False) for record in request.unloaded]
     database.executemany(_SAVE_RECORD, rows)
+
+
+def without_new_people(
+    database: sqlite3.Connection,
+    request: PersistPeople,
+    is_paused: Callable[[AuthorKey], bool],
+) -> PersistPeople:
+    """
+    Leave out the records that would add a row for a paused device.
+
+    Names also arrive with presence, which a pause of the device's log does not stop.
+    """
+
+    def is_allowed(record: PersonRecord) -> bool:
+        if not is_paused(record.device):
+            return True
+        query = "SELECT 1 FROM people WHERE id = ?"
+        return fetch_value(database, query, record.id) is not None
+
+    return replace(
+        request,
+        records=tuple(filter(is_allowed, request.records)),
+        unloaded=tuple(filter(is_allowed, request.unloaded)),
+    )
 
 
 def read_people(database: sqlite3.Connection) -> tuple[PersonRecord, ...]:

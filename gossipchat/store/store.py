@@ -38,6 +38,7 @@ from gossipchat.errors import (
     StoreError,
     UsageError,
 )
+from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused, BatchesErased, FloorRaised
 from gossipchat.store import database, local_feed, repair, revocations, search, startup
@@ -52,6 +53,7 @@ from gossipchat.store.database import (
     to_store_error,
 )
 from gossipchat.store.decoders import prepare_decoding
+from gossipchat.store.people import without_new_people
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
 from gossipchat.store.room_records import RoomRecords
@@ -456,6 +458,10 @@ class Store:
 
         def write() -> None:
             for fact in facts:
+                if isinstance(fact, PersistPeople):
+                    fact = without_new_people(
+                        self._connection, fact, self._refuses_names
+                    )
                 write_fact(self._connection, fact)
             self._tables.written_bytes += WAL_BYTES_PER_ROW * len(facts)
             self._facts_since_trim += len(facts)
@@ -810,6 +816,10 @@ class Store:
     def _has_paused_author(self, request: events.Persist) -> bool:
         authors = (stored.batch.feed.author for stored in request.batches)
         return self._size_limit.is_exhausted or not self._paused.isdisjoint(authors)
+
+    def _refuses_names(self, device: AuthorKey) -> bool:
+        is_paused = self._size_limit.is_exhausted or device in self._paused
+        return is_paused and device != self._tables.local_author
 
     def _make_room(self) -> bool:
         """Free space until a write fits into ``max_bytes``, or return False."""

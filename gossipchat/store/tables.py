@@ -164,6 +164,7 @@ class LogTables:
         local_author: This node's identity. Only its idempotency tokens are stored.
 
     Attributes:
+        local_author: The argument of the same name.
         written_bytes: An estimate of the total number of bytes written to the WAL.
     """
 
@@ -179,7 +180,7 @@ class LogTables:
         self._shared = SharedItemTables(database)
         self._held = HeldReplies(database)
         self._actions = ActionTable(database)
-        self._local_author = local_author
+        self.local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
         self._feed_row = lru_cache(FEED_CACHE_SIZE)(self._upsert_feed)
@@ -389,7 +390,7 @@ class LogTables:
 
         self.written_bytes += cost + WAL_BYTES_PER_ROW * batch.count
 
-        if batch.feed.author == self._local_author:
+        if batch.feed.author == self.local_author:
             write_revocations(self.database, batch)
         for record in stored.records:
             write_fact(self.database, record)
@@ -790,7 +791,7 @@ class LogTables:
         Returns:
             The table with its list of columns, and the values for those columns.
         """
-        is_ours = is_local or message.id.author == self._local_author
+        is_ours = is_local or message.id.author == self.local_author
         content = content_columns(message)
         target = message.target
         conversation_row = self._conversation_row(message.conversation)

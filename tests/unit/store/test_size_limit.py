@@ -19,8 +19,9 @@ from gossipchat.chat.core.room_roster import RoomTerms
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.model.rules import Rules
 from gossipchat.errors import ConfigError, StoreError
-from gossipchat.identity.person import OWNER, person_id
+from gossipchat.identity.person import OWNER, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import PERMANENT_EPOCHS, Author
@@ -346,6 +347,50 @@ def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) 
     assert LIMIT / 10 < largest < LIMIT / 4
     assert reports == [AuthorsPaused(frozenset(devices))]
     assert not store.raw.refusal
+
+
+def bot_of(device: AuthorKey, number: int, name: str = "") -> PersonRecord:
+    statement = NameStatement(
+        account=f"{number:016x}",
+        number=1,
+        handle=f"bot{number}",
+        name=name,
+        kind=PersonKind.BOT,
+    )
+    return PersonRecord(device=device, statement=statement, first_seen=1)
+
+
+def test_flood_of_names_without_any_log_entry_pauses_only_the_flooder(
+    store: BlockingStore,
+) -> None:
+    """Presence announces names too, and a paused device can still publish it."""
+    (flooder,) = devices_of_one_person(store, 1)
+    store.enforce(max_bytes=LIMIT)
+
+    store.remember(PersistPeople(records=(bot_of(flooder, 0),)))
+    for first in range(1, 10_000, 100):
+        bots = [bot_of(flooder, number) for number in range(first, first + 100)]
+        store.remember(PersistPeople(unloaded=tuple(bots)))
+    renamed = bot_of(flooder, 0, name="Renamed")
+    others = bot_of(make_author(BOB).feed.author, 0)
+    store.remember(PersistPeople(records=(renamed, others)))
+
+    assert store.fetch_value("SELECT max(permanent) FROM usage") < LIMIT / 4
+    assert store.restart().people in ((renamed, others), (others, renamed))
+
+
+def test_flood_of_names_from_invented_identities_stops_at_the_last_resort(
+    store: BlockingStore,
+) -> None:
+    store.enforce(max_bytes=LIMIT)
+
+    for number in range(1, 100):
+        device = make_author(identity(number)).feed.author
+        bots = tuple(bot_of(device, each) for each in range(100))
+        store.remember(PersistPeople(unloaded=bots))
+
+    assert "never deleted" in store.raw.refusal
+    assert store.fetch_value("SELECT total(permanent) FROM usage") < 0.6 * LIMIT
 
 
 def test_team_is_not_paused_as_a_whole_by_one_persons_room_keys(
