@@ -19,7 +19,7 @@ from gossipchat.chat.core.room_roster import RoomTerms
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.model.rules import Rules
 from gossipchat.errors import ConfigError, StoreError
-from gossipchat.identity.person import OWNER, PersonKind, person_id
+from gossipchat.identity.person import OWNER, AccountId, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
@@ -351,7 +351,7 @@ def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) 
 
 def bot_of(device: AuthorKey, number: int, name: str = "") -> PersonRecord:
     statement = NameStatement(
-        account=f"{number:016x}",
+        account=AccountId(f"{number:016x}"),
         number=1,
         handle=f"bot{number}",
         name=name,
