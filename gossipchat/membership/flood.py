@@ -37,6 +37,10 @@ ROUNDS = Limit(name="floods", per_second=1.0, burst=3)
 """The rate of frames, in rounds of one frame per link. A single failure takes two
 rounds: the suspicion and the verdict."""
 
+JOIN_FRAMES_PER_ROUND = 3
+"""Number of frames that count as a round if they carry only new records and intents,
+however many links a node has. Joins are not urgent, and come in long runs."""
+
 MERGE_WAIT = 0.03
 """Seconds for which a frame waits for the rest of a push/pull that is being merged."""
 
@@ -237,7 +241,7 @@ def _send_queue(state: MembershipState, now: float) -> list[Effect]:
         if items:
             if effects and state.pace.wait(ROUNDS, now) > 0:
                 continue
-            state.pace.count(ROUNDS, now, amount=1 / len(state.links))
+            state.pace.count(ROUNDS, now, amount=_share_of_round(state, items))
             effects.append(SendOverLinks(_build_frame(items), to=(peer,)))
             # The other peers come first next time.
             state.links[peer] = state.links.pop(peer)
@@ -248,6 +252,12 @@ def _send_queue(state: MembershipState, now: float) -> list[Effect]:
         if informed.issuperset(state.links):
             del queue[item]
     return effects + _schedule(state, now)
+
+
+def _share_of_round(state: MembershipState, items: list[FloodItem]) -> float:
+    if any(isinstance(item, ShortClaim) for item in items):
+        return 1 / len(state.links)
+    return 1 / min(len(state.links), JOIN_FRAMES_PER_ROUND)
 
 
 def _suitable_for(

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from gossipchat.effects import LinkMade, SendOverLinks, Stalled
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import AddressChanged, Status
-from gossipchat.membership.flood import REPLAY_PERIOD, ROUNDS
+from gossipchat.membership.flood import JOIN_FRAMES_PER_ROUND, REPLAY_PERIOD, ROUNDS
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
 from gossipchat.wire.memberlist import Alive, Message, decode, encode
@@ -96,6 +96,23 @@ def test_rate_of_frames_has_a_ceiling_that_falls_when_the_node_runs_late(
     assert rounds <= ROUNDS.burst + 10 * ROUNDS.per_second / slowdown
     node.advance(30)
     assert all(len(node.effects.flooded(to=peer)) == 1000 for peer in PEERS)
+
+
+def test_run_of_joins_costs_no_more_frames_if_the_node_has_more_links() -> None:
+    """Ten members join per second for 10 seconds, and every peer learns of them all."""
+    peers = [f"peer{number}" for number in range(9)]
+    node = linked_node(*peers).link_to(*peers)
+    earlier = len(node.effects.frames(Claims))
+
+    for name in b.numbered_names(100):
+        node.receive(signed_alive(name))
+        node.advance(0.1)
+
+    rounds = (len(node.effects.frames(Claims)) - earlier) / JOIN_FRAMES_PER_ROUND
+    assert rounds <= ROUNDS.burst + 10 * ROUNDS.per_second
+    node.advance(30)
+    frames = node.effects.frames(Claims)[earlier:]
+    assert sum(len(frame.messages) for frame in frames) == 100 * len([*PEERS, *peers])
 
 
 def test_node_asks_for_a_record_that_it_lacks_or_that_has_changed() -> None:
