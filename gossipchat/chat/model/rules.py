@@ -58,8 +58,9 @@ MAX_MASKS = 100
 MAX_VALUE_CHARACTERS = 200
 """Maximum length of a mask or a room key."""
 
-MAX_CACHE_BYTES = 28 * MIB
-"""Memory for the rules of the rooms that were used most recently."""
+MAX_CACHE_BYTES = 8 * MIB
+"""Memory for the rules of the rooms that were used most recently. It is enough for
+about 2,000 rooms with five rules each."""
 
 MAX_ROOM_BYTES = 4 * MIB
 """Memory for the rules of one room. It is enough for about 6,000 rules, of which one
