@@ -6,7 +6,7 @@ are online. Clients are therefore sent JOIN, PART and KICK when the membership c
 When a user sends PART, they only close their window, and they remain a member.
 """
 
-from twisted.internet.interfaces import IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from gossipchat.chat.model.bodies import (
     Kick,
@@ -47,7 +47,7 @@ class PrivateRoomRelay:
     def __init__(self, directory: UserDirectory, clock: IReactorTime) -> None:
         self._directory = directory
         self._clock = clock
-        self._rooms_to_sync: set[PrivateRoom] = set()
+        self._sync_timers: dict[PrivateRoom, IDelayedCall] = {}
 
     def pending_invites(self, user: LocalUser) -> list[PrivateRoomView]:
         """Return the rooms that a user has been invited to but has not joined."""
@@ -93,9 +93,9 @@ class PrivateRoomRelay:
         for user in self._directory.subscribers(room):
             if user.private_room(room) is None:
                 self._directory.unsubscribe(user, room)
-        if room not in self._rooms_to_sync:
-            self._rooms_to_sync.add(room)
-            self._clock.callLater(SYNC_DELAY, self.sync, room)
+        # An earlier change's timer would not leave a kick's message enough time.
+        self._cancel_sync(room)
+        self._sync_timers[room] = self._clock.callLater(SYNC_DELAY, self.sync, room)
 
     def sync(self, room: PrivateRoom, kick: ChatMessage | None = None) -> None:
         """
@@ -105,7 +105,7 @@ class PrivateRoomRelay:
             room: The room.
             kick: A ``kick`` message that may explain why a member was removed.
         """
-        self._rooms_to_sync.discard(room)
+        self._cancel_sync(room)
         for user in list(self._directory.local_users.values()):
             old = user.private_views.pop(room, None)
             new = user.private_room(room)
@@ -134,6 +134,11 @@ class PrivateRoomRelay:
         for observer in list(self._directory.local_users.values()):
             if new.id in observer.member_sources:
                 self._update_member(observer, old, new)
+
+    def _cancel_sync(self, room: PrivateRoom) -> None:
+        timer = self._sync_timers.pop(room, None)
+        if timer is not None and timer.active():
+            timer.cancel()
 
     def _update_member(self, observer: LocalUser, old: User | None, new: User) -> None:
         old_source = observer.member_sources[new.id]

@@ -1,13 +1,16 @@
 """Tests for how joins, quits and partitions are reported to clients."""
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.chat.model.bodies import Invitation, Say
+from gossipchat.chat.model.bodies import Invitation, Kick, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.frontends.irc.presence import PARTITION_NOTICE_DELAY
 from gossipchat.frontends.irc.private_rooms import SYNC_DELAY
+from gossipchat.frontends.irc.relay import MessageRelay
 from gossipchat.membership.events import Status
 from tests.fakes import FakeNode, RemotePerson
 from tests.unit.frontends.irc.builders import Server, commands, result_of
@@ -149,6 +152,29 @@ def test_client_gets_a_join_when_a_private_room_member_is_invited_or_returns(
     # When he does log in, there is no second JOIN.
     bert.set_presence("lobby")
     assert "&family" not in repr(anna.send())
+
+
+def test_kick_soon_after_another_change_of_members_is_not_shown_as_a_part(
+    server: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The members change at once, but the kick's message waits for the disk."""
+    anna = server.sign_in("anna")
+    bert = server.node.add_user("bert", "bert", "lobby")
+    anna.send("JOIN &family")
+    (family,) = server.account("anna").private_rooms()
+    result_of(server.account("anna").send(family, Invitation(person=bert.id)))
+    server.advance(SYNC_DELAY)
+    result_of(bert.view.join_private_room(family))
+    server.advance(0.9 * SYNC_DELAY)
+
+    deliver = MessageRelay.handle_message
+    later = partial(server.node.clock.callLater, 0.5 * SYNC_DELAY, deliver)
+    monkeypatch.setattr(MessageRelay, "handle_message", lambda *args: later(*args))
+    result_of(server.account("anna").send(family, Kick(person=bert.id, reason="bye")))
+    for _ in range(10):
+        server.advance(0.2 * SYNC_DELAY)
+
+    assert anna.receive()[-1].endswith(" KICK &family bert :bye")
 
 
 def test_client_is_told_who_hosts_an_account_that_is_invited_to_a_private_room(
