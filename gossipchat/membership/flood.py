@@ -41,6 +41,9 @@ JOIN_FRAMES_PER_ROUND = 3
 """Number of frames that count as a round if they carry only new records and intents,
 however many links a node has. Joins are not urgent, and come in long runs."""
 
+SMALL_CLUSTER_SIZE = 32
+"""Largest cluster in which joins are too few to be worth slowing down."""
+
 MERGE_WAIT = 0.03
 """Seconds for which a frame waits for the rest of a push/pull that is being merged."""
 
@@ -255,7 +258,8 @@ def _send_queue(state: MembershipState, now: float) -> list[Effect]:
 
 
 def _share_of_round(state: MembershipState, items: list[FloodItem]) -> float:
-    if any(isinstance(item, ShortClaim) for item in items):
+    is_small = state.members.live_count <= SMALL_CLUSTER_SIZE
+    if is_small or any(isinstance(item, ShortClaim) for item in items):
         return 1 / len(state.links)
     return 1 / min(len(state.links), JOIN_FRAMES_PER_ROUND)
 

@@ -6,7 +6,12 @@ from msgspec.structs import replace
 from gossipchat.effects import LinkMade, SendOverLinks, Stalled
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import AddressChanged, Status
-from gossipchat.membership.flood import JOIN_FRAMES_PER_ROUND, REPLAY_PERIOD, ROUNDS
+from gossipchat.membership.flood import (
+    JOIN_FRAMES_PER_ROUND,
+    REPLAY_PERIOD,
+    ROUNDS,
+    SMALL_CLUSTER_SIZE,
+)
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
 from gossipchat.wire.memberlist import Alive, Message, decode, encode
@@ -100,8 +105,9 @@ def test_rate_of_frames_has_a_ceiling_that_falls_when_the_node_runs_late(
 
 def test_run_of_joins_costs_no_more_frames_if_the_node_has_more_links() -> None:
     """Ten members join per second for 10 seconds, and every peer learns of them all."""
-    peers = [f"peer{number}" for number in range(9)]
-    node = linked_node(*peers).link_to(*peers)
+    members = [f"member{number}" for number in range(SMALL_CLUSTER_SIZE)]
+    peers = members[:9]
+    node = linked_node(*members).link_to(*peers)
     earlier = len(node.effects.frames(Claims))
 
     for name in b.numbered_names(100):
