@@ -194,9 +194,10 @@ clean:
 		|| echo "google-re2 has no wheel for this system: query filters will be limited."
 	@touch $@
 
-# The wheels are kept so that the packaging tests can install offline.
+# The wheels are kept so that the packaging tests can install offline. One dependency
+# has no wheel, and Debian's pip can build it only with --use-pep517.
 .venv/tested: .venv/installed tools/requirements/test.txt
-	$(BIN)/python -m pip wheel -q -w .venv/wheels -r tools/requirements/test.txt
+	$(BIN)/python -m pip wheel -q --use-pep517 -w .venv/wheels -r tools/requirements/test.txt
 	$(BIN)/python -m pip install -q --no-index -f .venv/wheels -r tools/requirements/test.txt
 	@touch $@
 
