@@ -417,7 +417,7 @@ class Chat:
         return self._sign()
 
     def _with_sent_room_keys(self, stored: StoredBatch) -> StoredBatch:
-        """Add the room keys that a local batch sends to local people's devices."""
+        """Annotate a local batch with the room keys that it sends to local devices."""
         author = stored.batch.feed.author
         sent = tuple(
             shared

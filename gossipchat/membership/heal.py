@@ -12,7 +12,7 @@ time. This module brings them all back at once, in three steps that make up a *h
 1. **Contact.** Nodes ping dead members periodically. When a dead member responds, or
    pings us, we send it a suspicion so that it refutes, and we open a link to it.
 2. **Compare.** A push/pull with that member shows each of the two nodes which members
-   of its own side the other side has given up.
+   of its own side the other side considers dead.
 3. **Vouch.** Each node increments the incarnations of those members on their behalf.
    The new alive claims spread like any others (see ``flood``), so the other nodes learn
    of the whole heal from a frame or two.
@@ -554,13 +554,13 @@ def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
         if node is None:
             # A list omits members that died long ago. So does that of a node that has
             # just restarted, but such a node is alone on its side.
-            is_given_up = far_side > 1 and now > member.spread_at + HEAL_DURATION
+            is_dead_there = far_side > 1 and now > member.spread_at + HEAL_DURATION
             incarnation = member.incarnation
         else:
             is_current = node.incarnation >= member.incarnation
-            is_given_up = node.state is State.DEAD and is_current
+            is_dead_there = node.state is State.DEAD and is_current
             incarnation = node.incarnation
-        if is_given_up and incarnation < MAX_INCARNATION:
+        if is_dead_there and incarnation < MAX_INCARNATION:
             alive = replace(member.as_alive(), incarnation=incarnation + 1)
             effects += apply_alive(state, alive, now)
             count += 1
@@ -578,7 +578,7 @@ def _can_vouch_for(member: MemberRecord) -> bool:
 
 
 def _is_on_far_side(state: MembershipState, node: NodeState, now: float) -> bool:
-    """Return whether another list has a member as alive that this node had given up."""
+    """Return whether another list has a member as alive that is or was dead here."""
     member = state.members.get(node.name)
     if node.state is not State.ALIVE or member is None:
         return False

@@ -86,8 +86,9 @@ class TeamMachine:
     One device's side of the team protocol, without any I/O.
 
     Received statements take effect as soon as they are verified, so that a failing disk
-    cannot delay a removal. Only the database waits until they are on disk (see
-    ``StageTeam``). Statements that this node signs are written to disk first.
+    cannot delay a removal. The next database commit, however, waits until the
+    statements are on disk (see ``StageTeam``). Statements that this node signs are
+    written to disk first.
 
     Args:
         identity: The device's private key.

@@ -37,8 +37,8 @@ A field that is optional or has a default can be left out, or set to null.
 
 ACCESS_NOTES = {
     schema.Access.SIGNED_IN: "",
-    schema.Access.OWNER: " Only the node's owner can send it.",
-    schema.Access.LOCAL: " Only a client of `api.sock` can send it.",
+    schema.Access.OWNER: " Only the node's owner can send this request.",
+    schema.Access.LOCAL: " Only a client of `api.sock` can send this request.",
 }
 
 SCALARS = {

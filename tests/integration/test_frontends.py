@@ -155,7 +155,7 @@ class IrcOverTlsTests(FrontendTestCase):
         assert (await deferToThread(upgrade)).startswith(b"HTTP/1.1 101")
 
     @pytest.mark.promise("clients")
-    async def test_body_of_an_http_or_https_post_is_not_executed(self) -> None:
+    async def test_irc_port_ignores_commands_in_an_http_or_https_post(self) -> None:
         """A path of 600 bytes makes the request line too long to be parsed as IRC."""
         self.start_irc("tcp:0")
         port = self.port_of("irc")

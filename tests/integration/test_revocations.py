@@ -72,7 +72,7 @@ KEYRING = "keyring.json"
 CURRENT_KEY = bytes(range(32))
 LEAKED_KEY = bytes(range(1, 33))
 
-KEPT_SESSIONS = 3
+UNREVOKED_SESSIONS = 3
 """Two sessions outlast their push subscriptions, and Anna never revokes a third."""
 
 
@@ -457,7 +457,7 @@ class RevocationTests(NodeTestCase):
         self.grants = {
             name: await kind.grant(self, self.anna) for name, kind in KINDS.items()
         }
-        self.kept_token, _ = await sign_in(self.anna)
+        self.unrevoked_token, _ = await sign_in(self.anna)
         self.backup = await self.stop_and_copy()
         await self.start_anna()
         self.assertEqual(await self.working(), set(KINDS))
@@ -563,7 +563,7 @@ class RevocationTests(NodeTestCase):
                 name for name, kind in KINDS.items() if not kind.recorded_in & written
             }
             self.assertEqual(await self.working(), unwritten, written)
-            self.assertTrue(await accepts_token(self.kept_token, self.anna))
+            self.assertTrue(await accepts_token(self.unrevoked_token, self.anna))
             await self.service.stopService()
 
     @pytest.mark.full
@@ -625,7 +625,7 @@ class RevocationTests(NodeTestCase):
 
         self.assertTrue(self.is_suspended())
         self.assertEqual(await self.working(), RIGHTS)
-        self.assertFalse(await accepts_token(self.kept_token, self.anna))
+        self.assertFalse(await accepts_token(self.unrevoked_token, self.anna))
         self.assertTrue(await accepts_token(new_token, self.anna))
 
         await self.start_bert(bert_data)
@@ -633,7 +633,7 @@ class RevocationTests(NodeTestCase):
 
         self.assertLessEqual(await self.working(), RIGHTS)
         await self.wait_until_nothing_works()
-        self.assertTrue(await accepts_token(self.kept_token, self.anna))
+        self.assertTrue(await accepts_token(self.unrevoked_token, self.anna))
 
     @pytest.mark.full
     async def test_node_that_cannot_notice_a_snapshot_relearns_its_revocations(
@@ -648,10 +648,12 @@ class RevocationTests(NodeTestCase):
         await self.start_bert(bert_data)
         replication = self.anna.member.peer.replication
         await wait_until(lambda: replication.has_own_feeds(reactor.seconds()))
-        await wait_until(lambda: len(self.anna.accounts.sessions()) == KEPT_SESSIONS)
+        await wait_until(
+            lambda: len(self.anna.accounts.sessions()) == UNREVOKED_SESSIONS
+        )
 
         await self.wait_until_nothing_works()
-        self.assertTrue(await accepts_token(self.kept_token, self.anna))
+        self.assertTrue(await accepts_token(self.unrevoked_token, self.anna))
 
     @pytest.mark.full
     async def test_corrupt_backup_does_not_bring_back_revoked_credentials(self) -> None:

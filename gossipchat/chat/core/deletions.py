@@ -59,7 +59,7 @@ class DeletionSecrets(Protocol):
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
         """
-        Return the master secret for a person's new messages.
+        Return the secret behind the deletion keys of a person's new messages.
 
         The key that erases each message is derived from this secret.
         """

@@ -123,7 +123,7 @@ class LinkedDevices:
     # --- The DeletionSecrets protocol -------------------------------------------------
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
-        """Return the master secret for a person's new messages."""
+        """Return the secret behind the deletion keys of a person's new messages."""
         return self.of(sender).current_deletion_secret(sender)
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:

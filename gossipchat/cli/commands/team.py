@@ -430,7 +430,10 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
 
 def _describe_device(info: schema.TeamInfo) -> str:
     if info.is_server and info.is_removed:
-        return "This server was removed. For a new code, run `gossipchat team leave`."
+        return (
+            "This server was removed. To add it again, run `gossipchat team leave`."
+            " It then prints a new code for an admin to enter."
+        )
     if info.is_server:
         return "This node is one of the team's servers."
     if info.is_removed:

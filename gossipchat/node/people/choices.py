@@ -157,13 +157,13 @@ class Choices:
         self._write(name, encoded, self._next_version(name), must_save=must_save)
 
     def encoded(self, name: bytes) -> bytes | None:
-        """Return a value in its shared form, or None if it has never been set."""
+        """Return a value as encoded for linked devices, or None if it is unset."""
         held = self._items.get(name)
         return None if held is None else held.item.value
 
     def restore(self, name: bytes, encoded: bytes, *, is_overriding: bool) -> None:
         """
-        Replace a value that has been set with an earlier one in its shared form.
+        Replace a value that has been set with an earlier result of ``encoded``.
 
         Args:
             name: The value's name.
@@ -212,7 +212,7 @@ class Choices:
             self.file.flush()
 
     def items(self) -> list[HeldItem]:
-        """Return all values in their shared form, least recently changed first."""
+        """Return all encoded values, least recently changed first."""
         return list(self._items.values())
 
     def handle_rooms_changed(self) -> None:

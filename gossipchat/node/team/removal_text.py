@@ -204,8 +204,8 @@ def _describe_subject(
     lost = _join(lost_names)
     if subject in roster.servers.values():
         yield (
-            f"The team loses {nick}. Unless it has another, people on different"
-            " networks can no longer reach each other."
+            f"The team loses {nick}. Unless it has another server or relay, people on"
+            " different networks can no longer reach each other."
         )
     elif lost_names and remaining:
         yield f"{nick} stays in the team, but loses {lost}."

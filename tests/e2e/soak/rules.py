@@ -168,9 +168,9 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
 
 def private_text_stays_private(facts: Facts) -> Violations:
     """
-    Private text reaches only its readers' devices. It is in no log, and on the disk of
-    no node that acts for none of its readers. A removed device receives nothing new
-    (guarantees 7 and 9).
+    Private text reaches only its readers' devices. It never appears in a log, and a
+    node stores it in readable form only if one of its readers uses that node. A removed
+    device receives nothing new (guarantees 7 and 9).
     """
     yield from _shown_secrets(facts)
     yield from _stored_secrets(facts)

@@ -12,7 +12,7 @@ from itertools import combinations
 import pytest
 
 from gossipchat.effects import LeaveRequest
-from gossipchat.membership.events import DeclaredDead, TagsRequest
+from gossipchat.membership.events import DeclaredDead, MemberChanged, TagsRequest
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import (
     GossipchatProtocol,
@@ -248,6 +248,32 @@ def test_short_three_way_partition_causes_no_false_positives_after_it_ends(
 
     # No node can know that the partition has ended until one round trip later.
     heal_and_check_recovery(cluster, grace=cluster.network.conditions.slow_round_trip)
+
+
+@pytest.mark.full
+@pytest.mark.promise("detection")
+@pytest.mark.parametrize(("seed", "duration"), [(204, 4.4), (223, 4.3), (240, 4.0)])
+def test_verdicts_that_are_still_spreading_when_a_partition_ends_are_soon_undone(
+    seed: int, duration: float
+) -> None:
+    """Each node may only repeat a verdict that its own side has already reached."""
+    cluster = start_cluster(seed, size=9)
+    cluster.run(5)
+    sides = choose_sides(cluster.scheduler.rng, list(cluster.nodes), "three")
+    side_of = {name: number for number, side in enumerate(sides) for name in side}
+    run_partitioned(cluster, sides, seconds=duration)
+    grace_ends_at = cluster.scheduler.now + cluster.network.conditions.slow_round_trip
+
+    heal_and_check_recovery(cluster, grace=1.0)
+
+    verdicts = [
+        (time, (side_of[observer], change.member.name))
+        for time, observer, change in cluster.notifications_of(MemberChanged)
+        if change.member.status is DEAD
+    ]
+    timely = {verdict for time, verdict in verdicts if time < grace_ends_at}
+    late = {verdict for time, verdict in verdicts if time >= grace_ends_at}
+    assert late <= timely
 
 
 @pytest.mark.full

@@ -76,7 +76,7 @@ def test_members_that_pause_together_repeatedly_are_not_declared_dead(
 
 
 @seeds(2)
-def test_crash_of_a_paused_member_is_detected_without_waiting(seed: int) -> None:
+def test_crash_of_a_paused_member_is_detected_before_the_pause_limit(seed: int) -> None:
     cluster = pause_one_of(16, seed)
     cluster.run(5)
 

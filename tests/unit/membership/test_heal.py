@@ -221,7 +221,7 @@ def test_node_joins_through_an_unknown_sender_only_if_it_knows_no_members() -> N
         pytest.param([b.listed(BOB), b.listed(EVE)], 1, id="both-sides-agree-on-eve"),
     ],
 )
-def test_node_vouches_for_the_members_that_the_other_side_has_given_up(
+def test_node_vouches_for_live_members_that_are_dead_across_a_partition(
     remote_members: list[NodeState], eves_incarnation: int
 ) -> None:
     """On our side, Bob and Carl are dead and Eve is alive. Then Bob pings us."""

@@ -83,7 +83,7 @@ def said(node: TeamNode, room: str) -> list[str]:
     return texts
 
 
-def test_two_members_who_continue_a_room_at_once_lose_nothing() -> None:
+def test_no_message_is_lost_if_two_members_each_create_a_successor_room() -> None:
     team = team_with_room()
     bert, carl = team["bert"], team["carl"]
     remove_founder(team)

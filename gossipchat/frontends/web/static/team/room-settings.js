@@ -61,8 +61,8 @@ function GroupDialog({ room, onClose }) {
   return html`<${Dialog} title="Group" class="room-settings" onClose=${onClose}>
     <div class="dialog-body stack">
       <${Note} icon="lock">
-        Only these people, and those who run their computers, can read this conversation. To
-        include someone else, start a new group.
+        Only these people can read this conversation, along with anyone who manages a computer or
+        server that one of them uses. To include someone else, start a new group.
       <//>
       <ul class="item-list room-member-list">${rows}</ul>
     </div>
@@ -164,7 +164,8 @@ function PrivateMembers({ room, change, info, ownRank }) {
   ];
   return html`
     <${Note} icon="lock">
-      Only members, and the people who run their computers, can read this room.
+      Only members can read this room, along with anyone who manages a computer or server that a
+      member uses.
     <//>
     ${isOperator && html`<${AddPeople} room=${room} change=${change} members=${info.members} />`}
     <h3>${formatCount(info.members.length, "member")}</h3>
