@@ -529,7 +529,7 @@ def _run_probe_period(
     state.serf.set_wall_time(state.local_node.started_ms + uptime_ms)
     return [
         *probe.start_next_probe(state, now),
-        after(state.config.probe_interval, _run_probe_period, started_at),
+        after(state.probe_period(now), _run_probe_period, started_at),
         *death.ping_old_suspect(state, now),
         *updates.retry_deferred_claim(state, now),
         *heal.ping_next_dead_member(state, now),

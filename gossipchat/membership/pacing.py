@@ -48,10 +48,11 @@ class Pace(Struct):
     How late this node has been running, and how much work it may therefore do.
 
     An overloaded node that keeps up its pace misses acks, suspects healthy members and
-    thereby creates more work for everyone. Stalls therefore lower every ``Limit`` and
-    lengthen failure detection, by the factor ``slowdown``. The factor is bounded, so
-    the protocol never stops. This extends Lifeguard's local health score, which infers
-    lateness from missing responses, with a direct measurement.
+    thereby creates more work for everyone. Stalls therefore lower every ``Limit``,
+    and lengthen the probe period and failure detection, by the factor ``slowdown``. The
+    factor is bounded, so the protocol never stops. This extends Lifeguard's local
+    health score, which infers lateness from missing responses, with a direct
+    measurement.
     """
 
     stalled_at: float = NEVER

@@ -176,7 +176,7 @@ def watch_predecessor(state: MembershipState, now: float) -> list[Effect]:
     agents do not probe along the ring, so they are not watched.
     """
     probing = state.probing
-    interval = 2 * (state.config.probe_interval + round_trips.MIN_ACK_TIMEOUT)
+    interval = 2 * (state.probe_period(now) + round_trips.MIN_ACK_TIMEOUT)
     predecessor = state.members.ring_neighbor(-1)
     name = predecessor.name if predecessor and predecessor.key else None
     if name is None or name != probing.predecessor:

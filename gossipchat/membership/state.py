@@ -462,6 +462,10 @@ class MembershipState:
         """Whether so many members are suspect that they probably failed together."""
         return len(self.members.suspects) >= GROUP_SIZE
 
+    def probe_period(self, now: float) -> float:
+        """Return the seconds between probes, which grow while this node runs late."""
+        return self.config.probe_interval * self.pace.slowdown(now)
+
     def needs_verification(self, suspect: MemberRecord) -> bool:
         """Return whether a suspect is verified, and not just timed out as in SWIM."""
         return suspect.key is not None and self.config.verifier_count > 0

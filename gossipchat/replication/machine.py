@@ -693,6 +693,8 @@ class Replication:
             case TimerKey.DIAL:
                 self._look_for_dropped_registers()
                 return self._overlay.dial_missing_links()
+            case TimerKey.REPLACE_LINKS:
+                return self._overlay.dial_missing_links()
             case RedialDue(peer, serial):
                 return self._overlay.end_backoff(peer, serial)
         return []

@@ -72,6 +72,11 @@ INITIAL_REDIAL_DELAY = 0.2
 MAX_REDIAL_DELAY = 10.0
 """Upper limit of the redial delay, in seconds."""
 
+REPLACEMENT_DELAY = 30.0
+"""Seconds after a link to a dead member is closed during which a node settles for
+``min_links``. In a partition, every node loses half of its links, and the handshakes
+would compete with finding the other dead members."""
+
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a link with pending work is closed."""
 
@@ -258,7 +263,9 @@ class Overlay:
         meantime count toward the target.
         """
         target = self._target_link_count()
-        if len({*self._linked, *self._dialing}) >= target:
+        is_postponed = TimerKey.REPLACE_LINKS in self._state.timers
+        wanted = self._config.min_links if is_postponed else target
+        if len({*self._linked, *self._dialing}) >= wanted:
             return []
         # If this many dials have failed, we are probably the one that is partitioned.
         if len(self._backing_off) >= target or TimerKey.DIAL in self._state.timers:
@@ -479,19 +486,26 @@ class Overlay:
         the old link silent long after the partition ends, whereas a new connection
         works immediately and replaces it.
 
-        Beyond a full mesh, a silent link to a dead member is closed, and its place goes
-        to a member on our side. The heal needs only one link across, whereas redialing
-        all of them would cost every node several handshakes at the same moment. For
-        the same reason, a link that carries only membership's claims is not redialed.
+        Beyond a full mesh, a silent link to a dead member is closed, and a live member
+        gets its place later. The heal needs only one link across, whereas redialing all
+        of them would cost every node several handshakes at the same moment. For the
+        same reason, a link that carries only membership's claims is not redialed.
         """
-        is_given_up = not self.is_live(neighbor.peer) and not self._is_full_mesh()
-        if neighbor.busy or is_given_up:
-            return [*self.close(neighbor, "silent", now), Count("links.aborted")]
+        is_useless = not self.is_live(neighbor.peer) and not self._is_full_mesh()
+        if neighbor.busy or is_useless:
+            effects = self._postpone_replacements() if is_useless else []
+            effects += self.close(neighbor, "silent", now)
+            return [*effects, Count("links.aborted")]
         if not self._is_full_mesh() and not self._is_in_use(neighbor, now):
             return []
         member = self.members.get(neighbor.peer)
         address = member.address if member else neighbor.last_address
         return [Dial(peer=neighbor.peer, address=address)] if address else []
+
+    def _postpone_replacements(self) -> list[Effect]:
+        return self._state.start_timer(
+            TimerKey.REPLACE_LINKS, REPLACEMENT_DELAY, jitter=0.5
+        )
 
     def _is_in_use(self, neighbor: Neighbor, now: float) -> bool:
         """Return whether replication or routing depends on a link at the moment."""

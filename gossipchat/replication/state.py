@@ -62,6 +62,8 @@ class TimerKey(Enum):
     """Compare digests with a member that we have no link to."""
     DIAL = auto()
     """Dial more members, now that membership changes have had time to accumulate."""
+    REPLACE_LINKS = auto()
+    """Replace the links that were closed because their peers are dead."""
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
     TRACE = auto()

@@ -15,6 +15,7 @@ from gossipchat.membership.events import (
     StreamResponseReceived,
 )
 from gossipchat.membership.members import ring_position
+from gossipchat.membership.pacing import MAX_SLOWDOWN
 from gossipchat.membership.probe import ISOLATED_SEARCH_WIDTH
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import (
@@ -43,6 +44,20 @@ def start_probing(
 def pinged_within(node: Harness, seconds: float) -> list[str]:
     """Advance the clock, and return the names of the members that were pinged."""
     return [ping.node for ping in node.advance(seconds).sent(Ping)]
+
+
+def test_node_that_keeps_running_late_probes_less_often_but_never_stops() -> None:
+    node, ping = start_probing(BOB)
+    node.receive(Ack(ping.seq_no))
+    probes = 0
+
+    for _ in range(120):
+        node.handle(Stalled(0.25))
+        for ping in node.advance(0.25).sent(Ping):
+            node.receive(Ack(ping.seq_no))
+            probes += 1
+
+    assert probes == pytest.approx(30 / MAX_SLOWDOWN, abs=1)
 
 
 def test_first_probe_starts_at_a_random_time_within_the_first_period() -> None:
@@ -396,7 +411,9 @@ def test_local_stall_restarts_the_wait_for_a_probe_from_the_ring_predecessor() -
 
     node.handle(Stalled(1.0))
 
-    assert len(pinged_within(node, 2)) == 2
+    # The stall has also lengthened the wait, from 2.1 to 3.7 seconds.
+    assert "probes.predecessor_overdue" not in node.advance(3.6).counters()
+    assert "probes.predecessor_overdue" in node.advance(0.2).counters()
 
 
 def test_node_expects_probes_from_the_next_ring_predecessor_if_one_is_suspected() -> (

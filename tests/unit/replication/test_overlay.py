@@ -28,6 +28,7 @@ from gossipchat.replication.overlay import (
     MAX_DIAL_BACKS,
     MISMATCHES_WHEN_BUSY,
     MISMATCHES_WHEN_QUIET,
+    REPLACEMENT_DELAY,
 )
 from gossipchat.types import AuthorKey, NodeName, relayed_address
 from gossipchat.wire.datagrams import (
@@ -222,6 +223,23 @@ def test_leaving_node_closes_all_links_and_opens_no_new_ones() -> None:
 
     assert node.effects_of(EndLink) == [EndLink(1, "leaving"), EndLink(150, "leaving")]
     assert dials(node.advance(60)) == []
+
+
+@pytest.mark.parametrize(("lost", "replaced_at_once"), [(3, 0), (5, 1)])
+def test_links_to_dead_members_are_replaced_later_unless_too_few_remain(
+    lost: int, replaced_at_once: int
+) -> None:
+    """A node in a cluster of 81 wants seven links, and needs three."""
+    node = node_with_members(*range(101, 181))
+    peers = dials(node.advance(5))
+    for peer in peers:
+        node.open_link(peer)
+    node.update_members(*peers[-lost:], is_live=False)
+
+    effects = [each for peer in peers[-lost:] for each in node.handle(LinkSilent(peer))]
+
+    assert len(dials([*effects, *node.advance(10)])) == replaced_at_once
+    assert len(dials(node.advance(2 * REPLACEMENT_DELAY))) == lost - replaced_at_once
 
 
 def test_silent_link_is_redialed_but_closed_only_if_its_buffer_is_full() -> None:
