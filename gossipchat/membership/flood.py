@@ -37,6 +37,9 @@ ROUNDS = Limit(name="floods", per_second=1.0, burst=3)
 """The rate of frames, in rounds of one frame per link. A single failure takes two
 rounds: the suspicion and the verdict."""
 
+HEAL_BURSTS = Limit(name="heal bursts", per_second=0.2, burst=1)
+"""The rate at which returning members renew the burst of ``ROUNDS``."""
+
 JOIN_FRAMES_PER_ROUND = 3
 """Number of frames that count as a round if they carry only new records and intents,
 however many links a node has. Joins are not urgent, and come in long runs."""
@@ -79,6 +82,17 @@ def spread(state: MembershipState, spreads: list[Spread], now: float) -> list[Ef
             item = _record_claim(state, message, now, is_new_record=each.is_new_record)
             _enqueue(state, item)
     return _schedule(state, now)
+
+
+def make_way_for_heal(state: MembershipState, now: float) -> None:
+    """
+    Allow a new burst of frames, because dead members have returned.
+
+    Detecting a short partition uses up the burst, so the heal's claims would otherwise
+    wait at every hop.
+    """
+    if state.pace.allows(HEAL_BURSTS, now):
+        state.pace.refill(ROUNDS)
 
 
 def record_sender(

@@ -222,6 +222,8 @@ class Membership:
             each.name for each in follow_ups if isinstance(each, events.MemberReturned)
         ]
         spreads = [each for each in follow_ups if isinstance(each, events.Spread)]
+        if returned:
+            flood.make_way_for_heal(state, now)
         effects = flood.spread(state, spreads, now) if spreads else []
         if returned:
             effects += heal.handle_members_returned(state, returned, now)

@@ -87,6 +87,10 @@ class Pace(Struct):
             refilled_at + amount * self.slowdown(now) / limit.per_second
         )
 
+    def refill(self, limit: Limit) -> None:
+        """Allow a whole burst of work again."""
+        self.refilled_at.pop(limit, None)
+
     def wait(self, limit: Limit, now: float) -> float:
         """Return the seconds until a limit allows more work."""
         backlog = self.refilled_at.get(limit, now) - now

@@ -103,6 +103,25 @@ def test_rate_of_frames_has_a_ceiling_that_falls_when_the_node_runs_late(
     assert all(len(node.effects.flooded(to=peer)) == 1000 for peer in PEERS)
 
 
+def test_return_of_a_dead_member_renews_the_burst_but_not_every_time() -> None:
+    node = linked_node()
+
+    def is_return_flooded_promptly(incarnation: int) -> bool:
+        for name in b.numbered_names(2 * ROUNDS.burst):
+            node.receive(signed_alive(name, incarnation))
+            node.advance(0.01)
+        node.receive(b.dead(BOB, incarnation - 1, by=b.ME))
+        node.receive(signed_alive(BOB, incarnation))
+        # The frame that was already waiting is due within this time.
+        effects = node.advance(1 / len(PEERS))
+        claim = (ClaimKind.ALIVE, BOB, incarnation)
+        return all(claim in effects.flooded(to=peer) for peer in PEERS)
+
+    assert is_return_flooded_promptly(incarnation=2)
+    node.advance(1)
+    assert not is_return_flooded_promptly(incarnation=3)
+
+
 def test_run_of_joins_costs_no_more_frames_if_the_node_has_more_links() -> None:
     """Ten members join per second for 10 seconds, and every peer learns of them all."""
     members = [f"member{number}" for number in range(SMALL_CLUSTER_SIZE)]
