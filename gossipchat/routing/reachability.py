@@ -431,6 +431,10 @@ def _speaks_for_everyone(
     witness = _witness(state)
     if witness is not None:
         return witness.key == reply.key
+    key = state.schedule.witness
+    if key is not None and key in state.relays and state.members.get(key) is None:
+        # The seed has failed to connect to us, but we have not joined through it yet.
+        return key == reply.key
     return _is_outside(state, test.tester) or not _outsiders(state)
 
 

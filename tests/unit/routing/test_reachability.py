@@ -317,6 +317,18 @@ def test_reachability_test_is_retried_if_the_first_member_outside_the_lan_is_bus
     assert retry.to == SEED.address
 
 
+def test_neighbor_cannot_overrule_a_seed_that_is_not_in_the_member_list_yet() -> None:
+    """Two nodes that start together on one LAN find each other while they join."""
+    node = RoutingHarness()
+    first, second = request_join(node), request_join(node, COLLEAGUE.address)
+    node.answer_test(first, "seed", connects=False)
+    node.advance(1)
+
+    node.answer_test(second, "colleague", connects=True, sees=LAN_ADDRESS.host)
+
+    assert node.routing.is_relayed
+
+
 def test_only_the_member_that_failed_to_connect_can_prove_a_node_reachable_again() -> (
     None
 ):
