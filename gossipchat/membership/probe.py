@@ -267,7 +267,8 @@ def _start_probe(
     state.probing.rounds[probe.seq_no] = probe
     # The second phase starts its own timer, so that a stall cannot shorten it.
     timeout *= state.pace.slowdown(now)
-    timer = after(timeout, _send_indirect_pings, probe, probe.duration - timeout)
+    remaining = max(0.0, probe.duration - timeout)
+    timer = after(timeout, _send_indirect_pings, probe, remaining)
     return probe, [Count("probes"), packet, timer]
 
 

@@ -694,7 +694,7 @@ class Replication:
                 self._look_for_dropped_registers()
                 return self._overlay.dial_missing_links()
             case TimerKey.REPLACE_LINKS:
-                return self._overlay.dial_missing_links()
+                return self._overlay.replace_failed_links()
             case RedialDue(peer, serial):
                 return self._overlay.end_backoff(peer, serial)
         return []

@@ -72,10 +72,14 @@ INITIAL_REDIAL_DELAY = 0.2
 MAX_REDIAL_DELAY = 10.0
 """Upper limit of the redial delay, in seconds."""
 
-REPLACEMENT_DELAY = 30.0
-"""Seconds after a link to a dead member is closed during which a node settles for
-``min_links``. In a partition, every node loses half of its links, and the handshakes
-would compete with finding the other dead members."""
+REPLACEMENT_DELAY = 15.0
+"""Seconds after a link fails during which a node settles for ``min_links``. In a
+partition, every node loses half of its links, and the handshakes would compete with
+detecting the partition and healing it."""
+
+MANY_MEMBER_CHANGES = 8
+"""Number of members that must die or return during a ``REPLACEMENT_DELAY`` for the
+delay to start again."""
 
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a link with pending work is closed."""
@@ -131,6 +135,8 @@ class Overlay:
         # The peers that must not be dialed until the timer with this serial fires.
         self._backing_off: dict[AuthorKey, int] = {}
         self._last_serial = 0
+        # How many members have died or returned since replacements were last postponed.
+        self._member_changes = 0
         self._is_leaving = False
         self._digest_partner: AuthorKey | None = None
         self._digest_mismatches = 0
@@ -173,6 +179,7 @@ class Overlay:
             return self._schedule_dial()
         if peer not in self.members:
             insort(self._ring, peer)
+            self._member_changes += 1
         self.members[peer] = Candidate(address, is_suspect=is_suspect)
         self._backing_off.pop(peer, None)
         return [] if is_suspect else self._schedule_dial()
@@ -201,6 +208,12 @@ class Overlay:
             effects.append(self._dial(successor))
             excluded.add(successor)
         return effects + self._dial_random_member(excluded)
+
+    def replace_failed_links(self) -> list[Effect]:
+        """Dial the postponed replacements, unless many members are still changing."""
+        if self._member_changes >= MANY_MEMBER_CHANGES:
+            return self._postpone_replacements()
+        return self.dial_missing_links()
 
     def ensure_link(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """Dial a peer regardless of backoff, unless it is linked or being dialed."""
@@ -241,6 +254,7 @@ class Overlay:
     def _remove_member(self, peer: AuthorKey) -> Candidate | None:
         if peer in self.members:
             del self._ring[bisect_left(self._ring, peer)]
+            self._member_changes += 1
         return self.members.pop(peer, None)
 
     def _dial_full_mesh(self, excluded: set[AuthorKey]) -> list[Effect]:
@@ -463,6 +477,8 @@ class Overlay:
         self._remove_link(neighbor)
         self._linked.pop(peer, None)
         effects: list[Effect] = [Notify(LinkLost(peer=peer, reason=reason))]
+        if reason in (None, "silent") and not self._is_full_mesh():
+            effects += self._postpone_replacements()
         if reason == "leaving" or peer not in self.members:
             return effects + self.member_down(peer)
 
@@ -493,9 +509,7 @@ class Overlay:
         """
         is_useless = not self.is_live(neighbor.peer) and not self._is_full_mesh()
         if neighbor.busy or is_useless:
-            effects = self._postpone_replacements() if is_useless else []
-            effects += self.close(neighbor, "silent", now)
-            return [*effects, Count("links.aborted")]
+            return [*self.close(neighbor, "silent", now), Count("links.aborted")]
         if not self._is_full_mesh() and not self._is_in_use(neighbor, now):
             return []
         member = self.members.get(neighbor.peer)
@@ -503,8 +517,10 @@ class Overlay:
         return [Dial(peer=neighbor.peer, address=address)] if address else []
 
     def _postpone_replacements(self) -> list[Effect]:
+        if TimerKey.REPLACE_LINKS not in self._state.timers:
+            self._member_changes = 0
         return self._state.start_timer(
-            TimerKey.REPLACE_LINKS, REPLACEMENT_DELAY, jitter=0.5
+            TimerKey.REPLACE_LINKS, REPLACEMENT_DELAY, jitter=0.25
         )
 
     def _is_in_use(self, neighbor: Neighbor, now: float) -> bool:

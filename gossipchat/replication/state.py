@@ -63,7 +63,7 @@ class TimerKey(Enum):
     DIAL = auto()
     """Dial more members, now that membership changes have had time to accumulate."""
     REPLACE_LINKS = auto()
-    """Replace the links that were closed because their peers are dead."""
+    """Replace the links that have failed."""
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
     TRACE = auto()

@@ -106,9 +106,9 @@ class EventLog:
     ) -> None:
         self._now = now
         self._call_later = call_later
-        # When the latest members with each status were logged singly.
-        self._logged_at: dict[Status, deque[float]] = {
-            status: deque(maxlen=MAX_LOGGED_SINGLY) for status in Status
+        # When the latest members reached each status.
+        self._changed_at: dict[Status, deque[float]] = {
+            status: deque(maxlen=MAX_LOGGED_SINGLY + 1) for status in Status
         }
         self._unlogged: dict[NodeName, Status] = {}
         self._is_summary_due = False
@@ -163,14 +163,14 @@ class EventLog:
         self._unlogged.pop(member.name, None)
 
         now = self._now()
-        logged_at = self._logged_at[member.status]
-        if len(logged_at) == MAX_LOGGED_SINGLY and now - logged_at[0] < GROUP_PERIOD:
+        changed_at = self._changed_at[member.status]
+        changed_at.append(now)
+        if len(changed_at) > MAX_LOGGED_SINGLY and now - changed_at[0] < GROUP_PERIOD:
             if not self._is_summary_due:
                 self._is_summary_due = True
                 self._call_later(SUMMARY_DELAY, self._summary_due)
             self._unlogged[member.name] = member.status
             return
-        logged_at.append(now)
         phrase = STATUS_PHRASES[member.status]
         location = "(relayed)" if member.address.is_relayed else f"at {member.address}"
         text = f"member {member.name!r} {location} {phrase}"

@@ -678,6 +678,16 @@ def test_crash_checks_are_deduplicated_and_limited_in_number() -> None:
     assert node.effects.frames(Verified) == [Verified(NONCE, gone=False)] * 8
 
 
+def test_link_that_times_out_during_a_partition_starts_no_crash_check() -> None:
+    far_side = b.numbered_names(GROUP_SIZE)
+    config = replace(VERIFIER_CONFIG, confirm_crashes=True)
+    node = Verifier(others=[*OTHERS, *far_side], unresponsive=far_side, config=config)
+    node.link_to(BOB)
+    node.receive(*(suspect(name) for name in far_side))
+
+    assert node.handle(LinkLost(b.key_of(BOB))) == []
+
+
 def test_crash_check_starts_after_a_refused_tcp_ping_but_not_a_clean_close() -> None:
     node = node_linked_to_bob_and(*OTHERS)
     assert node.handle(LinkLost(b.key_of(BOB), reason="leaving")) == []

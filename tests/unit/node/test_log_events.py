@@ -207,3 +207,17 @@ def test_members_that_fail_and_return_together_are_logged_in_a_few_lines() -> No
         assert len(logged) <= 3 * (MAX_LOGGED_SINGLY + 1)
         deaths = " ".join(line["text"] for line in logged if "dead" in line["text"])
         assert all(f"'n{number}'" in deaths for number in range(50))
+
+
+def test_partition_that_is_detected_slowly_does_not_get_a_line_per_member() -> None:
+    clock = Clock()
+    event_log = EventLog(clock.seconds, clock.callLater)
+
+    with capturedLogs() as logged:
+        for number in range(120):
+            member = Member(NodeName(f"n{number}"), SEED, Status.DEAD, 1)
+            event_log.write(MemberChanged(member, Status.SUSPECT))
+            clock.advance(0.25)
+
+    singles = [line for line in logged if line["text"].startswith("member ")]
+    assert len(singles) == MAX_LOGGED_SINGLY

@@ -242,6 +242,26 @@ def test_links_to_dead_members_are_replaced_later_unless_too_few_remain(
     assert len(dials(node.advance(2 * REPLACEMENT_DELAY))) == lost - replaced_at_once
 
 
+def test_links_that_time_out_are_not_replaced_while_many_members_die() -> None:
+    """In a large partition, the links time out before their peers are declared dead."""
+    node = node_with_members(*range(101, 181))
+    peers = dials(node.advance(5))
+    for peer in peers:
+        node.open_link(peer)
+    node.advance(60)
+    unlinked = [number for number in range(102, 181) if number not in peers]
+
+    effects = [
+        each for peer in peers[-3:] for each in node.handle(LinkEnded(peer, None))
+    ]
+    for number in unlinked[:12]:
+        node.update_members(number, is_live=False)
+    effects += node.advance(1.4 * REPLACEMENT_DELAY)
+
+    assert dials(effects) == []
+    assert len(dials(node.advance(2 * REPLACEMENT_DELAY))) == 3
+
+
 def test_silent_link_is_redialed_but_closed_only_if_its_buffer_is_full() -> None:
     node = ReplicationHarness(110, 120)
     node.update_members(110, 120)
