@@ -8,7 +8,7 @@ These add uploads, downloads and corrupt blocks to the faults of ``nat_scenarios
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from gossipchat.files.events import REPLICA_COUNT, ReplicasChanged
@@ -35,8 +35,10 @@ class FileScenario(NatScenario):
         corrupted: The files of which one copy has been corrupted.
     """
 
-    def __init__(self, seed: int, **settings: Any) -> None:
-        super().__init__(seed, script=FILE_SCRIPT, **settings)
+    def __init__(
+        self, seed: int, *, script: Mapping[Action, int] | None = None, **settings: Any
+    ) -> None:
+        super().__init__(seed, script=script or FILE_SCRIPT, **settings)
         self.uploads: dict[FileRef, bytes] = {}
         self.corrupted: set[FileRef] = set()
 

@@ -39,6 +39,9 @@ class NatScenario(FaultScenario):
 
     The public nodes are named ``relay0`` and so on. The seed also determines how the
     routers behave. ``size`` must be at least 5.
+
+    Attributes:
+        relays: The hostnames of the nodes that always have a public address.
     """
 
     def __init__(
@@ -50,27 +53,33 @@ class NatScenario(FaultScenario):
         **settings: Any,
     ) -> None:
         super().__init__(seed, size=size, script=script or NAT_SCRIPT, **settings)
+        self.relays: list[str] = []
 
     def start_nodes(self, size: int) -> None:
         """Start the public nodes, then the rest, alternating between the two homes."""
         cluster = self.cluster
         relays = [f"relay{number}" for number in range(self.rng.choice([2, 2, 3]))]
+        self.relays = relays
         for name in relays:
             cluster.start(name, seeds=[] if name == relays[0] else relays[:1])
             cluster.run(0.1)
-        homes = [
-            cluster.add_site(
+        homes = self.add_homes()
+        for number in range(size - len(relays)):
+            seed = self.rng.choice(relays)
+            cluster.start(f"n{number}", [seed], site=homes[number % len(homes)])
+            cluster.run(0.1)
+        cluster.run(STARTUP_TIME)
+
+    def add_homes(self) -> list[Site]:
+        """Create the two home networks, whose routers behave in random ways."""
+        return [
+            self.cluster.add_site(
                 name,
                 allows_udp=self.rng.random() < 0.7,
                 resets_unknown_connections=self.rng.random() < 0.3,
             )
             for name in ("home0", "home1")
         ]
-        for number in range(size - len(relays)):
-            seed = self.rng.choice(relays)
-            cluster.start(f"n{number}", [seed], site=homes[number % len(homes)])
-            cluster.run(0.1)
-        cluster.run(STARTUP_TIME)
 
     def check_recovery(self) -> list[Violation]:
         """Run the usual recovery checks, then check that all nodes reach each other."""
@@ -116,8 +125,8 @@ class NatScenario(FaultScenario):
         """
         seeds = [
             hostname
-            for hostname in _relay_hostnames(self)
-            if not _is_relay(node) and hostname not in node.disk.members
+            for hostname in self.relays
+            if node.hostname not in self.relays and hostname not in node.disk.members
         ]
         self.cluster.start(node.hostname, seeds)
 
@@ -176,10 +185,11 @@ def move(scenario: FaultScenario) -> None:
 
 
 def _random_laptop(scenario: FaultScenario) -> SimulatedNode | None:
+    relays = _relay_hostnames(scenario)
     laptops = [
         node
         for node in scenario.cluster.running_nodes
-        if not _is_relay(node) and not node.host.paused
+        if node.hostname not in relays and not node.host.paused
     ]
     return scenario.rng.choice(laptops) if laptops else None
 
@@ -196,9 +206,9 @@ def _sleep(scenario: FaultScenario, laptop: SimulatedNode) -> None:
 
 
 def fail_first_relay(scenario: FaultScenario) -> None:
-    """Kill, turn off or pause ``relay0``. The other relays are never affected."""
+    """Kill, turn off or pause the first relay. The others are never affected."""
     cluster = scenario.cluster
-    relay = cluster.nodes["relay0"]
+    relay = cluster.nodes[_relay_hostnames(scenario)[0]]
     if not relay.is_running or relay.host.paused:
         return
     fault = scenario.rng.choice(["crash", "power", "pause"])
@@ -226,12 +236,8 @@ def partition_home_from_relay(scenario: FaultScenario) -> None:
 
 
 def _relay_hostnames(scenario: FaultScenario) -> list[str]:
-    nodes = scenario.cluster.nodes.values()
-    return [node.hostname for node in nodes if _is_relay(node)]
-
-
-def _is_relay(node: SimulatedNode) -> bool:
-    return node.hostname.startswith("relay")
+    assert isinstance(scenario, NatScenario)
+    return list(scenario.relays)
 
 
 # --- Scripts, which must not change once they have regression seeds -------------------

@@ -31,6 +31,7 @@ from testbed.simulator.scenarios import (
     Action,
     FaultScenario,
 )
+from testbed.simulator.sites import Site
 from testbed.simulator.teams import OWNER_HOST, RosterChangeId, SimulatedTeam
 
 MAX_HOSTS = 9
@@ -239,6 +240,11 @@ class TeamScenario(FaultScenario):
             return None
         return f"n{len(self.team.builder.identities)}"
 
+    def choose_site(self) -> Site | None:
+        """Choose a private network for a new device, or None if there are none."""
+        sites = list(self.cluster.sites.values())
+        return self.rng.choice(sites) if sites else None
+
 
 def invite(scenario: FaultScenario) -> None:
     """Let the owner or an admin invite a new person."""
@@ -246,7 +252,7 @@ def invite(scenario: FaultScenario) -> None:
     signer = scenario.random_signer(TeamRank.ADMIN)
     name = scenario.new_hostname()
     if signer is not None and name is not None:
-        scenario.team.invite(name, by=signer.hostname)
+        scenario.team.invite(name, by=signer.hostname, site=scenario.choose_site())
 
 
 def link(scenario: FaultScenario) -> None:
@@ -255,7 +261,7 @@ def link(scenario: FaultScenario) -> None:
     signer = scenario.random_signer(TeamRank.MEMBER)
     name = scenario.new_hostname()
     if signer is not None and name is not None:
-        scenario.team.link(name, to=signer.hostname)
+        scenario.team.link(name, to=signer.hostname, site=scenario.choose_site())
 
 
 def unlink(scenario: FaultScenario) -> None:

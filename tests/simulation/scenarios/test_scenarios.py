@@ -10,6 +10,7 @@ import pytest
 
 from testbed.simulator.file_scenarios import FileScenario
 from testbed.simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
+from testbed.simulator.remote_team_scenarios import RemoteTeamScenario
 from testbed.simulator.scenarios import (
     FIRST_SCRIPT,
     FOURTH_SCRIPT,
@@ -229,6 +230,14 @@ def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> 
 @seeds(8, in_ci=4)
 def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed))
+
+
+@pytest.mark.full
+@seeds(4, in_ci=2)
+def test_random_faults_in_a_team_with_nat_and_files_violate_no_guarantee(
+    seed: int,
+) -> None:
+    assert_no_violations(RemoteTeamScenario(seed))
 
 
 @pytest.mark.full
