@@ -218,7 +218,7 @@ class Moderation:
             nick = self._state.people.get(change.person).nick
             raise RefusedError(
                 f"this node knows of no appointment of {nick} as an operator of"
-                f" {room.name}; if other nodes do, dismiss {nick} on one of those"
+                f" {room.name}; if other nodes do, demote {nick} on one of those"
             )
         else:
             yield change

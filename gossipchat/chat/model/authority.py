@@ -248,7 +248,7 @@ def is_action(message: ChatMessage) -> bool:
 
 
 def changes_operators(body: object) -> bool:
-    """Return whether a body appoints or dismisses an operator."""
+    """Return whether a body appoints or demotes an operator."""
     if not isinstance(body, ModeChanges):
         return False
     return any(change.mode == "o" for change in body.changes)

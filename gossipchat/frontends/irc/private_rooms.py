@@ -30,9 +30,9 @@ SYNC_DELAY = 1.0
 ``kick`` message, which arrives later and says who removed the member and why."""
 
 WELCOME_NOTICE = (
-    "🔒 Only the members listed in NAMES, and the people who run their nodes, can read"
-    " this channel. PART only closes the window. To give up your membership, KICK"
-    " yourself."
+    "🔒 Only the members listed in NAMES can read this channel, along with anyone who"
+    " manages a computer or server that a member uses. PART only closes the window. To"
+    " give up your membership, KICK yourself."
 )
 
 

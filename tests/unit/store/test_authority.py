@@ -314,7 +314,7 @@ def test_actions_of_an_ordinary_member_are_neither_applied_nor_delivered(
     assert not any(each.messages for each in delivered)
 
 
-def test_dismissed_operators_earlier_actions_stand_and_concurrent_ones_do_not() -> None:
+def test_demoted_operators_earlier_actions_stand_and_concurrent_ones_do_not() -> None:
     office = Office("ann mode +o bob; sync; bob hide one; bob mode +m; sync")
 
     office.play("ann mode -o bob; bob hide two; bob unhide one; bob mode -m+b *!*@*")
@@ -333,7 +333,7 @@ def test_second_appointment_does_not_authorize_what_followed_the_first() -> None
     assert all(hidden_by(node) == [None, "bob"] for node in office.everyone())
 
 
-def test_dismissal_ends_the_appointments_of_two_admins() -> None:
+def test_demotion_ends_the_appointments_of_two_admins() -> None:
     office = Office("ann mode +o bob; boss mode +o bob; sync; ann mode -o bob; sync")
 
     with pytest.raises(RefusedError, match="not an operator"):
