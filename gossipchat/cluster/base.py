@@ -518,6 +518,8 @@ class BaseCluster(ABC):
         """
         Call a function with every broadcast, including those that this member sends.
 
+        Broadcasts can arrive out of order. Compare their ``sort_key`` if that matters.
+
         Returns:
             A function that cancels the subscription.
         """

@@ -10,7 +10,7 @@ from gossipchat.errors import UsageError
 from gossipchat.node.config.settings import NodeSettings, is_valid_unicode
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import ChatStorage
-from gossipchat.types import EntryId
+from gossipchat.types import EntryId, SortPosition
 
 
 class BroadcastLog:
@@ -53,5 +53,6 @@ class BroadcastLog:
             payload=item.payload,
             sender=self._member.peer.name_of(item.id.author),
             sent_ms=item.wall_ms,
+            sort_key=str(SortPosition(order_key=item.order_key, id=item.id)),
         )
         self._on_broadcast(message)

@@ -16,6 +16,9 @@ class BroadcastMessage(Struct, frozen=True):
     sent_ms: int
     """The time of sending by the sender's clock, in milliseconds since the Unix
     epoch."""
+    sort_key: str
+    """A string that sorts broadcasts into the order that all members share. A broadcast
+    sorts after those that its sender had already sent or received."""
 
     @property
     def key(self) -> AuthorKey:

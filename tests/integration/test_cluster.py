@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.application.service import MultiService
+from twisted.internet.defer import gatherResults
 
 from gossipchat import (
     BroadcastMessage,
@@ -18,6 +19,7 @@ from gossipchat import (
     UserEvent,
 )
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
+from gossipchat.log.feed import PAGE_ENTRIES
 from tests.integration.support import IntegrationTestCase, alive_names, wait_until
 
 KEY = "AAECAwQFBgcICQoLDA0ODw=="
@@ -210,25 +212,35 @@ class MessagingTests(IntegrationTestCase):
             self.assertEqual([reply for reply in replies if not reply.ack], [])
             self.assertEqual(len(self.flushLoggedErrors(UsageError)), 1)
 
-    async def test_broadcasts_reach_a_late_joiner_once_and_in_order(self) -> None:
+    async def test_broadcasts_reach_a_late_joiner_once_and_sort_as_sent(self) -> None:
+        """A live broadcast can overtake the history, which arrives newest first."""
         alice = await self.start_member("alice", chat=True, data=self.make_directory())
         without_chat = await self.start_member("without-chat", alice)
-        await alice.broadcast(b"\xff", topic="news")
+        history = [b"\xff%d" % number for number in range(4 * PAGE_ENTRIES)]
+        await gatherResults([alice.broadcast(each, topic="news") for each in history])
 
         received: list[BroadcastMessage] = []
-        await self.start_member(
+        bob = await self.start_member(
             "bob",
             alice,
             before_start=lambda member: member.subscribe_broadcasts(received.append),
             chat=True,
             data=self.make_directory(),
         )
-        await alice.broadcast(b"second")
+        await alice.broadcast(b"question")
+        await wait_until(lambda: len(received) == len(history) + 1)
+        await bob.broadcast(b"answer")
+        await wait_until(lambda: len(received) == len(history) + 2)
 
-        await wait_until(lambda: len(received) == 2)
+        by_sort_key = {message.sort_key: message for message in received}
+        ordered = [message for _, message in sorted(by_sort_key.items())]
         self.assertEqual(
-            [(message.key, message.topic, message.payload) for message in received],
-            [(alice.key, "news", b"\xff"), (alice.key, "", b"second")],
+            [(message.key, message.topic, message.payload) for message in ordered],
+            [
+                *((alice.key, "news", payload) for payload in history),
+                (alice.key, "", b"question"),
+                (bob.key, "", b"answer"),
+            ],
         )
         self.assertGreater((await alice.status()).entries, 0)
         self.assertEqual((await without_chat.status()).entries, 0)

@@ -60,6 +60,7 @@ class Broadcast(Struct, frozen=True, kw_only=True):
     """A payload that a program sent to every member with ``Cluster.broadcast``."""
 
     id: EntryId
+    order_key: int
     wall_ms: int
     """The time of sending, according to the author's clock."""
     topic: str

@@ -379,7 +379,11 @@ def _decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
     if content is None:
         return None
     return Broadcast(
-        id=id, wall_ms=entry.wall_ms, topic=content.topic, payload=content.payload
+        id=id,
+        order_key=entry.order_key,
+        wall_ms=entry.wall_ms,
+        topic=content.topic,
+        payload=content.payload,
     )
 
 

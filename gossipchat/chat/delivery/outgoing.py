@@ -597,5 +597,9 @@ def _message_for(
 
 def _broadcast_for(request: BroadcastRequest, id: EntryId, entry: Entry) -> Broadcast:
     return Broadcast(
-        id=id, wall_ms=entry.wall_ms, topic=request.topic, payload=request.payload
+        id=id,
+        order_key=entry.order_key,
+        wall_ms=entry.wall_ms,
+        topic=request.topic,
+        payload=request.payload,
     )
