@@ -385,7 +385,8 @@ def format_private_room(
         return [f"You {action} {name} and can't read new messages there."]
 
     lines = [
-        f"{LOCK} Only these members, and whoever runs their nodes, can read {name}:"
+        f"{LOCK} Only these members, and anyone who manages a computer or server that"
+        f" they use, can read {name}:"
     ]
     for member in room.members:
         details: list[str] = [escape_invisible(member.nick)]

@@ -103,8 +103,8 @@ def appointment_cutoffs(tips: TipsByDevice) -> dict[AuthorKey, tuple[CutoffTip, 
     cutoffs = {device: tuple(listed) for device, listed in tips.items() if listed}
     if sum(map(len, cutoffs.values())) > MAX_APPOINTMENT_TIPS:
         raise RefusedError(
-            "this person's devices have more separate logs than the change can record;"
-            " remove the person from the team instead"
+            "this person has used or restored too many devices to be demoted;"
+            " remove them from the team instead"
         )
     return cutoffs
 

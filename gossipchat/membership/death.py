@@ -545,8 +545,8 @@ def _handle_member_reached(
 
 def _link_to_own_side(state: MembershipState, check: Verification) -> list[Effect]:
     """Open a link if all of this node's links seem to lead across a partition."""
-    has_heard_claims = state.flood.received_at > check.started_at
-    if has_heard_claims or not check.is_corroborated or not state.links:
+    has_working_link = state.flood.received_at > check.started_at
+    if has_working_link or not check.is_corroborated or not state.links:
         return []
     if not state.cooldowns.allows("link to own side", check.window, check.started_at):
         return []

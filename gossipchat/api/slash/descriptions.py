@@ -21,7 +21,10 @@ def describe_private_room(room: schema.PrivateRoomInfo) -> list[str]:
         action = "left" if has_left else "were removed from"
         return [f"You {action} {room.room} and can't read new messages there."]
 
-    lines = [f"Only these members, and whoever runs their nodes, can read {room.room}:"]
+    lines = [
+        "Only these members, and anyone who manages a computer or server that they use,"
+        f" can read {room.room}:"
+    ]
     lines += [f"  {_describe_member(member)}" for member in room.members]
     if room.state is schema.MembershipState.INVITED and room.invited_by is not None:
         lines.append(

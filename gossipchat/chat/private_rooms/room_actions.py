@@ -788,8 +788,8 @@ class RoomActions:
         )
         if len(statement.encoded) > MAX_CHANGE_BYTES:
             raise RefusedError(
-                f"{self._nick(person)}'s devices have more separate logs than this"
-                f" change can record; remove them from {known.name} instead"
+                f"{self._nick(person)} has used or restored too many devices for their"
+                f" role to be changed; remove them from {known.name} instead"
             )
         return [statement, *continuations]
 
@@ -937,9 +937,9 @@ class RoomActions:
                 tip.seq for part in lost for each in part.values() for tip in each
             )
             raise RefusedError(
-                f"{self._nick(body.person)}'s devices have more separate logs than"
-                f" {known.name} can record, so this would discard up to {entries:,} of"
-                " their messages; repeat the command to do it anyway"
+                f"{self._nick(body.person)} has used or restored too many devices, so"
+                f" this would discard up to {entries:,} of their messages in"
+                f" {known.name}; repeat the command to do it anyway"
             )
         ids = tuple(statement.id for statement in continuations)
         return replace(terms, cutoffs=first, continuations=ids), continuations

@@ -43,8 +43,9 @@ class CutoffsTooLargeError(RefusedError):
 
     def __init__(self, discarded_entries: int) -> None:
         super().__init__(
-            "the affected devices have more separate logs than one roster change can"
-            f" record, so the change would discard up to {discarded_entries:,} messages"
+            "this change affects too many current, former or restored devices to keep"
+            f" all of their history, and would discard up to {discarded_entries:,}"
+            " messages"
         )
 
 
