@@ -15,6 +15,8 @@ from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
 from testbed.lab.invites import found_team, start_alone
 from testbed.lab.irc import PASSWORD, Irc, connect_as_owner, sasl
+from testbed.lab.push import Phone, PushService
+from testbed.lab.servers import add_server, start_server, wait_for_server
 from testbed.lab.teams import wait_for_common_key
 from testbed.lab.webhooks import add_webhook, post, storm_alert
 from tests.compat.contents import upload
@@ -23,11 +25,13 @@ from tests.unit.frontends.web.clients import WebSocketClient
 TEAM = ("anna", "desktop", "bert")
 """The devices that remain in the team. The first two are Anna's."""
 
-CHAT_NODES = (*TEAM, "sam")
+CHAT_NODES = (*TEAM, "hub", "sam")
 NODES = (*CHAT_NODES, "agent", "cara")
-"""Sam's node and the agent, which has no chat, share a key. Cara has been removed."""
+"""The hub is the team's server, and Cara has been removed from the team. Sam's node and
+the agent, which has no chat, share a key."""
 
 FRONTENDS = ("--irc", "tcp:0", *WEB_UI_OPTIONS)
+SERVER_OPTIONS = ("--no-certificate", "--web=tcp:0")
 RELAYED = ("--reachable", "no")
 
 
@@ -49,6 +53,7 @@ def run_team(lab: Lab) -> dict[str, str]:
     _use_irc(anna)
     _set_preferences(anna)
 
+    server_secrets = _use_server(anna, bert)
     desktop = _join(anna, "desktop", *RELAYED, is_device=True)
     desktop.say("sent from the desktop")
     desktop.request("set_notifications", room="lobby", level="all")
@@ -69,6 +74,7 @@ def run_team(lab: Lab) -> dict[str, str]:
         "password": PASSWORD,
         "web_token": _sign_in(anna),
         "invite_code": anna.request("invite")["code"],
+        **server_secrets,
     }
 
 
@@ -169,6 +175,32 @@ def _use_irc(anna: NodeProcess) -> None:
         client.wait_for(" 001 ")
         client.send("JOIN #lobby", "PRIVMSG #lobby :from an account")
         _wait_for_text(anna, "from an account")
+
+
+def _use_server(anna: NodeProcess, bert: NodeProcess) -> dict[str, str]:
+    """Add a server that hosts Bert's phone and a webhook, and return their secrets."""
+    lab = anna.lab
+    with PushService(lab) as push:
+        hub = start_server(lab, "hub", *SERVER_OPTIONS, *push.trust("hub"))
+        add_server(anna, hub)
+        wait_for_server(bert, hub)
+        result = bert.run_in_process("phone", "--yes")
+        assert result.returncode == 0, result.stderr
+        phone = Phone(push, hub, result.stdout.splitlines()[-1])
+        assert "ok" in phone.subscribe()
+        lab.wait_for(lambda: phone.request("history", room="&plans").get("items"))
+        assert "ok" in phone.request("say", room="&plans", text="sent from a phone")
+        _wait_for_text(anna, "sent from a phone", "&plans")
+
+        webhook = add_webhook(anna, "#ops", "--on=hub")
+        assert post(hub, webhook, {"text": "posted to the server"}) == (200, "ok")
+        _wait_for_text(anna, "posted to the server", "#ops")
+    return {
+        "phone_token": phone.token,
+        "push_key": phone.channel.key,
+        "push_endpoint": phone.endpoint,
+        "webhook_path": urlsplit(webhook).path,
+    }
 
 
 def _set_preferences(anna: NodeProcess) -> None:

@@ -20,10 +20,12 @@ from testbed.lab.disks import fill, small_disk
 from testbed.lab.invites import start_alone
 from testbed.lab.irc import Irc, sasl
 from testbed.lab.processes import skewed_clock_prefix
+from testbed.lab.servers import start_server
+from testbed.lab.webhooks import post
 from tests.compat import later_features
 from tests.compat.contents import read_contents, read_files, read_messages
 from tests.compat.releases import FIXTURES, RELEASES, Release, project, unpack
-from tests.compat.scenario import FRONTENDS
+from tests.compat.scenario import FRONTENDS, SERVER_OPTIONS
 from tests.compat.versions import build_later_version, use_version
 from tests.unit.frontends.web.clients import WebSocketClient
 
@@ -49,12 +51,11 @@ def start_copy(lab: Lab, release: Release, name: str, *options: str) -> NodeProc
     return lab.start(name, *options)
 
 
-def start_in_place(lab: Lab, release: Release, name: str, *options: str) -> NodeProcess:
-    """Start a node that does not take its upgrade for a restore, which ends invites."""
+def unpack_in_place(lab: Lab, release: Release, name: str) -> None:
+    """Unpack data that its node does not take for a restore, which ends invites."""
     path = release.unpack(name, lab.home) / "gossipchat.db"
     with closing(connect(path)) as database:
         renew_marker(database, path)
-    return lab.start(name, *options)
 
 
 def assert_recorded_contents(node: NodeProcess, release: Release) -> None:
@@ -73,7 +74,8 @@ def test_team_keeps_its_data_and_still_works_after_an_upgrade(
 ) -> None:
     set_clocks(lab, release, HOUR, "anna", "bert", "desktop", "cara", "erik")
     # Each node is checked while it is alone, so that it cannot fetch what it has lost.
-    anna = start_in_place(lab, release, "anna", *FRONTENDS)
+    unpack_in_place(lab, release, "anna")
+    anna = lab.start("anna", *FRONTENDS)
     bert = start_copy(lab, release, "bert")
     cara = start_copy(lab, release, "cara")
     assert_recorded_contents(anna, release)
@@ -102,6 +104,32 @@ def test_team_keeps_its_data_and_still_works_after_an_upgrade(
     code = JoinCode.parse(secrets["invite_code"])
     erik.accept(replace(code, addresses=(Address(*anna.socket_address),)).format())
     lab.wait_for(lambda: erik.ids() == anna.ids())
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_server_keeps_its_phones_and_webhooks_after_an_upgrade(
+    lab: Lab, release: Release
+) -> None:
+    set_clocks(lab, release, HOUR, "hub", "anna")
+    secrets = release.contents()["public_test_secrets"]
+    unpack_in_place(lab, release, "hub")
+    hub = start_server(lab, "hub", *SERVER_OPTIONS)
+    assert_recorded_contents(hub, release)
+
+    web_port = urlsplit(hub.status()["frontends"]["web"]).port
+    webhook = f"http://127.0.0.1:{web_port}{secrets['webhook_path']}"
+    assert post(hub, webhook, {"text": "a new alert"}) == (200, "ok")
+    with closing(WebSocketClient(web_port)) as phone:
+        assert phone.sign_in(token=secrets["phone_token"])["nick"] == "bert"
+        push = phone.request("push")["ok"]
+        assert push["key"] == secrets["push_key"]
+        assert push["endpoint"] == secrets["push_endpoint"]
+        assert "ok" in phone.request("say", room="&plans", text="a new message")
+
+    anna = start_copy(lab, release, "anna")
+    anna.request("join_cluster", seeds=[hub.address])
+    lab.wait_for(lambda: "a new alert" in anna.texts("#ops"))
+    lab.wait_for(lambda: "a new message" in anna.texts("&plans"))
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
