@@ -12,7 +12,7 @@ from gossipchat.effects import WarningCleared, WarningRaised
 from gossipchat.errors import AddressUnavailableError, RefusedError
 from gossipchat.membership import events
 from gossipchat.membership.events import Status
-from gossipchat.net.addresses import resolve
+from gossipchat.net.addresses import is_local_address, resolve
 from gossipchat.net.connections import team_key
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.transport import Transport
@@ -32,6 +32,11 @@ if TYPE_CHECKING:
 
 log = Logger()
 
+LOOPBACK_WARNING = (
+    "this member listens only on loopback, so members on other hosts cannot reach it"
+    " and will declare it dead; restart it with 0.0.0.0 as its listen address"
+)
+
 
 class Joining:
     """
@@ -45,6 +50,7 @@ class Joining:
         local: The member's addresses.
         resources: Runs the jobs.
         warnings: The member's active warnings, to which unreachable seeds are added.
+        on_warning: Called when a problem with the member's address begins or ends.
         joined: The signal to fire when the member has joined.
 
     Attributes:
@@ -62,6 +68,7 @@ class Joining:
         local: LocalAddress,
         resources: Resources,
         warnings: dict[str, str],
+        on_warning: Callable[[WarningRaised | WarningCleared], None],
         joined: Signal[None],
     ) -> None:
         self._settings = settings
@@ -72,6 +79,7 @@ class Joining:
         self._local = local
         self._advertised = local.advertised
         self._resources = resources
+        self._on_warning = on_warning
         self._joined = joined
         self._other_seeds = set(settings.seeds)
         self.discovery: Discovery | None = None
@@ -134,9 +142,7 @@ class Joining:
                 " with `gossipchat keygen --write` and copy it to every node"
             )
 
-    def schedule_address_checks(
-        self, on_warning: Callable[[WarningRaised | WarningCleared], None]
-    ) -> None:
+    def schedule_address_checks(self) -> None:
         """Follow changes of this host's address, or warn if that is impossible."""
         bound = self._local.bound
         if not self._advertised.is_settled:
@@ -149,7 +155,7 @@ class Joining:
                 self._reactor,
                 self._peer.membership.name,
                 bound,
-                on_warning,
+                self._on_warning,
             )
 
     async def join_any(self, seeds: Sequence[str]) -> int:
@@ -191,6 +197,7 @@ class Joining:
                 is_other = member.name != self._peer.membership.name
                 if member.status is Status.ALIVE and is_other:
                     self.seeds.unreached.clear()
+                    self._warn_if_unreachable_from(member.address)
                     self.check_joined()
             case events.Joined(address):
                 self._advertised.member_contacted(address.host)
@@ -218,6 +225,19 @@ class Joining:
     def has_live_peers(self) -> bool:
         """Return whether any other member is alive or suspect."""
         return self._peer.membership.state.members.live_count > 1
+
+    def _warn_if_unreachable_from(self, member: Address) -> None:
+        """Warn if this node advertises loopback to a member on another host."""
+        if not self._advertised.address.is_loopback or self._peer.routing.is_relayed:
+            return
+        if not is_loopback(self._local.bound.host):
+            return  # The address is a guess that will change, or was chosen on purpose.
+        if member.is_relayed or member.is_loopback or is_local_address(member.host):
+            return
+        name = self._peer.membership.name
+        self._on_warning(
+            WarningRaised(member=name, message=LOOPBACK_WARNING, kind="listen")
+        )
 
     def _has_live_member_at(self, address: Address) -> bool:
         if self._peer.membership.has_live_member_at(address):

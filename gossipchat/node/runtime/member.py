@@ -213,13 +213,14 @@ class RunningMember:
             local=self._local,
             resources=self.resources,
             warnings=self.warnings.local,
+            on_warning=self.handle_event,
             joined=self.joined,
         )
         self.health = Health(self, self.joining, self._storage)
         self._event_handlers += [self.health.handle_event, self.joining.handle_event]
         self.joining.schedule_joins(stored.members)
         self.joining.schedule_discovery(self.keyring, self.team_device)
-        self.joining.schedule_address_checks(self.handle_event)
+        self.joining.schedule_address_checks()
 
     def start(self) -> None:
         """Start the protocol and look for other members, once the reactor runs."""

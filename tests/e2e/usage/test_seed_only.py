@@ -283,6 +283,28 @@ def test_second_node_in_the_same_directory_is_refused_with_a_suggestion(
     laptop.wait_until_healthy_with("127.0.0.1:7946", address)
 
 
+def test_node_on_loopback_is_warned_once_the_cluster_spans_other_hosts(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    """Library members listen on loopback by default, and can join a node's cluster."""
+    laptop.check("twistd gossipchat --listen 0.0.0.0:7946 --open")
+    laptop.check(
+        "twistd --pidfile=node2.pid --logfile=node2.log gossipchat --data=second"
+        " --seed 127.0.0.1:7946"
+    )
+
+    def status() -> Row:
+        return laptop.check("gossipchat status --data=second --json").rows[0]
+
+    wired.wait_for(lambda: status()["members"]["alive"] == 2, "the node has joined")
+    assert "listens only on loopback" not in str(status()["warnings"])
+
+    wired.start("remote", *OPEN, "--seed", f"{laptop.ip}:7946")
+
+    wired.wait_for(lambda: "listens only on loopback" in str(status()["warnings"]))
+    assert "listens only on loopback" not in str(laptop.status()["warnings"])
+
+
 @pytest.mark.parametrize("seed_type", ["node", "serf"])
 def test_node_that_the_seed_cannot_reach_never_reports_itself_healthy(
     wired: NamespaceLab, laptop: Host, seed_type: str
