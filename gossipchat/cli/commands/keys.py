@@ -76,8 +76,9 @@ def keys(session: NodeSession, operation: str, key: str | None) -> None:
     Rotation does not help if the key has been stolen, because the new key is sent
     encrypted with the old one. Copy a new keyring to each host instead.
 
-    The exit status is 1 if a change does not reach every member. A team manages its own
-    key, so its nodes refuse this command.
+    The exit status is 1 if a change does not reach every live member. Dead members are
+    not asked, and are named in a warning. A team manages its own key, so its nodes
+    refuse this command.
     """
     if operation == "list" and key is not None:
         raise click.UsageError("`keys list` does not take a KEY")
@@ -91,6 +92,8 @@ def keys(session: NodeSession, operation: str, key: str | None) -> None:
     session.print_result(result, "\n".join(keys_table(result)))
     if operation == "install":
         print(INSTALL_WARNING, file=sys.stderr)
+    if operation != "list":
+        _warn_about_dead_members(session)
     failures = _describe_failures(result)
     if failures and operation != "list":
         raise RefusedError(
@@ -115,6 +118,18 @@ def _create_keyring(path: Path, key: str) -> None:
         ) from None
     except OSError as exc:
         raise RefusedError(f"cannot write {path}: {exc.strerror}") from None
+
+
+def _warn_about_dead_members(session: NodeSession) -> None:
+    dead = session.client.request(schema.StatusRequest()).unreachable
+    if dead:
+        names = ", ".join(map(escape_invisible, dead))
+        print(
+            f"gossipchat: these members are dead and were not asked: {names}; one that"
+            " lacks the new key will need a copy of the keyring once the old key is"
+            " removed",
+            file=sys.stderr,
+        )
 
 
 def _describe_failures(result: schema.KeysInfo) -> list[str]:
