@@ -330,7 +330,7 @@ class Options(usage.Options):
         second_node += ["gossipchat", f"--data={data_dir}-2"]
         second_node += [f"--seed={seed}" for seed in seeds]
         lines = [f"gossipchat: a node is already running in {data_dir}."]
-        stop = ["gossipchat", "leave", f"--data={data_dir}"]
+        stop = ["gossipchat", "stop", f"--data={data_dir}"]
         lines += ["To replace it, stop it and try again:", f"    {shlex.join(stop)}"]
         lines += ["To run a second node:", f"    {shlex.join(second_node)}"]
         raise SystemExit("\n".join(lines))

@@ -384,10 +384,7 @@ def format_private_room(
         action = "left" if has_left else "were removed from"
         return [f"You {action} {name} and can't read new messages there."]
 
-    lines = [
-        f"{LOCK} Only these members, and anyone who manages a computer or server that"
-        f" they use, can read {name}:"
-    ]
+    lines = [f"{LOCK} These members can read {name}:"]
     for member in room.members:
         details: list[str] = [escape_invisible(member.nick)]
         if member.rank is not schema.Rank.MEMBER:
@@ -397,6 +394,7 @@ def format_private_room(
         if member.host is not None:
             details.append(f"hosted by {escape_invisible(member.host)}")
         lines.append(f"  {', '.join(details)}")
+    lines.append("So can anyone who manages a computer or server that they use.")
     if room.state is schema.MembershipState.INVITED and room.invited_by:
         inviter = escape_invisible(room.invited_by.nick)
         lines.append(

@@ -12,7 +12,7 @@ class BroadcastMessage(Struct, frozen=True):
     topic: str
     payload: bytes
     sender: NodeName | None
-    """The sender's name, or None if this member does not know it yet."""
+    """The sender's name, or None if this member does not know it."""
     sent_ms: int
     """The time of sending by the sender's clock, in milliseconds since the Unix
     epoch."""

@@ -284,7 +284,7 @@ def _scan_stream(
     if is_encrypted:
         yield from _scan_encrypted(buffer)
     elif buffer[0] == ENCRYPTED:
-        raise KeyMismatchError("stream", f"{KEY_REQUIRED}; supply it with --keyring")
+        raise KeyMismatchError("stream", f"{KEY_REQUIRED}; give it the same keyring")
     else:
         last_offset = deque([1], maxlen=1)
         yield from _scan_message(buffer, last_offset)

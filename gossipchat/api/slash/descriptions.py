@@ -21,11 +21,9 @@ def describe_private_room(room: schema.PrivateRoomInfo) -> list[str]:
         action = "left" if has_left else "were removed from"
         return [f"You {action} {room.room} and can't read new messages there."]
 
-    lines = [
-        "Only these members, and anyone who manages a computer or server that they use,"
-        f" can read {room.room}:"
-    ]
+    lines = [f"These members can read {room.room}:"]
     lines += [f"  {_describe_member(member)}" for member in room.members]
+    lines.append("So can anyone who manages a computer or server that they use.")
     if room.state is schema.MembershipState.INVITED and room.invited_by is not None:
         lines.append(
             f"{room.invited_by.nick} invited you. Accept with /join {room.room} or"

@@ -133,7 +133,12 @@ def account(
 )
 @pass_session
 def sessions(session: NodeSession, revoke: str | None, account: str | None) -> None:
-    """List or sign out your browsers and IRC clients."""
+    """
+    List or sign out your browsers and IRC clients.
+
+    Phones that are signed in at a server are not included. They are listed under
+    Sessions on any of those phones, and `gossipchat phone --sign-out` ends them all.
+    """
     if revoke is None:
         session.print_table(schema.SessionsRequest(account=account), sessions_table)
     else:

@@ -212,11 +212,12 @@ def _describe_subject(
         if all(key in roster.hosts for key in remaining):
             yield (
                 f"Their phones stay signed in, so that {nick} can link a new computer."
-                " A thief may have signed in too, so have them check their sessions."
+                " A thief may have signed in too, so have them check Sessions on their"
+                " phone."
             )
     elif lost_names:
         noun = "device" if len(lost_names) == 1 else "devices"
-        yield f"{nick} is removed from the team, along with their {noun} {lost}."
+        yield f"This removes {nick} from the team, along with their {noun} {lost}."
 
 
 def _describe_unhosted(

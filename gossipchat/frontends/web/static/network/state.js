@@ -62,8 +62,9 @@ export function presenceOf(person) {
  */
 export function hostName(person) {
   if (person.host) return safeName(person.host);
-  const host = devicesById.value.get(person.devices[0]?.id)?.person;
-  return host ? safeName(host.nick) : "Someone else";
+  const device = devicesById.value.get(person.devices[0]?.id);
+  if (device?.isServer) return `the server ${safeName(device.name)}`;
+  return device?.person ? safeName(device.person.nick) : "someone else";
 }
 
 /**
