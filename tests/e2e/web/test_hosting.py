@@ -6,6 +6,7 @@ from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
 from testbed.lab.controls import click, close_dialogs, fill, text_of
 from testbed.lab.servers import add_server, start_server
+from testbed.lab.webhooks import add_webhook
 from testbed.team_builder import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
@@ -43,3 +44,14 @@ def test_person_agrees_to_be_hosted_adds_a_colleague_and_ends_it(lab: Lab) -> No
         assert text_of(ui, ".invite-code").startswith("gossipchat:")
         ui.assert_accessible()
         assert not ui.console_errors()
+
+
+def test_bot_is_shown_with_the_server_that_hosts_it(lab: Lab) -> None:
+    (anna,) = lab.start_team(TeamBuilder.of("anna"), options=WEB_UI_OPTIONS)
+    add_server(anna, start_server(lab, "hub", "--no-certificate", *WEB_UI_OPTIONS))
+    add_webhook(anna, "#lobby", "--on=hub")
+    anna.request("create_room", room="leads", private=True)
+    with open_browsers(anna) as (ui,):
+        ui.wait_for_text("leads")
+        click(ui, "leads", "1 member. Show members and settings")
+        ui.wait_for_text("Hosted by the server hub", ".add-people")
