@@ -145,4 +145,5 @@ def test_private_room_member_list_shows_who_hosts_a_person(
     assert format_private_room(room, commands)[1:] == [
         "  bert, founder",
         "  wren, invited, hosted by anna",
+        "So can anyone who manages a computer or server that they use.",
     ]
