@@ -204,7 +204,7 @@ class Health:
                 f" {option}`",
             ]
         await self._wait_for_first_contact()
-        return self._reachability_warnings()
+        return [*self._name_warnings(), *self._reachability_warnings()]
 
     def _list_warnings(
         self, stored: StorageReport, memory: Sequence[MemoryUsage]
@@ -234,6 +234,16 @@ class Health:
             self._inbound.is_awaiting_first_contact and not self._transport.is_stopped
         ):
             await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
+
+    def _name_warnings(self) -> list[str]:
+        membership = self._peer.membership
+        refused_name = membership.state.names.preferred_name
+        if refused_name is None:
+            return []
+        return [
+            f"another member is named {refused_name}, so this node continues as"
+            f" {membership.name}; to choose a name, restart it with --name NAME"
+        ]
 
     def _reachability_warnings(self) -> list[str]:
         if self._member.is_leaving or (self._peer.team and self._peer.team.is_removed):

@@ -283,6 +283,18 @@ def test_second_node_in_the_same_directory_is_refused_with_a_suggestion(
     laptop.wait_until_healthy_with("127.0.0.1:7946", address)
 
 
+def test_node_says_at_startup_that_its_name_is_in_use(laptop: Host) -> None:
+    first = laptop.check("twistd gossipchat --name twin")
+
+    second = laptop.check(
+        "twistd --pidfile=node2.pid --logfile=node2.log gossipchat --data=second"
+        " --name twin --seed 127.0.0.1:7946"
+    )
+
+    assert "another member is named" not in first.stderr
+    assert "is named twin, so this node continues as twin-" in second.stderr
+
+
 def test_node_on_loopback_is_warned_once_the_cluster_spans_other_hosts(
     wired: NamespaceLab, laptop: Host
 ) -> None:
