@@ -103,18 +103,18 @@ def account(
     seconds for a node to appear, so a script can run it right after starting one. With
     --json, it prints the nicks of all `accounts`.
     """
-    lines = []
+    outcome = None
     if operation != "list":
         if not nick:
             raise click.UsageError(f"`account {operation}` requires a NICK")
         if operation == "add":
-            lines.append(_add_account(session, nick, name, server))
+            outcome = _add_account(session, nick, name, server)
         else:
             asks = _is_interactive(session) and not yes
-            lines.append(_change_account(session, operation, nick, asks=asks))
+            outcome = _change_account(session, operation, nick, asks=asks)
     nicks = [each.nick for each in session.client.stream(schema.AccountsRequest())]
-    lines.append(f"Accounts: {', '.join(nicks) or 'none'}")
-    session.print_result({"accounts": nicks}, "\n".join(map(escape_controls, lines)))
+    text = outcome or f"Accounts: {', '.join(nicks) or 'none'}"
+    session.print_result({"accounts": nicks}, escape_controls(text))
 
 
 @command(Section.PEOPLE, example="gossipchat sessions")
