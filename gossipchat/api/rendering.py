@@ -72,7 +72,11 @@ def renderer_for(caller: Caller, *, is_following: bool = False) -> "MessageRende
         return caller.node.file_links.path(link, name)
 
     return MessageRenderer(
-        view, caller.node.people.table, file_url, is_following=is_following
+        view,
+        caller.node.people.table,
+        file_url,
+        is_following=is_following,
+        running_since_ms=caller.node.partitions.started_ms,
     )
 
 
@@ -94,6 +98,7 @@ class MessageRenderer:
         people: The source of names.
         file_url: Returns the reader's link to a file, given its message and its name.
         is_following: Whether the reader follows new messages.
+        running_since_ms: The wall time at which the node started.
     """
 
     def __init__(
@@ -103,11 +108,13 @@ class MessageRenderer:
         file_url: Callable[[EntryId, str], str] = lambda message, name: "",
         *,
         is_following: bool = False,
+        running_since_ms: int = 0,
     ) -> None:
         self._file_url = file_url
         self._view = view
         self._people = people
         self._is_following = is_following
+        self._running_since_ms = running_since_ms
 
     def render(self, message: ChatMessage) -> schema.Message:
         """Render one message. This runs for every message and client."""
@@ -139,7 +146,7 @@ class MessageRenderer:
             arrived=iso_time(message.arrived_ms),
             sort_key=message.sort_key,
             is_alert=message.is_alert,
-            is_delayed=message.is_delayed_alert,
+            is_delayed=message.is_delayed(self._running_since_ms),
             is_own=sender.id == view.id,
             is_mention=view.is_mention(message),
             is_muted=view.is_muted(message),

@@ -13,7 +13,7 @@ import shlex
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime, timedelta
+from datetime import datetime
 from functools import lru_cache
 from itertools import accumulate
 
@@ -28,8 +28,6 @@ from gossipchat.identity.person import PersonKind
 from gossipchat.types import escape_invisible, format_size
 
 TAB_WIDTH = 4
-
-NOTICEABLE_DELAY = timedelta(seconds=10)
 
 INDENT = " " * 8
 """The prefix of every line of a message except the first."""
@@ -231,16 +229,6 @@ def _format_line(line: str) -> str:
     return escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
 
 
-def is_noticeably_late(message: schema.Message) -> bool:
-    """Return whether a message is late by more than it takes two messages to cross."""
-    if not message.late:
-        return False
-    if message.claimed_time is not None:
-        return True  # The sender's clock is wrong, so the delay is unknown.
-    sent = datetime.fromisoformat(message.time)
-    return datetime.fromisoformat(message.arrived) - sent > NOTICEABLE_DELAY
-
-
 def format_unread_count(count: int) -> str:
     """Format a number of unread messages. The node stops counting at 100."""
     return "99+" if count > 99 else str(count)
@@ -262,8 +250,7 @@ def format_annotations(message: schema.Message) -> str:
         "in a thread": message.thread is not None and message.target is None,
         "edited": message.edited,
         "pinned": bool(message.pinned_by),
-        "delayed": message.is_delayed,
-        "late": is_noticeably_late(message) and not message.is_delayed,
+        "delayed" if message.is_alert else "late": message.is_delayed,
         "from a forked log": message.fork,
         "arrived out of order": message.gap,
     }

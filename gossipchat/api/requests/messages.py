@@ -121,7 +121,8 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     is_alert: bool = False
     """Whether the message came in through a webhook."""
     is_delayed: bool = False
-    """Whether it is an alert that took more than ten seconds to reach this node."""
+    """Whether it took more than ten seconds to reach this node, and is either an alert
+    that was under a day old, or a late message from after the node's latest start."""
     is_own: bool = False
     is_mention: bool = False
     """Whether the message mentions or answers the reader, or is direct."""

@@ -38,7 +38,10 @@ from gossipchat.log.clock import displayed_time
 from gossipchat.types import EntryId, Reference, SortPosition
 
 NOTICEABLE_DELAY_MS = 10_000
-"""Delay above which an alert is marked, because it may no longer be current."""
+"""Delay above which a message can be marked. Below it, two messages merely crossed."""
+
+ALERT_LIFETIME_MS = 86_400_000
+"""Age above which an alert is history, and nobody would take it for a current one."""
 
 _REACTION_BYTES = 100
 _PARENT_BYTES = 1000
@@ -132,6 +135,22 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     def is_delayed_alert(self) -> bool:
         """Whether this is an alert that took noticeably long to reach this node."""
         return self.is_alert and self.arrived_ms - self.wall_ms > NOTICEABLE_DELAY_MS
+
+    def is_delayed(self, running_since_ms: int) -> bool:
+        """
+        Return whether readers should be told that the message arrived with a delay.
+
+        A node fetches history newest first, so most of it is ``late``. That is worth
+        pointing out only if the message was written after the node's latest start, at
+        the wall time ``running_since_ms``, or if it is a recent alert.
+        """
+        delay_ms = self.arrived_ms - self.wall_ms
+        if self.is_delayed_alert and delay_ms < ALERT_LIFETIME_MS:
+            return True
+        if not self.late or self.wall_ms < running_since_ms:
+            return False
+        # If the sender's clock is wrong, the delay is unknown.
+        return delay_ms > NOTICEABLE_DELAY_MS or self.claimed_ms is not None
 
     @property
     def target(self) -> Reference | None:

@@ -101,6 +101,7 @@ class PartitionLog:
 
     Attributes:
         recent: The partitions, oldest first.
+        started_ms: The wall time at which the node started.
         watchers: Notified when a partition is recorded, grows or is dismissed.
     """
 
@@ -126,7 +127,7 @@ class PartitionLog:
         self._heartbeat = CoalescedCall(reactor, self.start)
         self._heartbeat_ms: int | None = None
         self._absences = BoundedDict[AuthorKey, _Absence](MAX_DEVICES)
-        self._started_ms = wall_ms()
+        self.started_ms = wall_ms()
         self._ignored_until_ms = 0
         """Messages from before this time were delayed because this computer slept."""
         self._grown_ms = 0
@@ -204,7 +205,7 @@ class PartitionLog:
         if absence is None:
             # This node may have started during a partition. The device's messages show
             # that only if they were written after it had time to connect.
-            lost_ms = self._started_ms + RECONNECT_MS + DETECTION_MS
+            lost_ms = self.started_ms + RECONNECT_MS + DETECTION_MS
             absence = _Absence(lost_ms=lost_ms, is_since_start=True)
             self._absences.put(device, absence)
         return absence

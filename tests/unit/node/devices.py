@@ -48,6 +48,11 @@ class _WallClock:
 _WALL_CLOCK = _WallClock()
 
 
+def advance_wall_clock(seconds: int) -> None:
+    """Advance the wall clock of all devices, without running their timers."""
+    _WALL_CLOCK.ms += 1000 * seconds
+
+
 def result_of(deferred: Deferred[T]) -> T:
     result: T = SynchronousTestCase().successResultOf(deferred)
     return result
@@ -64,6 +69,7 @@ class Device(FakeNode):
     def _start_chat(self) -> None:
         super()._start_chat()
         self.partitions.wall_ms = _WALL_CLOCK.read
+        self.partitions.started_ms = _WALL_CLOCK.read()
 
     def _now_ms(self) -> int:
         return _WALL_CLOCK.read()

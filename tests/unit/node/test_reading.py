@@ -14,7 +14,7 @@ from gossipchat.node.messaging.reading import MAX_MARKED_UNREAD
 from gossipchat.node.people.preferences import NEWCOMER_BACKLOG_MS
 from gossipchat.node.people.shared_preferences import RECORDS_PER_STEP
 from gossipchat.types import RoomName
-from tests.unit.node.devices import Device, Devices, result_of
+from tests.unit.node.devices import Device, Devices, advance_wall_clock, result_of
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 OPS = PublicRoom(RoomName("#ops"))
@@ -162,6 +162,37 @@ def test_all_devices_know_exactly_what_someone_who_always_skips_has_read(
 
     for device in (laptop, phone, tablet):
         assert unread(device) == [f"skipped {day}" for day in days]
+
+
+@pytest.mark.parametrize(
+    ("is_alert", "age", "was_running", "is_delayed"),
+    [
+        pytest.param(False, 60, True, True, id="cut-off"),
+        pytest.param(False, 1, True, False, id="crossed"),
+        pytest.param(False, 60, False, False, id="history"),
+        pytest.param(True, 60, False, True, id="recent-alert"),
+        pytest.param(True, 2 * 86_400, False, False, id="old-alert"),
+    ],
+)
+def test_history_that_a_node_fetches_is_not_marked_as_delayed(
+    team: Devices, is_alert: bool, age: int, was_running: bool, is_delayed: bool
+) -> None:
+    laptop, bert, cara, _ = team.all
+    body = Notice(text="older", alert=Alert() if is_alert else None)
+    result_of(cara.owner.send(LOBBY, body))
+    advance_wall_clock(age)
+    if not was_running:
+        laptop.restart()
+    bert.receive(cara.batches())
+    bert.say(LOBBY, "newer")
+    laptop.receive(each for each in bert.batches() if each.feed.author == bert.key)
+    laptop.receive(cara.batches())
+
+    older, newer = result_of(laptop.owner.history(LOBBY))
+
+    assert older.late
+    assert older.is_delayed(laptop.partitions.started_ms) == is_delayed
+    assert not newer.is_delayed(laptop.partitions.started_ms)
 
 
 def test_irc_read_marker_does_not_cover_a_message_that_arrived_late_after_it(

@@ -52,11 +52,29 @@ def settle(ui: ScreenDriver) -> None:
 
 
 @pytest.mark.full
+def test_messages_from_before_the_node_started_are_not_labeled_as_late(
+    team: Devices,
+) -> None:
+    laptop, bert, cara = team.all
+    cara.say(LOBBY, "older")
+    bert.settle(60)
+    bert.say(LOBBY, "newer")
+    laptop.restart()
+    laptop.pull(bert)
+    laptop.pull(cara)
+
+    ui = ScreenDriver(laptop)
+    settle(ui)
+
+    assert result_of(laptop.owner.history(LOBBY))[0].late
+    assert "<cara> older" in ui.body
+
+
 def test_bar_steps_through_late_messages_and_the_notice_opens_them(
     team: Devices,
 ) -> None:
     laptop, bert, cara = team.all
-    laptop.set_reachable(cara, is_reachable=True)
+    laptop.set_reachable(bert, cara, is_reachable=True)
     ui = ScreenDriver(laptop)
     laptop.set_reachable(cara, is_reachable=False)
     for text in ("the call has moved", "to nine", "in room two"):

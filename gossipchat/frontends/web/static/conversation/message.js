@@ -189,9 +189,6 @@ function Text({ message }) {
     ${isTruncated && html`<button type="button" class="link message-note" onClick=${() => setExpanded(true)}>Show all</button>`}`;
 }
 
-/** Two messages that merely crossed on the network are not worth a note. */
-const NOTICEABLE_DELAY_MS = 10_000;
-
 /** @param {{message: Message}} props */
 function HiddenText({ message }) {
   const unhide = () => moderate("unhide", message);
@@ -203,17 +200,14 @@ function HiddenText({ message }) {
 /** @param {{message: Message}} props */
 function Notes({ message }) {
   if (message.redacted) return null;
-  const delay = Date.parse(message.arrived) - Date.parse(message.time);
   const notes = [
     message.edited && "(edited)",
     message.pinned_by &&
       html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
     message.is_delayed &&
+      message.is_alert &&
       html`<${Icon} name="clock" />Delayed, arrived ${formatTime(message.arrived)}`,
-    message.late &&
-      !message.is_delayed &&
-      delay > NOTICEABLE_DELAY_MS &&
-      `Arrived ${formatTime(message.arrived)}`,
+    message.is_delayed && !message.is_alert && `Arrived ${formatTime(message.arrived)}`,
     message.gap && !message.late && "An earlier message is missing",
     message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
     message.fork && "Sent by a copy of this device",
