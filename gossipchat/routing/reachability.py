@@ -91,8 +91,8 @@ MAX_INCONCLUSIVE_INTERVAL = 3.0
 to a network that blocks UDP cannot rejoin until one of these tests succeeds, so this
 limits how long the node takes to notice the end of an outage."""
 
-BUSY_TESTER_DELAY = 8.0
-"""Seconds until a member that was too busy to run a test is asked again."""
+RETRY_DELAY = 8.0
+"""Seconds until a member is asked again if it was too busy, or the request failed."""
 
 FIRST_RELAYED_INTERVAL = 15.0
 """Seconds until a node that has become relayed tests its reachability again. The
@@ -232,10 +232,26 @@ def handle_failure(
     """Discard a reachability test because the request for it failed."""
     state.tests.pop(test.nonce, None)
     # Let ``consider_tester`` ask the next member that appears on that network.
-    state.tested_networks.pop(_network_of(test.tester), None)
-    if not test.is_join:
-        return []
-    return [Notify(membership.JoinFailed(address=test.tester, reason=reason))]
+    network = _network_of(test.tester)
+    state.tested_networks.pop(network, None)
+    if test.is_join:
+        return [Notify(membership.JoinFailed(address=test.tester, reason=reason))]
+    return [] if state.is_relayed else [after(RETRY_DELAY, _retry_network, network)]
+
+
+def _retry_network(state: RoutingState, network: bytes, now: float) -> list[Effect]:
+    """
+    Ask for another test from a network, unless one has been started in the meantime.
+
+    No other member may ever appear there. A node behind NAT would then go on
+    advertising its private address, and its own links would keep it listed as alive.
+    """
+    return [
+        effect
+        for member in state.members
+        if _network_of(member.address) == network
+        for effect in consider_tester(state, member, now)
+    ]
 
 
 def _start(
@@ -348,7 +364,7 @@ def _apply_result(
         # Try this tester again later. All nodes of an office ask the first outside
         # member at the same time, so it may only be busy.
         state.next_testers.put(reply.key, None)
-        effects += _schedule(state, BUSY_TESTER_DELAY, now)
+        effects += _schedule(state, RETRY_DELAY, now)
     return [*effects, *state.announce(), *relays.schedule_review(state, now)]
 
 

@@ -68,8 +68,10 @@ class FileScenario(NatScenario):
                     yield f"{name} wrongly reported {replica.name} as a replica"
 
     def _missing_copies(self, files: list[FileRef]) -> Iterator[str]:
+        # Removals can leave a team with too few devices for any file to be safe.
+        has_enough_nodes = len(self.cluster.running_nodes) > REPLICA_COUNT
         for file in files:
-            if not self.is_safe(file):
+            if has_enough_nodes and not self.is_safe(file):
                 yield f"the file of {file.size} bytes is not safe"
             for node in self.cluster.running_nodes:
                 if not node.files.has(file):
@@ -80,7 +82,6 @@ class FileScenario(NatScenario):
         nodes = cluster.running_nodes
         survivors = {node.key for node in nodes}
         files = [f for f in self.uploads if f.uploader in survivors or self.is_safe(f)]
-        assert len(nodes) > REPLICA_COUNT
 
         for node in nodes:
             for file in files:

@@ -53,6 +53,10 @@ class TeamChecker(InvariantChecker):
         self.removed: set[str] = set()
         """The hostnames of the devices that any node has ever considered removed."""
 
+    def _is_undisturbed(self, node: SimulatedNode) -> bool:
+        # A relay that has been removed is of no more use than one that has failed.
+        return node.hostname not in self.removed and super()._is_undisturbed(node)
+
     def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
         """
         Return the entries on a node's disk that every node must eventually have.

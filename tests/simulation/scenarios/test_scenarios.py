@@ -173,6 +173,17 @@ TEAM_SCRIPT_REGRESSIONS = (
     17001671,
 )
 
+REMOTE_TEAM_REGRESSIONS = (
+    # A new device's only request for a reachability test failed, so it never found out
+    # that it was behind NAT.
+    59000309,
+    59000588,
+    # The checker expected two replicas of each file in a team of two devices.
+    59000407,
+    # The checker counted a removed device as a working relay.
+    59000987,
+)
+
 
 def assert_no_violations(scenario: FaultScenario) -> None:
     violations = scenario.run()
@@ -284,3 +295,10 @@ def test_file_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) 
 @pytest.mark.parametrize("seed", TEAM_SCRIPT_REGRESSIONS)
 def test_team_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed, script=TEAM_SCRIPT))
+
+
+@pytest.mark.parametrize("seed", REMOTE_TEAM_REGRESSIONS)
+def test_remote_team_scenario_that_once_exposed_a_bug_violates_no_guarantee(
+    seed: int,
+) -> None:
+    assert_no_violations(RemoteTeamScenario(seed))

@@ -317,6 +317,20 @@ def test_reachability_test_is_retried_if_the_first_member_outside_the_lan_is_bus
     assert retry.to == SEED.address
 
 
+def test_failed_request_is_repeated_while_the_member_outside_the_lan_is_alive() -> None:
+    node = node_in_office()
+    node.learn(SEED)
+    (request,) = node.advance(1).of(OpenStream)
+    node.handle(StreamFailed(request.stream, "connection lost"))
+
+    (retry,) = node.advance(10).of(OpenStream)
+    assert retry.to == SEED.address
+
+    node.handle(StreamFailed(retry.stream, "connection lost"))
+    node.learn(replace(SEED, status=Status.DEAD))
+    assert not node.advance(60).of(OpenStream)
+
+
 def test_neighbor_cannot_overrule_a_seed_that_is_not_in_the_member_list_yet() -> None:
     """Two nodes that start together on one LAN find each other while they join."""
     node = RoutingHarness()
