@@ -148,7 +148,10 @@ KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same k
 MISMATCHES = {
     "key": KEY_MISMATCH,
     "other team": "belongs to a different team",
-    "team": "belongs to a team, and this node does not: ask for an invite",
+    "team": (
+        "belongs to a team, and this node does not: ask for an invite, or have an admin"
+        " add this node as a server"
+    ),
     "no team": "is not in a team: it is alone or belongs to a shared-key cluster",
 }
 """Maps each reason for rejecting a hello frame to a description of the rejecting node,

@@ -17,7 +17,15 @@ if TYPE_CHECKING:
 
 UP_LINE = re.compile(r"^gossipchat up: (\S+) (\S+) api=(\S+)(.*)$", re.MULTILINE)
 
-LOCAL_MESSAGE_FIELDS = ("n", "arrived", "late", "gap", "is_own", "is_mention")
+LOCAL_MESSAGE_FIELDS = (
+    "n",
+    "arrived",
+    "late",
+    "is_delayed",
+    "gap",
+    "is_own",
+    "is_mention",
+)
 """The fields of a message that differ from node to node."""
 
 TWISTD_FOREGROUND = ("twistd", "-n", "--pidfile=", "gossipchat")

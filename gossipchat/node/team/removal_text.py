@@ -203,10 +203,12 @@ def _describe_subject(
     nick = text.nick(subject)
     lost = _join(lost_names)
     if subject in roster.servers.values():
-        yield (
-            f"The team loses {nick}. Unless it has another server or relay, people on"
-            " different networks can no longer reach each other."
-        )
+        yield f"The team loses {nick}. Any webhooks on it have to be added again."
+        if len(roster.servers) == 1:
+            yield (
+                "Until the team has another server or a relay, people on different"
+                " networks cannot reach each other."
+            )
     elif lost_names and remaining:
         yield f"{nick} stays in the team, but loses {lost}."
         if all(key in roster.hosts for key in remaining):

@@ -74,7 +74,9 @@ def test_team_behind_nat_adds_a_server_and_survives_its_loss(internet: NatLab) -
     # Cleo finds a replacement that has the same domain, but another address.
     second = start_server(internet, "hub2", f"--domain={DOMAIN}", "--no-certificate")
     add_server(anna, second)
-    anna.run_json("server", "remove", "hub")
+    review = anna.run_in_process("server", "remove", "hub", "--yes").stderr
+    assert "Any webhooks on it have to be added again" in review
+    assert "cannot reach each other" not in review
     team.names.point(DOMAIN, "hub2")
     wait_for_message([cleo], in_the_office)
     wait_for_message([anna, bert], at_home)

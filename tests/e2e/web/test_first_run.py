@@ -81,6 +81,12 @@ def join_team(ui: Browser, inviter: Browser) -> None:
     canceled_code = text_of(inviter, ".invite-code")
     click(inviter, "Cancel invite", "Create invite code")
     code = text_of(inviter, ".invite-code")
+    # The first code stays valid while the next colleague gets theirs.
+    click(inviter, "Invite another person")
+    inviter.wait_for_text("Open invites")
+    spare_code, code = code, text_of(inviter, ".invite-code")
+    assert code != spare_code
+    assert len(inviter.node.stream("invites")) == 2
     inviter.assert_accessible_in_all_layouts()
 
     fill(ui, "What’s your name?", "Theo")

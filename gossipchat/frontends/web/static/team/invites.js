@@ -74,6 +74,7 @@ export function Invites({ isForDevice = false, createsAtOnce = false }) {
   </div>`;
   return html`
     ${invite && isOpen ? html`<${Ticket} invite=${invite} onCancel=${() => cancel(invite.id)} />` : offer}
+    ${isOpen && !isForDevice && html`<${Button} onClick=${create}>Invite another person<//>`}
     <${ErrorMessage} text=${error} />
     ${others.length > 0 && !isBusy && html`<${OpenInvites} invites=${others} onCancel=${cancel} />`}
   `;
