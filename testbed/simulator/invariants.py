@@ -101,6 +101,7 @@ class InvariantChecker:
         replies: The replies whose order is checked at the end.
         secrets: Maps each unique text to the message that contains it, originally or
             after an edit. The text must be gone from disk once that message is deleted.
+        partitioned: The hosts whose links may drop until the current partitions end.
         links_may_drop_until: For each hostname, the time until which its links may end
             without a ``Close`` frame because of a crash or partition.
         delivered: For each hostname, the messages delivered since the node got its
@@ -116,6 +117,7 @@ class InvariantChecker:
         self.lost_entries: set[Fingerprint] = set()
         self.replies: list[CausalReply] = []
         self.secrets: dict[str, Reference] = {}
+        self.partitioned: set[str] = set()
         self.links_may_drop_until: dict[str, float] = {}
         self.delivered: dict[str, dict[Fingerprint, ChatMessage]] = defaultdict(dict)
         self.loaded_at_startup: dict[str, set[Fingerprint]] = defaultdict(set)
@@ -281,11 +283,11 @@ class InvariantChecker:
             )
 
     def _links_may_drop(self, node: SimulatedNode, at: float) -> bool:
-        deadline = max(
-            self.links_may_drop_until.get(namesake.hostname, -inf)
+        return any(
+            namesake.hostname in self.partitioned
+            or at <= self.links_may_drop_until.get(namesake.hostname, -inf)
             for namesake in self._nodes_named(node.name)
         )
-        return at <= deadline
 
     def _nodes_named(self, name: str) -> list[SimulatedNode]:
         """Return the nodes with a member name. There are two if one is a clone."""

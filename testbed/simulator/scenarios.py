@@ -18,7 +18,6 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from hashlib import sha256
 from itertools import count
-from math import inf
 from random import Random
 from typing import Any
 
@@ -318,7 +317,10 @@ class FaultScenario:
         """
         Tell the checker that these hosts' links may end without a ``Close`` frame.
         """
-        deadline = inf if until_healed else self._now + duration + LINK_DROP_GRACE
+        if until_healed:
+            self.checker.partitioned.update(hostnames)
+            return
+        deadline = self._now + duration + LINK_DROP_GRACE
         deadlines = self.checker.links_may_drop_until
         for hostname in hostnames:
             deadlines[hostname] = max(deadlines.get(hostname, 0.0), deadline)
@@ -341,10 +343,8 @@ class FaultScenario:
 
     def heal(self) -> None:
         """End all partitions, and reconnect all uplinks."""
-        deadlines = self.checker.links_may_drop_until
-        for hostname, deadline in deadlines.items():
-            if deadline == inf:
-                deadlines[hostname] = self._now + LINK_DROP_GRACE
+        self.allow_link_drops(sorted(self.checker.partitioned))
+        self.checker.partitioned.clear()
         self.cluster.heal()
         for site in self.cluster.sites.values():
             if not site.is_online:

@@ -182,6 +182,8 @@ REMOTE_TEAM_REGRESSIONS = (
     59000407,
     # The checker counted a removed device as a working relay.
     59000987,
+    # The end of a partition made the checker forget that a laptop was still asleep.
+    59300093,
 )
 
 
