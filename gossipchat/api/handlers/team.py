@@ -6,7 +6,7 @@ from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.streams import ItemStream, Listing
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.errors import RefusedError, UnknownPersonError, UsageError
 from gossipchat.identity.person import Person, PersonKind, Role, ServerChanged
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
@@ -128,7 +128,14 @@ def _removal(caller: Caller, request: schema.RemoveRequest) -> RosterEdit:
     if request.server:
         server = caller.node.servers.find(request.user)
         return RosterEdit(person=server.id, is_removal=True)
-    person = caller.resolve_person(request.user)
+    try:
+        person = caller.resolve_person(request.user)
+    except UnknownPersonError as exc:
+        # A thief can change the nick before anyone removes the device.
+        raise UnknownPersonError(
+            f"{exc}; if the nick has changed, find the person by their devices in"
+            " `gossipchat people`"
+        ) from None
     may_be_former = request.since is not None
     has_former_devices = any(id == person.id for id, _ in admin.roster.former_devices)
     if not (may_be_former and has_former_devices and request.device is None):

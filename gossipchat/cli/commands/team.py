@@ -334,7 +334,8 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     )
     _list_changes("These changes to the team are discarded:", too_recent)
     question = "Is that right?" if too_recent else "Keep them all?"
-    if changes and _can_ask(options) and not click.confirm(question, True, err=True):
+    # There is no default, because pressing Enter must not keep what a thief has done.
+    if changes and _can_ask(options) and not click.confirm(question, None, err=True):
         approved = [change for change in changes if _ask_to_keep(change)]
     return tuple(change.id for change in approved)
 

@@ -96,8 +96,8 @@ class RosterText:
             return report
         # A removed device can sign such a statement at any time, and hand it to a node.
         return (
-            f"{report} That device has lost its authority, and may have signed this"
-            " only afterward."
+            f"{report} The device that signed it has lost its authority, and may have"
+            " signed this only afterward."
         )
 
     def not_permitted(self, edit: RosterEdit, needed: TeamRank) -> str:

@@ -174,6 +174,7 @@ def test_remove_since_undoes_what_a_former_admin_did_after_that_time(lab: Lab) -
     bert.say("pay the ransom")
     lab.wait_for_texts([anna], "good morning", "pay the ransom")
     lab.wait_for(lambda: "cara" not in roster_on(anna))
+    assert "if the nick has changed" in anna.run_in_process("remove", "bert").stderr
     assert "they have no other device: wren" in succeed(anna, "remove", "evil")
     assert anna.stop() == 0
     anna.restart()
