@@ -252,6 +252,10 @@ def test_badges_and_the_list_of_mentions_follow_edits_and_deletions(
     def wait_for_badges(**expected: str) -> None:
         ui.wait_for(lambda: badges(ui) == expected, f"the badges {expected}")
 
+    def wait_until_read(name: str) -> None:
+        # Opening a conversation hides its badge, before any message counts as seen.
+        ui.wait_for(lambda: not anna.stream("unread", room=name), f"{name} is read")
+
     ben.say("nothing urgent", "quiet")
     deleted = ben.say("@anna one", "ops")
     edited = ben.say("@anna two", "ops")
@@ -274,13 +278,16 @@ def test_badges_and_the_list_of_mentions_follow_edits_and_deletions(
     ui.wait_for_text("@anna three", ".message.mentions-you:focus")
     wait_for_badges(quiet="1", ben="1")
     ui.wait_for_text("New", ".divider.unread")
+    wait_until_read("ops")
     keys(ui, "a", holding=Keys.ALT)
     wait_for_badges(quiet="1")
+    wait_until_read("@ben")
     ActionChains(ui.driver).key_down(Keys.ALT).perform()
     keys(ui, Keys.DOWN, holding=Keys.SHIFT)
     ActionChains(ui.driver).key_up(Keys.ALT).perform()
     wait_for_badges()
     ui.wait_for_text("quiet", "main h1")
+    wait_until_read("quiet")
 
     ben.say("again", "@anna")
     wait_for_badges(ben="1")
