@@ -217,7 +217,9 @@ def handle_response(
         # The tester is a Serf agent, or this node itself.
         return _join_untested(state, test, is_serf_agent=reply is None)
     test.reply = reply
-    state.tested_networks.put(_network_of(test.tester), None)
+    if not reply.is_relayed:
+        # A relayed tester's result is not evidence, so its network is still untested.
+        state.tested_networks.put(_network_of(test.tester), None)
     if test.was_reached or not reply.is_connecting:
         return _conclude(state, test, reply, now)
     wait = WAIT_BEHIND_NAT if _shows_nat(test) else WAIT_WITHOUT_NAT

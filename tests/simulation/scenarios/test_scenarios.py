@@ -184,6 +184,8 @@ REMOTE_TEAM_REGRESSIONS = (
     59000987,
     # The end of a partition made the checker forget that a laptop was still asleep.
     59300093,
+    # A test by a relayed member kept a new device from asking relays on that network.
+    59302264,
 )
 
 
