@@ -148,17 +148,19 @@ bench-full: .venv/benched
 	$(BENCH)/ablation.py --members 128 --seeds 2 $(ABLATED)
 	$(BENCH)/ablation.py --members 128 --no-links --seeds 2 $(ABLATED)
 	$(BENCH)/message_path.py $(addprefix --with ,$(BASELINE))
-	$(BENCH)/newcomer.py --messages 300000 $(addprefix --with ,$(BASELINE))
+	$(BENCH)/newcomer.py --messages 300000 --timeout 150 $(addprefix --with ,$(BASELINE))
 	$(BENCH)/long_history.py --messages 300000 $(addprefix --with ,$(BASELINE))
 	$(BENCH)/rebalance.py
-	$(BENCH)/aging.py
+	$(BENCH)/aging.py --people 5 --interval 5 --messages 5
+	$(BENCH)/library_start.py $(addprefix --with ,$(BASELINE))
 	$(BENCH)/irc_load.py
 	$(BENCH)/alert_storm.py
 	$(BENCH)/private_rooms.py
 	$(BENCH)/large_list.py --seconds 60
 	$(BENCH)/frontends.py web --messages 100000 --members 500
 	$(BENCH)/frontends.py terminal --messages 100000 --members 500
-	$(REAL)/throughput.py --seconds 8 --single-seconds 60 --rates 100,300 $(SERF)
+	$(BENCH)/unread.py
+	$(REAL)/throughput.py --seconds 8 --single-seconds 60 --rates 100,300 $(SERF) $(addprefix --with ,$(BASELINE))
 	$(REAL)/throughput.py --workloads light --seconds 60 $(SERF)
 	$(REAL)/files.py
 	$(REAL)/scale.py --real --members 16,64 $(SERF) --with kinship

@@ -59,7 +59,7 @@ TABLE_HEADER = [
     "p50 (ms)",
     "p99 (ms)",
     "Last receiver, p99 (ms)",
-    "Lost",
+    "Missing after 30 s",
     "Reordered",
     "Drain time (s)",
     "Busy CPUs",
@@ -101,8 +101,10 @@ class SystemBenchmark:
         rows: list[Row] = []
         if "light" in self._plan.workloads:
             rows.append(self._run_light_workload())
-        if "single" in self._plan.workloads or "all" in self._plan.workloads:
-            rows.extend(self._run_heavy_workloads())
+        # Each workload has its own cluster, so that none inherits another's backlog.
+        for workload in ("single", "all"):
+            if workload in self._plan.workloads:
+                rows.extend(self._run_heavy_workload(workload))
         return rows
 
     def _run_light_workload(self) -> Row:
@@ -113,7 +115,7 @@ class SystemBenchmark:
             self._warm_up(cluster)
             return self._measure(cluster, "light", LIGHT_RATE, plan.seconds)
 
-    def _run_heavy_workloads(self) -> Iterator[Row]:
+    def _run_heavy_workload(self, workload: str) -> Iterator[Row]:
         plan = self._plan
         with ProcessCluster(
             self._system,
@@ -123,10 +125,10 @@ class SystemBenchmark:
             network=plan.network,
         ) as cluster:
             self._warm_up(cluster)
-            if "single" in plan.workloads:
+            if workload == "single":
                 seconds = plan.single_seconds
                 yield self._measure(cluster, "single", plan.single_rate, seconds)
-            if "all" in plan.workloads:
+            else:
                 yield from self._increase_rate(cluster)
 
     def _increase_rate(self, cluster: ProcessCluster) -> Iterator[Row]:
@@ -269,6 +271,7 @@ def _summarize(workload: str, result: WorkloadResult, members: int) -> Row:
 
 def _format_row(row: Row) -> list[str]:
     deliveries = max(1, row["sent"] * row["listeners"])
+    is_drained = row["fully_replicated"] and not row["lost"]
     return [
         f"{row['system']}: {row['workload']}, {row['rate']:g}/s",
         f"{row['latencies_p50_ms']:.0f}",
@@ -276,7 +279,7 @@ def _format_row(row: Row) -> list[str]:
         f"{row['last_latencies_p99_ms']:.0f}",
         f"{row['lost'] / deliveries:.1%}" if row["lost"] else "0",
         f"{row['reordered'] / deliveries:.1%}" if row["reordered"] else "0",
-        f"{row['drain_time']:.1f}" if row["fully_replicated"] else "never",
+        f"{row['drain_time']:.1f}" if is_drained else "timeout",
         f"{row['busy_cpus']:.2f}",
         f"{row['cpu_us_per_delivery']:.0f}",
         "-" if row["duplicate_ratio"] is None else f"{row['duplicate_ratio']:.2f}",

@@ -27,9 +27,6 @@ MIN_SEND_INTERVAL = 0.01
 DRAIN_TIMEOUT = 30.0
 """Seconds after the last send until undelivered messages count as lost."""
 
-SILENCE_TIMEOUT = 5.0
-"""Seconds without any delivery until undelivered messages count as lost."""
-
 WARM_UP_RATE = 20.0
 WARM_UP_SECONDS = 6.0
 
@@ -141,7 +138,6 @@ class _Workload:
         self._sender_names: list[str] = []
         self._deliveries: list[tuple[int, Delivery]] = []
         """The deliveries of this workload's messages, with each message's index."""
-        self._last_activity = 0.0
 
     def run(self, senders: Sequence[Member], report_progress: ProgressCallback) -> None:
         cluster = self._cluster
@@ -196,16 +192,14 @@ class _Workload:
         self._cluster.send_message(sender, number, text)
 
     def _drain(self, entries_before: int | None) -> None:
-        """Wait until all messages are delivered and stored, or the rest appear lost."""
+        """Wait until all messages are delivered and stored, or the time is up."""
         result = self._result
-        finished_at = self._last_activity = time.monotonic()
+        finished_at = time.monotonic()
         result.listeners = sum(member.is_listener for member in self._cluster.members)
 
         def is_done() -> bool:
             self._collect_deliveries()
-            if len(self._deliveries) >= result.sent * result.listeners:
-                return True
-            return time.monotonic() - self._last_activity > SILENCE_TIMEOUT
+            return len(self._deliveries) >= result.sent * result.listeners
 
         self._cluster.watch(DRAIN_TIMEOUT, until=is_done)
         if entries_before is not None:
@@ -218,7 +212,6 @@ class _Workload:
             index = int(delivery.text[:NUMBER_DIGITS]) - self._first_number
             if 0 <= index < len(self._send_times):
                 self._deliveries.append((index, delivery))
-                self._last_activity = max(self._last_activity, delivery.time)
         self._cluster.deliveries.clear()
 
     def _await_replication(self, entries_before: int, deadline: float) -> bool:

@@ -84,7 +84,7 @@ METRICS = {
     "idle_packets": ("Idle traffic per member (packets/s)", ".1f"),
     "latency_median": ("Message latency, median (ms)", ".0f"),
     "latency_p99": ("Message latency, 99th percentile (ms)", ".0f"),
-    "messages_lost": ("Deliveries missing after 5 s of silence (%)", ".1f"),
+    "messages_lost": ("Deliveries missing after 30 s (%)", ".1f"),
     "killed": ("All members detect a killed process (s)", ".2f"),
     "vanished": ("All members detect a vanished host (s)", ".2f"),
     "partition_detected": ("All members detect a partition into halves (s)", ".1f"),
