@@ -184,6 +184,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         rate_limit = lab.config_option("[chat]\nsay_rate = 1000.0")
         node = lab.start("alice", *WEB_UI_OPTIONS, *rate_limit)
         # Both UIs open at the first unread message, and the scenarios scroll upward.
+        node.request("join", room="#lobby")
         node.request("read_all")
         with _fake_members(node, args.members - 1):
             report = SCENARIOS[args.scenario](lab, node)
