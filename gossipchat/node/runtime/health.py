@@ -36,8 +36,8 @@ from gossipchat.types import Address, AuthorKey
 if TYPE_CHECKING:
     from gossipchat.team.machine import TeamMachine
 
-FIRST_CONTACT_POLL_INTERVAL = 0.02
-"""Seconds between checks for the first incoming packet after a join."""
+JOIN_POLL_INTERVAL = 0.02
+"""Seconds between checks of whether the outcome of a join is known."""
 
 NO_RELAY_WARNING = (
     "this node cannot accept connections and has no relay, so it reaches only members"
@@ -204,6 +204,7 @@ class Health:
                 f" {option}`",
             ]
         await self._wait_for_first_contact()
+        await self._wait_for_name_check()
         return [*self._name_warnings(), *self._reachability_warnings()]
 
     def _list_warnings(
@@ -233,7 +234,15 @@ class Health:
         while (
             self._inbound.is_awaiting_first_contact and not self._transport.is_stopped
         ):
-            await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
+            await deferLater(self._reactor, JOIN_POLL_INTERVAL)
+
+    async def _wait_for_name_check(self) -> None:
+        """Wait to find out whether another node that claims our name is running."""
+        membership = self._peer.membership
+        while not self._transport.is_stopped and any(
+            name == membership.name for name, _ in membership.state.names.checks
+        ):
+            await deferLater(self._reactor, JOIN_POLL_INTERVAL)
 
     def _name_warnings(self) -> list[str]:
         membership = self._peer.membership
