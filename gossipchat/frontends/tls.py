@@ -12,6 +12,7 @@ from twisted.internet.ssl import CertificateOptions, PrivateCertificate
 
 from gossipchat.frontends.admission import APPLICATION_PROTOCOLS
 from gossipchat.node.datadir.data_dir import replace_file
+from gossipchat.system.platforms import path_exists
 
 
 def load_tls_options(path: Path) -> CertificateOptions:
@@ -20,7 +21,7 @@ def load_tls_options(path: Path) -> CertificateOptions:
 
     If the file does not exist, it is created with a new self-signed certificate.
     """
-    if not path.exists():
+    if not path_exists(path):
         replace_file(path, _generate_self_signed_pem(), sync=True)
     return parse_tls_options(path.read_bytes())
 

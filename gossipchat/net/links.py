@@ -64,6 +64,7 @@ from gossipchat.net.delivery import (
     KernelMonitor,
 )
 from gossipchat.replication import events
+from gossipchat.system.platforms import limit_unsent_bytes
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import (
     LENGTH_BYTES,
@@ -495,11 +496,9 @@ class Link(TcpConnection):
         # TCP keepalive stays off, because one lost probe would close the link. The
         # periodic clock requests serve the same purpose.
         tcp: socket.socket = self.transport.transport.getHandle()
-        options = {"TCP_NODELAY": 1, "TCP_NOTSENT_LOWAT": MAX_UNSENT_BYTES}
-        for name, value in options.items():
-            # Not every operating system supports all of these options.
-            with suppress(AttributeError, OSError):
-                tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        with suppress(OSError):  # This fails on macOS if the peer has sent a reset.
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        limit_unsent_bytes(tcp, MAX_UNSENT_BYTES)
         if self.net.has_tcp_info:
             self.monitor = KernelMonitor(tcp, self.net.config.dead_peer_timeout)
 

@@ -8,15 +8,12 @@ files cannot use up the buffers or the reading budget of the links that carry ch
 The transfer state machine limits what is written (see ``gossipchat.files.pacing``).
 """
 
-import socket
-import sys
-from contextlib import suppress
-
 from gossipchat.files import events as files
 from gossipchat.memory import MemoryCap
 from gossipchat.net.connections import NetContext
 from gossipchat.net.links import Link, LinkManager
 from gossipchat.replication import events
+from gossipchat.system.platforms import limit_unsent_bytes
 from gossipchat.wire.frames import MAX_SEGMENT_BYTES, Frame, SegmentAck
 
 MAX_UNREAD_TOTAL = 8 << 20
@@ -52,11 +49,7 @@ class TransferManager(LinkManager):
         tcp.bufferSize = READ_BYTES
         # Unlike a link, this connection has no urgent frames that could be delayed, so
         # the kernel may buffer a whole window.
-        if sys.platform != "win32":
-            with suppress(AttributeError, OSError):
-                tcp.getHandle().setsockopt(
-                    socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 0
-                )
+        limit_unsent_bytes(tcp.getHandle(), 0)
 
     def write(self, number: int, frame: Frame) -> None:
         """Write a frame to a connection, unless the connection has ended."""

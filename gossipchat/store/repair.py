@@ -40,7 +40,7 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.erasure import read_deletions, write_deletions
 from gossipchat.store.room_records import read_room_records
-from gossipchat.system.platforms import move_file
+from gossipchat.system.platforms import move_file, path_exists
 from gossipchat.types import AuthorKey
 
 SALVAGE_STEP_BYTES = 32 * 1024
@@ -177,7 +177,7 @@ def _unused_path(path: Path, wall_ms: int) -> Path:
     base = f"{path}.damaged-{now:%Y%m%d-%H%M%S}"
     candidate = Path(base)
     suffixes = count(2)
-    while candidate.exists():
+    while path_exists(candidate):
         candidate = Path(f"{base}-{next(suffixes)}")
     return candidate
 

@@ -67,6 +67,7 @@ from gossipchat.store.tables import (
     trim_members,
     write_fact,
 )
+from gossipchat.system.platforms import path_exists
 from gossipchat.types import AuthorKey
 
 T = TypeVar("T")
@@ -355,7 +356,7 @@ class Store:
             self._schedule_erasure()
 
         salvage_name = get_mark(connection, "salvage")
-        if salvage_name and self.path.with_name(salvage_name).exists():
+        if salvage_name and path_exists(self.path.with_name(salvage_name)):
             return replace(state, salvage_from=self.path.with_name(salvage_name))
         return state
 

@@ -191,6 +191,23 @@ def free_bytes(directory: Path, *, include_reserved: bool = False) -> int:
 # --- Files ----------------------------------------------------------------------------
 
 
+def path_exists(path: Path) -> bool:
+    """
+    Return whether a path exists, after following symbolic links.
+
+    Since Python 3.14, ``Path.exists`` returns False after any error. Use this function
+    wherever a missing file is replaced, or means that a default applies.
+
+    Raises:
+        OSError: The answer is unknown, for example because the disk is failing.
+    """
+    try:
+        path.stat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
 def open_private(path: str | Path, flags: int) -> int:
     """
     Open a file in binary mode, and return its descriptor.
@@ -354,6 +371,9 @@ MAX_SOCKET_PATH_BYTES = 107 if sys.platform == "linux" else 103
 MAX_WATCHED_SOCKETS = {"darwin": 1024, "win32": 512}.get(sys.platform)
 """Capacity of ``select`` on the systems where Twisted uses it, and otherwise None."""
 
+LINUX_TCP_NOTSENT_LOWAT = 25
+"""The number of this socket option in Linux's headers."""
+
 _WANTED_DESCRIPTORS = 8192
 
 
@@ -372,6 +392,20 @@ def raise_descriptor_limit() -> None:
         wanted = min(MAX_WATCHED_SOCKETS or _WANTED_DESCRIPTORS, hard_limit)
         if soft_limit < wanted:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard_limit))
+
+
+def limit_unsent_bytes(tcp: socket.socket, limit: int) -> None:
+    """
+    Limit the data that waits in a TCP socket's send buffer, if the system allows it.
+
+    A limit of 0 restores the system's default.
+    """
+    # Builds of Python that use old Linux headers, such as conda-forge's, lack the name.
+    fallback = LINUX_TCP_NOTSENT_LOWAT if sys.platform == "linux" else None
+    option = getattr(socket, "TCP_NOTSENT_LOWAT", fallback)
+    if option is not None:
+        with suppress(OSError):
+            tcp.setsockopt(socket.IPPROTO_TCP, option, limit)
 
 
 def peer_user_id(connection: socket.socket) -> int | None:

@@ -56,6 +56,7 @@ from gossipchat.store.file_store import (
     FileStore,
     SpacePurpose,
 )
+from gossipchat.system.platforms import path_exists
 from gossipchat.types import AuthorKey, BoundedDict, FileUsage, batched
 
 if TYPE_CHECKING:
@@ -186,7 +187,7 @@ class FileService:
     async def start(self) -> None:
         """Find the files on disk, and offer them to other members."""
         try:
-            if self._directory.exists():
+            if path_exists(self._directory):
                 await self.on_disk(FileStore.load)
                 await self._check_all()
         except (GossipChatError, OSError) as exc:

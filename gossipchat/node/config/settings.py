@@ -35,7 +35,7 @@ from gossipchat.node.config.options import (
     parse_yes_no,
 )
 from gossipchat.routing.events import Reachable
-from gossipchat.system.platforms import API_FILE_NAME, IS_WINDOWS
+from gossipchat.system.platforms import API_FILE_NAME, IS_WINDOWS, path_exists
 from gossipchat.types import DEFAULT_PORT, escape_invisible, log_level
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
@@ -632,7 +632,7 @@ class NodeSettings:
             return self.keyring
         default = self.data / "keyring.json"
         try:
-            return default if default.exists() else None
+            return default if path_exists(default) else None
         except OSError:
             # The directory is inaccessible. Opening the file will report that properly.
             return default

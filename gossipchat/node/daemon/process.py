@@ -174,9 +174,7 @@ class ProcessControl:
         """Re-execute the process when it exits, keeping its PID for supervisors."""
         if awaits_team:
             os.environ[AWAIT_TEAM_VARIABLE] = "1"
-        # Exit handlers run in reverse order of registration.
-        atexit.register(restart_process)
-        atexit.register(self._prepare_restart)
+        atexit.register(self._restart_unless_stopped)
 
     def fail_on_exit(self) -> None:
         """Report a crash, and make the process's exit status 1."""
@@ -185,10 +183,10 @@ class ProcessControl:
             "after", "shutdown", _exit_with_error, CRASH_MESSAGE
         )
 
-    def _prepare_restart(self) -> None:
+    def _restart_unless_stopped(self) -> None:
         block_harmless_signals()
-        if self.is_stop_requested:
-            atexit.unregister(restart_process)
+        if not self.is_stop_requested:
+            restart_process()
 
     def _remove_pid_file(self) -> None:
         # twistd does not remove the file if startup ends with ``SystemExit``.

@@ -32,6 +32,7 @@ from gossipchat.system.platforms import (
     describe_exposure,
     move_file,
     open_private,
+    path_exists,
     restrict_to_owner,
     sync_directory,
     sync_file,
@@ -576,7 +577,7 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
 def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
     path = data_dir / "identity.json"
     try:
-        if not path.exists():
+        if not path_exists(path):
             write_identity(
                 data_dir, Ed25519PrivateKey.generate(), X25519PrivateKey.generate()
             )

@@ -20,7 +20,7 @@ from itertools import count
 from pathlib import Path
 
 from gossipchat.errors import StoreError
-from gossipchat.system.platforms import move_file, sync_directory
+from gossipchat.system.platforms import move_file, path_exists, sync_directory
 
 FORMER_DIRECTORY = "former"
 
@@ -92,7 +92,7 @@ def is_switch_pending(data_dir: Path) -> bool:
 def next_former_directory(data_dir: Path) -> Path:
     """Return the directory that will receive the old files at the next team change."""
     candidates = (data_dir / FORMER_DIRECTORY / str(number) for number in count(1))
-    return next(path for path in candidates if not path.exists())
+    return next(path for path in candidates if not path_exists(path))
 
 
 def finish_switch(data_dir: Path) -> None:
@@ -129,7 +129,7 @@ def pending_moves(data_dir: Path) -> list[tuple[Path, Path]]:
     committed = data_dir / _COMMITTED
     outgoing = committed / _OUTGOING
     moves = []
-    if outgoing.exists():
+    if path_exists(outgoing):
         for pattern in IDENTITY_FILES:
             old_files = sorted(data_dir.glob(pattern))
             moves += [(path, outgoing / path.name) for path in old_files]

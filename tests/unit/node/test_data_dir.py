@@ -397,3 +397,16 @@ def test_failure_to_replace_a_file_leaves_no_temporary_file(tmp_path: Path) -> N
         replace_file(occupied, b"content")
 
     assert list(tmp_path.iterdir()) == [occupied]
+
+
+def test_identity_is_not_replaced_when_its_file_cannot_be_examined(
+    tmp_path: Path,
+) -> None:
+    """A loop of symbolic links stands in for a disk that reports an I/O error."""
+    path = tmp_path / "identity.json"
+    path.symlink_to(path)
+
+    with pytest.raises(StoreError, match="cannot use the data directory"):
+        read_identity(tmp_path)
+
+    assert path.is_symlink()

@@ -75,8 +75,9 @@ def test_failed_sync_rejects_the_write_and_forces_a_checkpoint(tmp_path: Path) -
     """The kernel reports a failed sync only once, and may then drop the dirty pages."""
     path = tmp_path / "chat.db"
     # strace counts calls per thread, and only the writer syncs as many as 25 times.
+    calls = "fsync,fdatasync"  # Which one SQLite uses depends on how it was built.
     results, trace = trace_writes(
-        path, "local", 27, "-etrace=fdatasync", "-einject=fdatasync:error=EIO:when=25"
+        path, "local", 27, f"-etrace={calls}", f"-einject={calls}:error=EIO:when=25"
     )
 
     assert "is failing: check the system log" in results.pop(24)
