@@ -96,8 +96,9 @@ def install() -> None:
     for module, names in LINUX_ONLY.items():
         for name in names.split():
             vars(module).pop(name, None)
-    # Importing socket has already made this module choose epoll.
-    importlib.reload(sys.modules["selectors"])
+    # Before Python 3.14, importing socket has already made this module choose epoll.
+    if "selectors" in sys.modules:
+        importlib.reload(sys.modules["selectors"])
 
     vars(fcntl).update(F_FULLFSYNC=F_FULLFSYNC, fcntl=macos_fcntl)
     vars(socket).update(LOCAL_PEERCRED=LOCAL_PEERCRED)
