@@ -40,9 +40,9 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.rows import (
-    SELECT_MESSAGES,
     conversation_from_id,
     message_from_row,
+    select_messages,
 )
 from gossipchat.types import AuthorKey, FeedId
 
@@ -66,7 +66,7 @@ _IS_ACTION = """EXISTS (
     SELECT 1 FROM actions
     WHERE author = feeds.author AND epoch = feeds.epoch AND seq = entries.seq
 )"""
-"""An SQL condition on ``SELECT_MESSAGES`` for the rows that ``actions`` looks after."""
+"""An SQL condition on ``select_messages`` for the rows that ``actions`` looks after."""
 
 _ALL_ENTRIES = span(1, MAX_SEQ)
 
@@ -147,7 +147,7 @@ class DiscardStep:
     def _move_out(self, feed_row: int, first: int, last: int) -> None:
         execute = self._database.execute
         cursor = execute(
-            f"{SELECT_MESSAGES} WHERE feed = ? AND seq BETWEEN ? AND ?"
+            f"{select_messages()} WHERE feed = ? AND seq BETWEEN ? AND ?"
             f" AND NOT {_IS_ACTION} ORDER BY seq",
             (feed_row, first, last),
         )

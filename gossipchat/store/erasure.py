@@ -56,7 +56,7 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.rows import SELECT_MESSAGES, body_from_columns, message_from_row
+from gossipchat.store.rows import body_from_columns, message_from_row, select_messages
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
 
 MAX_STEP_BYTES = 32 * 1024
@@ -367,7 +367,7 @@ class Eraser:
         if not references:
             return
         rows = self._database.execute(
-            f"{SELECT_MESSAGES} WHERE target IN ({', '.join('?' * len(references))})"
+            f"{select_messages()} WHERE target IN ({', '.join('?' * len(references))})"
             " AND +kind = ? GROUP BY target",
             (*references, MessageKind.REDACT.value),
         ).fetchall()

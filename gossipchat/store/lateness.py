@@ -30,7 +30,8 @@ class Lateness:
     def _read_end(self, conversation: Conversation) -> SortPosition | None:
         in_conversation, parameters = scope_filter(conversation)
         row = self._database.execute(
-            "SELECT order_key, author, epoch, seq FROM entries"
+            "SELECT order_key, author, epoch, seq"
+            " FROM entries INDEXED BY entries_by_order"
             " CROSS JOIN feeds ON feeds.id = feed"
             f" WHERE {in_conversation} {NEWEST_FIRST} LIMIT 1",
             parameters,

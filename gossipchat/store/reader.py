@@ -73,11 +73,11 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.people import read_unloaded_people
 from gossipchat.store.rows import (
-    SELECT_MESSAGES,
     ConversationType,
     Level,
     conversation_from_id,
     message_from_row,
+    select_messages,
 )
 from gossipchat.types import (
     EntryId,
@@ -132,7 +132,11 @@ MAX_SUMMARIZED_REPLIES = 1000
 MAX_SUMMARIZED_PEOPLE = 20
 
 OLDEST_FIRST = "ORDER BY order_key, author, epoch, seq"
-"""The *display order* of messages, which is the same on every node."""
+"""The *display order* of messages, which is the same on every node.
+
+No index covers the whole order, because the authors are in another table. A query that
+reads a conversation in this order must therefore name its index. Otherwise, recent
+versions of SQLite may read and sort all of the conversation."""
 
 NEWEST_FIRST = "ORDER BY order_key DESC, author DESC, epoch DESC, seq DESC"
 
@@ -208,7 +212,7 @@ class Thread(Struct, frozen=True, kw_only=True):
 
 
 class ScopeFilter(NamedTuple):
-    """An SQL condition on ``SELECT_MESSAGES``, and the values of its parameters."""
+    """An SQL condition on ``select_messages``, and the values of its parameters."""
 
     condition: str
     parameters: dict[str, object]
@@ -339,12 +343,11 @@ class Reader:
             conditions.append(self.bound_condition(conversation, "<", before))
 
         order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
+        where = " AND ".join(conditions)
         # With OR, SQLite would not read the replies in the order of their index.
         parts = [
-            self.select(
-                f"{' AND '.join(conditions)} AND {part} {order}", limit, **parameters
-            )
-            for part in _conditions_for(within, from_oldest=from_oldest)
+            self.select(f"{where} AND {part} {order}", limit, index, **parameters)
+            for part, index in _page_parts(within, kinds, from_oldest=from_oldest)
         ]
         page = self.read_page(islice(chain(*parts), max(limit, 0)))
         return page if from_oldest else page[::-1]
@@ -379,7 +382,7 @@ class Reader:
         where = f"{in_conversation} AND {IS_PIN} {NEWEST_FIRST}"
         limiter = PageLimiter()
         found: dict[EntryId, ChatMessage] = {}
-        for pin in self.select(where, MAX_SEQ, **parameters):
+        for pin in self.select(where, MAX_SEQ, "pins", **parameters):
             if len(found) >= limit:
                 break
             is_pinning = isinstance(pin.body, Pin) and pin.body.is_pinned
@@ -457,6 +460,7 @@ class Reader:
         nearest = self.select(
             f"{in_conversation} AND wall {operator} :wall ORDER BY {order}",
             NEIGHBORS_OF_A_DATE,
+            "entries_by_time",
             wall=min(max(wall_ms, -1), _MAX_INTEGER),
             **parameters,
         )
@@ -564,7 +568,7 @@ class Reader:
         return [reaction.id for reaction in current if not reaction.redacted]
 
     def select(
-        self, where: str, limit: int, /, **parameters: object
+        self, where: str, limit: int, index: str | None = None, /, **parameters: object
     ) -> Iterator[ChatMessage]:
         """
         Yield the entries that match an SQL condition, without applying amendments.
@@ -572,9 +576,10 @@ class Reader:
         Args:
             where: The WHERE clause, optionally followed by an ORDER BY clause.
             limit: The maximum number of entries.
+            index: The index on ``entries`` to use. By default, SQLite chooses one.
             **parameters: The values of the named parameters in the clause.
         """
-        query = f"{SELECT_MESSAGES} WHERE {where} LIMIT :limit"
+        query = f"{select_messages(index)} WHERE {where} LIMIT :limit"
         parameters["limit"] = max(limit, 0)
         for row in self.database.execute(query, parameters):
             message = message_from_row(row)
@@ -591,18 +596,20 @@ class Reader:
         quiet the longest are left out first.
         """
         condition, parameters = conversations_in(scope)
-        messages = """
-            FROM entries CROSS JOIN feeds ON feeds.id = feed
-            WHERE conversation = conversations.id
+        in_conversation = """
+            CROSS JOIN feeds ON feeds.id = feed WHERE conversation = conversations.id
         """
         has_text = kind_in(HISTORY_KINDS)
         rows = self.database.execute(
             f"""
             SELECT name,
                 (SELECT substr(text, 1, {MAX_LISTED_TOPIC_CHARACTERS})
-                 {messages} AND {IS_TOPIC} {NEWEST_FIRST} LIMIT 1),
-                (SELECT n {messages} AND {has_text} ORDER BY n DESC LIMIT 1),
-                (SELECT wall {messages} AND {has_text} {NEWEST_FIRST} LIMIT 1)
+                 FROM entries INDEXED BY topics {in_conversation}
+                 AND {IS_TOPIC} {NEWEST_FIRST} LIMIT 1),
+                (SELECT n FROM entries {in_conversation}
+                 AND {has_text} ORDER BY n DESC LIMIT 1),
+                (SELECT wall FROM entries INDEXED BY entries_by_order {in_conversation}
+                 AND {has_text} {NEWEST_FIRST} LIMIT 1)
             FROM conversations WHERE id IN (
                 SELECT id FROM conversations WHERE {condition}
                 ORDER BY type = '{ConversationType.PUBLIC}',
@@ -953,11 +960,19 @@ def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
     return sorted(messages, key=lambda message: (message.order_key, message.id))
 
 
-def _conditions_for(within: Level | Thread | None, *, from_oldest: bool) -> list[str]:
-    """Return the SQL conditions for consecutive parts of a page, in reading order."""
+def _page_parts(
+    within: Level | Thread | None,
+    kinds: Sequence[MessageKind] | None,
+    *,
+    from_oldest: bool,
+) -> list[tuple[str, str | None]]:
+    """Return the SQL condition and index of each part of a page, in reading order."""
     if not isinstance(within, Thread):
-        return [within or "TRUE"]
-    parts = [f"n = {within.first_n or 0}", within.has_reply]
+        is_topics = kinds is not None and kind_in(kinds) == IS_TOPIC
+        return [(within or "TRUE", "topics" if is_topics else "entries_by_order")]
+    parts: list[tuple[str, str | None]] = [(f"n = {within.first_n or 0}", None)]
+    if within.row is not None:
+        parts.append((within.has_reply, "thread_by_order"))
     return parts if from_oldest else parts[::-1]
 
 

@@ -30,14 +30,6 @@ from gossipchat.identity.person import PersonId
 from gossipchat.store.database import EVERYONE, to_unsigned
 from gossipchat.types import AuthorKey, EntryId
 
-SELECT_MESSAGES = """
-    SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap, erased,
-           name, sender, text, body, spans, tags, claimed
-    FROM entries CROSS JOIN feeds ON feeds.id = feed
-    CROSS JOIN conversations ON conversations.id = conversation
-"""
-"""A query for the columns that ``message_from_row`` takes."""
-
 _BODY_DECODER: msgpack.Decoder[Body] = msgpack.Decoder(Body)
 _SPANS_DECODER: msgpack.Decoder[Spans] = msgpack.Decoder(Spans)
 
@@ -103,9 +95,25 @@ def conversation_columns(
     return conversation.id, ConversationType.PUBLIC, None, None
 
 
+def select_messages(index: str | None = None) -> str:
+    """
+    Build the start of a query for the columns that ``message_from_row`` takes.
+
+    Args:
+        index: The index on ``entries`` to use. By default, SQLite chooses one.
+    """
+    entries = "entries" if index is None else f"entries INDEXED BY {index}"
+    return f"""
+        SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap,
+            erased, name, sender, text, body, spans, tags, claimed
+        FROM {entries} CROSS JOIN feeds ON feeds.id = feed
+        CROSS JOIN conversations ON conversations.id = conversation
+    """
+
+
 def message_from_row(row: Sequence[Any]) -> ChatMessage:
     """
-    Convert a row of ``SELECT_MESSAGES`` to a message.
+    Convert a row of ``select_messages`` to a message.
 
     Raises:
         DecodeError: The row is corrupt.

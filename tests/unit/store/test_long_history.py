@@ -17,6 +17,7 @@ from gossipchat.chat.model.search_query import parse_query
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.store.database import SCHEMA, fetch_value, get_mark
+from gossipchat.store.lateness import Lateness
 from gossipchat.store.read_sets import (
     BookmarkKey,
     add_ranges,
@@ -173,6 +174,7 @@ QUERIES: dict[str, Callable[[Reader], object]] = {
     "after a message": lambda r: r.history(LOBBY, OLDEST_ID, None, PAGE, True, None),
     "after a date": lambda r: r.history(LOBBY, A_WEEK_AGO, None, PAGE, True, None),
     "before a date": lambda r: r.history(LOBBY, None, A_WEEK_AGO, PAGE, False, None),
+    "find the end": lambda r: Lateness(r.database).add(r.messages(LOBBY, 0, 1)[0]),
     "latest arrivals": lambda r: r.messages(EVERYTHING, None, PAGE),
     "resume a stream": lambda r: r.messages(LOBBY, 5, PAGE),
     "last arrival": lambda r: r.last_arrival(LOBBY, None, A_WEEK_AGO)[0],

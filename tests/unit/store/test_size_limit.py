@@ -592,5 +592,6 @@ def test_text_deleted_by_retention_is_erased_from_every_file(
     assert len(store.search("public", limit=9999)) == 3000
     wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
     assert files_containing(store.path.parent, "zsecretz") == []
-    assert store.fetch_value("PRAGMA integrity_check") == "ok"
     assert len(store.search("public", limit=9999)) == 3000
+    # The check uses a connection's cached view of the index, which a search refreshes.
+    assert store.fetch_value("PRAGMA integrity_check") == "ok"
