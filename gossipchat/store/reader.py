@@ -140,6 +140,8 @@ versions of SQLite may read and sort all of the conversation."""
 
 NEWEST_FIRST = "ORDER BY order_key DESC, author DESC, epoch DESC, seq DESC"
 
+_INDEX_FOR_KIND = {IS_TOPIC: "topics", IS_PIN: "pins"}
+
 _TIME_ORDER = ("wall", "order_key", "author", "epoch", "seq")
 
 _MAX_INTEGER = 2**63 - 1
@@ -968,8 +970,8 @@ def _page_parts(
 ) -> list[tuple[str, str | None]]:
     """Return the SQL condition and index of each part of a page, in reading order."""
     if not isinstance(within, Thread):
-        is_topics = kinds is not None and kind_in(kinds) == IS_TOPIC
-        return [(within or "TRUE", "topics" if is_topics else "entries_by_order")]
+        index = _INDEX_FOR_KIND.get(kind_in(kinds or ()), "entries_by_order")
+        return [(within or "TRUE", index)]
     parts: list[tuple[str, str | None]] = [(f"n = {within.first_n or 0}", None)]
     if within.row is not None:
         parts.append((within.has_reply, "thread_by_order"))

@@ -201,7 +201,6 @@ EXHAUSTIVE_SEARCHES: dict[str, Callable[[Reader], object]] = {
 }
 
 
-@pytest.mark.full
 @pytest.mark.xdist_group("histories")
 @pytest.mark.parametrize("name", QUERIES)
 def test_query_does_the_same_work_in_a_longer_history(
