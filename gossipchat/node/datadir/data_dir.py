@@ -291,11 +291,11 @@ class KeyringManager(Struct):
         newer: dict[str, _Change] = {}
         for id in map(_id_of, self._keys):
             known = self._history.get(id)
-            for told in changes:
-                change = _Change(ltime=told.ltime, is_removal=told.is_removal)
+            for reported in changes:
+                change = _Change(ltime=reported.ltime, is_removal=reported.is_removal)
                 mac = _mac_of(id, change, session_secret)
                 is_newer = known is None or change.ltime > known.ltime
-                if is_newer and hmac.compare_digest(mac, told.mac):
+                if is_newer and hmac.compare_digest(mac, reported.mac):
                     newer[id] = change
         return newer
 
