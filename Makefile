@@ -163,10 +163,10 @@ bench-full: .venv/benched
 	$(REAL)/throughput.py --seconds 8 --single-seconds 60 --rates 100,300 $(SERF) $(addprefix --with ,$(BASELINE))
 	$(REAL)/throughput.py --workloads light --seconds 60 $(SERF)
 	$(REAL)/files.py
-	$(REAL)/scale.py --real --members 16,64 $(SERF) --with kinship
-	$(REAL)/scale.py --real --members 128 --name 128 $(SERF) --with kinship
-	$(REAL)/scale.py --real --members 250 --gradual --name 250 $(SERF) --with kinship
-	$(REAL)/scale.py --real --members 16,64,128,250 --phases partition --unconnected 128 --name recovery --with gossipchat-no-chat $(SERF) --with kinship
+	BENCH_RESULTS=build/scale $(REAL)/scale.py --real --members 16,64,128 --unconnected 128 --name small --with gossipchat-no-chat $(SERF) --with kinship
+	BENCH_RESULTS=build/scale $(REAL)/scale.py --real --members 250 --name large --with gossipchat-no-chat --with kinship
+	$(BENCH)/scale.py --combine build/scale/*.json
+	$(if $(SERF),$(REAL)/scale.py --real --members 250 --name serf --only serf --gradual)
 	$(REAL)/partition_recovery.py --real --members 16 --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half --seeds 1 --relayed 12
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
