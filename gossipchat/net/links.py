@@ -165,11 +165,13 @@ MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
 class KeyHistory(Protocol):
     """The recent changes to a shared keyring, which the two ends of a link compare."""
 
-    def describe(self, session_secret: bytes) -> tuple[KeyChange, ...]:
-        """Return the changes, in a form that is valid only on one connection."""
+    def sign_changes(self, session_secret: bytes) -> tuple[KeyChange, ...]:
+        """Return the latest change to each key, authenticated for one TLS session."""
 
-    def learn(self, changes: Sequence[KeyChange], session_secret: bytes) -> object:
-        """Apply a peer's changes to the keys that this node has."""
+    def apply_changes(
+        self, changes: Sequence[KeyChange], session_secret: bytes
+    ) -> object:
+        """Apply the key changes that a peer reports. This never adds a key."""
 
 
 @implementer(IOpenSSLContextFactory)
@@ -549,12 +551,12 @@ class Link(TcpConnection):
 
     def _key_changes(self) -> tuple[KeyChange, ...]:
         history = self._manager.key_history
-        return () if history is None else history.describe(self._session_secret)
+        return () if history is None else history.sign_changes(self._session_secret)
 
     def _learn_key_changes(self, changes: Sequence[KeyChange]) -> None:
         history = self._manager.key_history
         if history is not None and changes:
-            history.learn(changes, self._session_secret)
+            history.apply_changes(changes, self._session_secret)
 
     def _read_hello(self) -> None:
         try:

@@ -127,7 +127,7 @@ class KeyChange(Struct, frozen=True, array_like=True):
     """The Lamport time of the Serf query that made the change."""
     is_removal: bool
     mac: Hash
-    """Names the key to those who have it, and proves that the sender has had it."""
+    """An HMAC of the change that only a holder of the key can compute or verify."""
 
 
 _KeyChanges = Annotated[tuple[KeyChange, ...], Meta(max_length=MAX_KEY_CHANGES)]

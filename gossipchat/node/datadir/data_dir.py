@@ -163,10 +163,11 @@ class KeyringManager(Struct):
     Each change is written to disk before it takes effect. A node that used a key
     without persisting it would be locked out of its cluster after a restart.
 
-    The node also remembers the latest change to each key, and tells the peer of every
-    new link. A node that was restored or offline thus drops a key that was removed
-    meanwhile. Describing a change takes the key itself, so someone who has only a
-    removed key cannot make a node drop another one.
+    The node also records the latest change to each key, and sends these records
+    whenever a link opens. A node that was offline or restored from a backup therefore
+    drops the keys that were removed in the meantime. Each change is authenticated with
+    the key that it affects, so someone who has only a removed key cannot make a node
+    drop a different one.
     """
 
     ring: keyring.KeyRing | None
@@ -180,57 +181,59 @@ class KeyringManager(Struct):
     lock: DeferredLock = msgspec.field(default_factory=DeferredLock)
     """Held while an operation is in progress."""
     _history: dict[str, _Change] = msgspec.field(default_factory=dict)
-    """The latest change to each key by the key's ID, oldest first."""
+    """The latest change to each key, indexed by key ID and ordered oldest first."""
     _history_path: Path | None = None
     _has_only_removed_keys: bool = False
 
     def open_history(self, data_dir: Path | None) -> None:
         """
-        Read the earlier changes, and drop any removed keys. This blocks briefly.
+        Load the saved key changes, and drop any removed keys. This blocks briefly.
 
         Raises:
-            StoreError: The keyring has no other key.
+            StoreError: Every key in the keyring has been removed.
         """
         self._history_path = None if data_dir is None else data_dir / "key-changes.json"
         saved = read_json(self._history_path, dict[str, _Change]) or {}
-        remaining = self._keys_after(saved)
+        remaining = self._remaining_keys(saved)
         if not remaining:
             raise StoreError(ONLY_REMOVED_KEYS)
         self._history = self._history_with(saved)
-        if self._reduce_to(remaining):
+        if self._drop_keys_except(remaining):
             self._try_to_write(self._history, remaining)
 
-    def describe(self, session_secret: bytes) -> tuple[KeyChange, ...]:
-        """Return the changes, in a form that is valid only on one connection."""
+    def sign_changes(self, session_secret: bytes) -> tuple[KeyChange, ...]:
+        """Return the latest change to each key, authenticated for one TLS session."""
         return tuple(
             KeyChange(
                 ltime=change.ltime,
                 is_removal=change.is_removal,
-                mac=_mac_of(id, change, session_secret),
+                mac=_change_mac(id, change, session_secret),
             )
             for id, change in self._history.items()
         )
 
     @deferred
-    async def learn(self, changes: Sequence[KeyChange], session_secret: bytes) -> None:
-        """Apply a peer's changes to the keys that this node has. No key is added."""
+    async def apply_changes(
+        self, changes: Sequence[KeyChange], session_secret: bytes
+    ) -> None:
+        """Apply the key changes that a peer reports. This never adds a key."""
         async with self.lock:
-            newer = self._newer_among(changes, session_secret)
+            newer = self._newer_changes(changes, session_secret)
             if not newer:
                 return
-            remaining = self._keys_after(newer)
+            remaining = self._remaining_keys(newer)
             if not remaining:
                 if not self._has_only_removed_keys:
                     log.warn(ONLY_REMOVED_KEYS)
                 self._has_only_removed_keys = True
                 return
             self._history = self._history_with(newer)
-            is_reduced = self._reduce_to(remaining)
-            keys = remaining if is_reduced else None
+            has_dropped_keys = self._drop_keys_except(remaining)
+            keys = remaining if has_dropped_keys else None
             await self.in_thread(self._try_to_write, self._history, keys)
 
     def warnings(self) -> list[str]:
-        """Return a warning if a member has said that all of our keys were removed."""
+        """Return a warning if a peer has reported that all of our keys were removed."""
         return [ONLY_REMOVED_KEYS] if self._has_only_removed_keys else []
 
     @deferred
@@ -262,18 +265,18 @@ class KeyringManager(Struct):
         updated = keyring.KeyRing(ring.keys)
         _apply_key_operation(updated, task.operation, key)
         if updated.keys == ring.keys:
-            if task.operation == "remove" and _id_of(key) in self._history:
+            if task.operation == "remove" and _key_id(key) in self._history:
                 # The node may have learned of this removal while its disk was full.
                 await self.in_thread(self._write, self._history, ring.keys)
             return
         history = self._history
         if task.operation != "use":
-            previous = history.get(_id_of(key))
+            previous = history.get(_key_id(key))
             ltime = max(task.ltime, 0 if previous is None else previous.ltime + 1)
             change = _Change(
                 ltime=min(ltime, _MAX_LTIME), is_removal=task.operation == "remove"
             )
-            history = self._history_with({_id_of(key): change})
+            history = self._history_with({_key_id(key): change})
         await self.in_thread(self._write, history, updated.keys)
         self._history = history
         self._has_only_removed_keys = False
@@ -284,16 +287,16 @@ class KeyringManager(Struct):
     def _keys(self) -> tuple[bytes, ...]:
         return () if self.ring is None else self.ring.keys
 
-    def _newer_among(
+    def _newer_changes(
         self, changes: Sequence[KeyChange], session_secret: bytes
     ) -> dict[str, _Change]:
-        """Return a peer's changes that concern our keys and supersede ours, by ID."""
+        """Return the peer's authentic changes that are newer than ours, by key ID."""
         newer: dict[str, _Change] = {}
-        for id in map(_id_of, self._keys):
+        for id in map(_key_id, self._keys):
             known = self._history.get(id)
             for reported in changes:
                 change = _Change(ltime=reported.ltime, is_removal=reported.is_removal)
-                mac = _mac_of(id, change, session_secret)
+                mac = _change_mac(id, change, session_secret)
                 is_newer = known is None or change.ltime > known.ltime
                 if is_newer and hmac.compare_digest(mac, reported.mac):
                     newer[id] = change
@@ -303,12 +306,12 @@ class KeyringManager(Struct):
         others = [item for item in self._history.items() if item[0] not in changes]
         return dict([*others, *changes.items()][-MAX_KEY_CHANGES:])
 
-    def _keys_after(self, changes: Mapping[str, _Change]) -> list[bytes]:
+    def _remaining_keys(self, changes: Mapping[str, _Change]) -> list[bytes]:
         removed = {id for id, change in changes.items() if change.is_removal}
-        return [key for key in self._keys if _id_of(key) not in removed]
+        return [key for key in self._keys if _key_id(key) not in removed]
 
-    def _reduce_to(self, remaining: Sequence[bytes]) -> bool:
-        """Stop using all other keys, and return whether there were any."""
+    def _drop_keys_except(self, remaining: Sequence[bytes]) -> bool:
+        """Keep only the given keys, and return whether any key was dropped."""
         if self.ring is None or len(remaining) == len(self._keys):
             return False
         log.warn("the keyring had a key that was removed earlier, and has dropped it")
@@ -595,12 +598,12 @@ def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
     return key
 
 
-def _id_of(key: bytes) -> str:
-    """Return a key's ID. Only its holders can compute that, and it is never sent."""
+def _key_id(key: bytes) -> str:
+    """Derive an ID from a key. The ID is also an HMAC key, so it is never sent."""
     return sha256(b"gossipchat key change 1\0" + key).hexdigest()
 
 
-def _mac_of(id: str, change: _Change, session_secret: bytes) -> bytes:
+def _change_mac(id: str, change: _Change, session_secret: bytes) -> bytes:
     message = session_secret + change.ltime.to_bytes(8) + bytes([change.is_removal])
     return hmac.digest(id.encode(), message, "sha256")
 

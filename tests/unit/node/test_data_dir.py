@@ -233,7 +233,7 @@ def change_key(manager: KeyringManager, operation: str, key: bytes, ltime: int) 
 
 def keys_after_link(listener: KeyringManager, *peers: KeyringManager) -> list[bytes]:
     for peer in peers:
-        outcome(listener.learn(peer.describe(SESSION), SESSION))
+        outcome(listener.apply_changes(peer.sign_changes(SESSION), SESSION))
     assert listener.ring is not None
     return list(listener.ring.keys)
 
@@ -246,15 +246,15 @@ def test_holder_of_a_removed_key_cannot_make_a_node_drop_the_current_one() -> No
         [("install", NEW_KEY), ("use", NEW_KEY), ("remove", OLD_KEY)]
     ):
         change_key(member, *step, ltime)
-    installation, removal = member.describe(SESSION)
+    installation, removal = member.sign_changes(SESSION)
     forged = [replace(installation, is_removal=True), replace(installation, ltime=9)]
     restored = manager_with(OLD_KEY, NEW_KEY)
 
-    outcome(restored.learn(forged, SESSION))
-    outcome(restored.learn([removal], b"another session"))
+    outcome(restored.apply_changes(forged, SESSION))
+    outcome(restored.apply_changes([removal], b"another session"))
 
     assert keys_after_link(restored) == [OLD_KEY, NEW_KEY]
-    assert not restored.describe(SESSION)
+    assert not restored.sign_changes(SESSION)
     assert keys_after_link(restored, member) == [NEW_KEY]
 
 
@@ -320,7 +320,7 @@ def test_changes_to_many_keys_still_fit_in_a_hello_frame() -> None:
             change_key(manager, operation, number.to_bytes(24), 2**64 - 1)
     name = NodeName("n" * MAX_NAME_BYTES)
 
-    hello = Hello(1, bytes(32), name, key_changes=manager.describe(SESSION))
+    hello = Hello(1, bytes(32), name, key_changes=manager.sign_changes(SESSION))
 
     assert len(hello.key_changes) == MAX_KEY_CHANGES
     assert len(encode_frame(hello)) <= MAX_FIRST_FRAME_BYTES
