@@ -27,8 +27,8 @@ class FileScenario(NatScenario):
 
     A member is reported as a replica only if it has the file. Once all faults are
     repaired, every surviving uploader sees its files as *safe* (sufficiently
-    replicated), and every node can fetch each file that was ever shown as safe or whose
-    uploader has survived.
+    replicated), and every node can fetch each file whose uploader has survived. A safe
+    file must also outlive its uploader, unless every device with a copy was removed.
 
     Attributes:
         uploads: The plaintext of each file.
@@ -77,11 +77,22 @@ class FileScenario(NatScenario):
                 if not node.files.has(file):
                     yield f"{node.name} lacks the file of {file.size} bytes"
 
+    def _must_survive(self, file: FileRef) -> bool:
+        survivors = self.cluster.running_nodes
+        keys = {node.key for node in survivors}
+        if file.uploader in keys:
+            return True
+        if not self.is_safe(file):
+            return False
+        nodes = self.cluster.nodes.values()
+        uploader = next(node for node in nodes if node.key == file.uploader)
+        has_replica = not keys.isdisjoint(uploader.files.replicas[file])
+        return has_replica or any(node.files.has(file) for node in survivors)
+
     def _distribute_files(self) -> Iterator[str]:
         cluster = self.cluster
         nodes = cluster.running_nodes
-        survivors = {node.key for node in nodes}
-        files = [f for f in self.uploads if f.uploader in survivors or self.is_safe(f)]
+        files = [file for file in self.uploads if self._must_survive(file)]
 
         for node in nodes:
             for file in files:

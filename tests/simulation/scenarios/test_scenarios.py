@@ -186,6 +186,9 @@ REMOTE_TEAM_REGRESSIONS = (
     59300093,
     # A test by a relayed member kept a new device from asking relays on that network.
     59302264,
+    # The checker expected a file to outlive its uploader and both replicas. All three
+    # had been removed before the upload, but did not know it.
+    59304202,
 )
 
 
