@@ -112,7 +112,8 @@ class NatScenario(FaultScenario):
                 # A receipt names the last entry of a batch, and covers earlier entries.
                 if sent and change.id.feed == sent.feed and change.id.seq >= sent.seq:
                     confirmed.update(change.receipt.have)
-            missing = sorted(node.name for node in nodes if node.name not in confirmed)
+            recipients = {node.name for node in nodes if node is not author}
+            missing = sorted(recipients - confirmed)
             if missing:
                 yield f"{author.name} got no receipt from {missing}"
 

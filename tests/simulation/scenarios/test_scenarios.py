@@ -189,6 +189,8 @@ REMOTE_TEAM_REGRESSIONS = (
     # The checker expected a file to outlive its uploader and both replicas. All three
     # had been removed before the upload, but did not know it.
     59304202,
+    # The checker expected a receipt in a team with only one device left.
+    59305815,
 )
 
 
