@@ -2,6 +2,7 @@
 
 import shutil
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 from selenium.webdriver.common.keys import Keys
@@ -9,7 +10,7 @@ from selenium.webdriver.common.keys import Keys
 import gossipchat
 from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers, sign_in_link
-from tests.e2e.web.chat_page import activate, draft, fill
+from tests.e2e.web.chat_page import activate, draft, fill, keys
 
 pytestmark = pytest.mark.processes
 
@@ -61,7 +62,7 @@ def test_app_is_installable_opens_without_its_node_and_follows_an_upgrade(
         ui.wait_for_text("Reconnecting")
         ui.driver.execute_cdp_cmd("Network.clearBrowserCache", {})
         ui.driver.get(url)
-        ui.wait_for_text("half a thought", ".unreachable")
+        ui.wait_for_text("half a thought", ".unreachable-page")
         assert "must not be cached" not in ui.texts("body")[0]
         ui.assert_accessible_in_all_layouts()
 
@@ -79,3 +80,20 @@ def test_app_is_installable_opens_without_its_node_and_follows_an_upgrade(
             lambda: [set(each) & set(cached) for each in cached_urls(ui)] == [{url}],
             "the cache is replaced",
         )
+
+
+def test_sign_in_page_shows_the_messages_that_a_replaced_node_never_received(
+    lab: Lab,
+) -> None:
+    original = lab.start("original", *WEB_UI_OPTIONS)
+    with open_browsers(original) as (ui,):
+        same_port = ("--web", f"tcp:{urlsplit(ui.url).port}")
+        original.stop()
+        ui.wait_for_text("Reconnecting")
+        keys(ui, "written during the outage", Keys.ENTER, "half a thought")
+
+        lab.start("replacement", *WEB_UI_OPTIONS, *same_port)
+
+        ui.wait_for_text("Sign in to gossipchat")
+        assert ui.texts(".text-list p") == ["written during the outage"]
+        ui.assert_accessible_in_all_layouts()

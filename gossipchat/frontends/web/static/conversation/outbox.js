@@ -50,9 +50,18 @@ let inFlight = null;
 
 let isFlushing = false;
 
+/**
+ * Return the unsent entries that this browser has stored, oldest first.
+ *
+ * @returns {OutboxEntry[]}
+ */
+export function storedEntries() {
+  return loadAll("outbox ").sort((a, b) => a.time - b.time);
+}
+
 /** Load the entries that were unsent when the page was closed. */
 export function restoreOutbox() {
-  outbox.value = loadAll("outbox ").sort((a, b) => a.time - b.time);
+  outbox.value = storedEntries();
 }
 
 /** @param {Draft} draft */

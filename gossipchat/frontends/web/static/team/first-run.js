@@ -1,5 +1,6 @@
 /** The pages that stand in for the chat: the welcome page, and those for people without access. */
 
+import { storedEntries } from "../conversation/outbox.js";
 import { leaveTeam, openLazyDialog, Welcome } from "../lazy.js";
 import { devices, hasMembers } from "../network/state.js";
 import { load, store } from "../state/storage.js";
@@ -7,6 +8,7 @@ import { runsNode, team, teamName } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { Logo } from "../ui/icons.js";
 import { TextField } from "../ui/text-field.js";
+import { TextList } from "../ui/text-list.js";
 import { computed, html, signal, useState } from "../vendor/preact.js";
 
 const SKIPPED_KEY = "welcome skipped";
@@ -67,8 +69,11 @@ export function SignInPage({ refusal }) {
     invalid_link: "This link or code didn’t work",
     signed_out: "You have been signed out",
   }[refusal];
+  // If the server has been replaced, signing in again will not bring these back.
+  const unsent = storedEntries().map(({ text }) => text);
   return html`<${Notice} title=${title ?? "Sign in to gossipchat"}>
     ${refusal === "invalid_link" && html`<p>It is mistyped, has expired or has already been used.</p>`}
+    <${TextList} title="Copy these unsent messages first" texts=${unsent} />
     <${CodeForm} />
     <p>
       On a phone, get a code under <b>People → Sign in on a phone</b> where you are signed in. If you
