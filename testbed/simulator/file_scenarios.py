@@ -29,6 +29,8 @@ class FileScenario(NatScenario):
     repaired, every surviving uploader sees its files as *safe* (sufficiently
     replicated), and every node can fetch each file whose uploader has survived. A safe
     file must also outlive its uploader, unless every device with a copy was removed.
+    Likewise, a corrupt copy must be repaired unless only removed devices have a good
+    one.
 
     Attributes:
         uploads: The plaintext of each file.
@@ -77,7 +79,20 @@ class FileScenario(NatScenario):
                 if not node.files.has(file):
                     yield f"{node.name} lacks the file of {file.size} bytes"
 
+    def _is_beyond_repair(self, file: FileRef) -> bool:
+        if file not in self.corrupted:
+            return False
+        holders = [
+            node
+            for node in self.cluster.nodes.values()
+            if node.files.plaintext(file) == self.uploads[file]
+        ]
+        survivors = self.cluster.running_nodes
+        return bool(holders) and not any(node in survivors for node in holders)
+
     def _must_survive(self, file: FileRef) -> bool:
+        if self._is_beyond_repair(file):
+            return False
         survivors = self.cluster.running_nodes
         keys = {node.key for node in survivors}
         if file.uploader in keys:

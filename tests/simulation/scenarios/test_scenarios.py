@@ -191,6 +191,8 @@ REMOTE_TEAM_REGRESSIONS = (
     59304202,
     # The checker expected a receipt in a team with only one device left.
     59305815,
+    # The checker expected a corrupt file to be repaired from two removed replicas.
+    59307526,
 )
 
 
