@@ -407,7 +407,7 @@ def _continue_verification(
     effects: list[Effect] = []
     if suspect is not None and not suspect.is_paused:
         waited = check.waited + TIMER_TOLERANCE
-        if waited >= check.window and _verifies_death(state, check):
+        if waited >= check.window and _verifies_death(state, check, suspect):
             effects.append(Count("verifications.declared_dead"))
             effects += _link_to_own_side(state, check)
             effects += _start_death_check(state, suspect, state.death_of(suspect), now)
@@ -424,29 +424,32 @@ def _is_waiting_for_tcp(state: MembershipState, check: Verification) -> bool:
     return state.config.tcp_pings and not check.tcp_failed and not check.answered
 
 
-def _verifies_death(state: MembershipState, check: Verification) -> bool:
+def _verifies_death(
+    state: MembershipState, check: Verification, suspect: MemberRecord
+) -> bool:
     """
     Return whether a verification has found enough evidence that the suspect is dead.
 
-    The suspect must have failed to respond on every path. Unless no other member is
-    alive, two more conditions apply: other members must have responded to us, and the
-    suspicion must be corroborated, normally by a second accuser.
+    The suspect must have failed to respond on every path. Other members must have
+    responded to us, if any are alive. Finally, the suspicion must be corroborated,
+    normally by a second accuser, unless no member is in a position to be one.
     """
     if check.answered or check.pings < MIN_ATTEMPTS:
         return False
     if _is_waiting_for_tcp(state, check):
         return False
-    alive_members = state.members.choose_alive(MIN_MEMBERS_REACHED)
-    if not alive_members:
-        return True
-    if len(check.reached) < len(alive_members):
+    if len(check.reached) < len(state.members.choose_alive(MIN_MEMBERS_REACHED)):
         return False
     is_confirmed = any(name != state.local.name for name in check.accusers)
     if is_confirmed or check.is_corroborated:
         return True
-    # Serf agents do not know a relayed member, so they can never confirm.
-    is_relayed = check.address.is_relayed
-    return is_relayed and not state.members.choose_alive(1, check.is_known_to)
+    # A member can accuse the suspect only if it lists it. Serf agents do not list a
+    # relayed member, and a joining node does not add the members that are suspect.
+    return not any(
+        member.changed_at <= suspect.changed_at and check.is_known_to(member)
+        for member in state.members
+        if member.state is State.ALIVE and member is not state.local
+    )
 
 
 def _attempt(

@@ -193,6 +193,8 @@ REMOTE_TEAM_REGRESSIONS = (
     59305815,
     # The checker expected a corrupt file to be repaired from two removed replicas.
     59307526,
+    # A node waited for a second accuser, but the other members had all joined later.
+    59308231,
 )
 
 

@@ -298,6 +298,21 @@ def test_node_waits_for_a_second_members_suspicion_before_declaring_death() -> N
     assert node.status_after(0.4, BOB) is Status.DEAD
 
 
+@pytest.mark.parametrize(
+    ("earlier_members", "expected"), [([], Status.DEAD), ([EVE], Status.SUSPECT)]
+)
+def test_node_does_not_wait_for_members_that_joined_after_its_suspicion(
+    earlier_members: list[str], expected: Status
+) -> None:
+    """They do not list Bob, so they will never suspect him."""
+    node = Verifier(accuser=ME, others=earlier_members)
+    node.advance(0.5)
+
+    node.add_nodes("ann", "joe")
+
+    assert node.status_after(2, BOB) is expected
+
+
 @pytest.mark.parametrize("gap", [0.25, 3600.0])
 def test_stalls_neither_shorten_a_verification_nor_restart_it(gap: float) -> None:
     """The node stalls before every timer, and still makes all eight attempts."""
