@@ -14,7 +14,7 @@ import re
 import shlex
 import textwrap
 import tomllib
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -107,7 +107,7 @@ HELP_WIDTH = 80
 HELP_INDENT = " " * 8
 
 
-def makeService(options: Options) -> IService:
+def makeService(options: NodeOptions) -> IService:
     """
     Create the service for twistd, without starting it.
 
@@ -135,7 +135,7 @@ def makeService(options: Options) -> IService:
 
 
 def build_service(
-    options: Options, reactor: Any, process: ProcessControl
+    options: NodeOptions, reactor: Any, process: ProcessControl
 ) -> MemberService:
     """
     Create the service for parsed options, with the given reactor and process.
@@ -190,7 +190,7 @@ def _describe_option(option: NodeOption, width: int) -> str:
     return f"  {short_name}{option.syntax}\n{description}"
 
 
-class Options(usage.Options):
+class NodeOptions(usage.Options):
     """
     The command-line options of a node.
 
@@ -334,6 +334,20 @@ class Options(usage.Options):
         lines += ["To replace it, stop it and try again:", f"    {shlex.join(stop)}"]
         lines += ["To run a second node:", f"    {shlex.join(second_node)}"]
         raise SystemExit("\n".join(lines))
+
+
+class Options(NodeOptions):
+    """The options of ``twistd gossipchat``. twistd looks this class up by its name."""
+
+    def parseOptions(self, options: Sequence[str] | None = None) -> None:  # noqa: N802
+        """Exit with a one-line error, which twistd would print below the whole help."""
+        try:
+            super().parseOptions(options)  # type: ignore[no-untyped-call]
+        except ConfigFileError as exc:
+            raise SystemExit(f"gossipchat: {exc}") from None
+        except usage.UsageError as exc:
+            hint = "see `twistd gossipchat --help`"
+            raise SystemExit(f"gossipchat: {exc}; {hint}") from None
 
 
 class ConfigFileError(usage.UsageError, RefusedError):

@@ -41,6 +41,8 @@ def _parse_options(args: Sequence[str]) -> Any:
     from twisted.python import usage
     from twisted.scripts.twistd import ServerOptions  # type: ignore[attr-defined]
 
+    from gossipchat.tap import NodeOptions
+
     plugin = ServiceMaker(
         "gossipchat", "gossipchat.tap", "Run a gossipchat node.", "gossipchat"
     )
@@ -53,7 +55,7 @@ def _parse_options(args: Sequence[str]) -> Any:
         errors wherever Twisted's plugin cache is not writable.
         """
 
-        subCommands = [(plugin.tapname, None, plugin.options, plugin.description)]  # noqa: N815, RUF012
+        subCommands = [(plugin.tapname, None, NodeOptions, plugin.description)]  # noqa: N815, RUF012
         loadedPlugins = {plugin.tapname: plugin}  # noqa: N815, RUF012
 
     options = TwistdOptions()  # type: ignore[no-untyped-call]

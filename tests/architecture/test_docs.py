@@ -14,7 +14,7 @@ from gossipchat.files.messages import TransferMessage
 from gossipchat.frontends.irc.config import parse_irc_settings
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.store.database import SCHEMA
-from gossipchat.tap import Options
+from gossipchat.tap import NodeOptions
 from gossipchat.wire.datagrams import Datagram
 from gossipchat.wire.frames import Frame, UnknownFrame
 from tests.architecture.options_page import render_options_page
@@ -31,7 +31,7 @@ def load_example_config(page: str, directory: Path) -> NodeSettings:
     (example,) = re.findall(r"```toml\n(.*?)```", read_page(page), re.DOTALL)
     path = directory / "node.toml"
     path.write_text(example, encoding="utf-8")
-    options = Options()  # type: ignore[no-untyped-call]
+    options = NodeOptions()  # type: ignore[no-untyped-call]
     options.parseOptions(["--config", str(path)])  # type: ignore[no-untyped-call]
     return options.settings
 

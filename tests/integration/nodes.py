@@ -12,7 +12,7 @@ from gossipchat.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
-from gossipchat.tap import Options, build_service
+from gossipchat.tap import NodeOptions, build_service
 from gossipchat.types import RoomName
 from tests.integration.support import (
     POLL_INTERVAL,
@@ -70,7 +70,7 @@ class NodeTestCase(IntegrationTestCase):
         process: Any = None,
     ) -> MemberService:
         """Create a node on a free loopback port, without the IRC server or web UI."""
-        options: Any = Options()
+        options: Any = NodeOptions()
         options.parseOptions(
             [
                 f"--name={name}",

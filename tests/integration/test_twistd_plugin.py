@@ -92,9 +92,15 @@ class TwistdPluginTests(NodeTestCase):
         self.assertEqual(await child.exit_status, 0)
         self.assertIn("Joining a cluster:\n  -s, --seed HOST[:PORT]", child.output)
 
-    async def test_invalid_option_is_reported_without_a_traceback(self) -> None:
-        child = self.spawn(*TWISTD, "--nodaemon", "gossipchat", "--profile=slow")
+    async def test_invalid_option_is_reported_in_one_line(self) -> None:
+        errors = {
+            "--profile=slow": "must be lan, wan or local",
+            "--sead=host": "--sead not recognized; see `twistd gossipchat --help`",
+            "--config=missing.toml": "--config missing.toml: ",
+        }
+        for option, error in errors.items():
+            child = self.spawn(*TWISTD, "--nodaemon", "gossipchat", option)
 
-        self.assertEqual(await child.exit_status, 1)
-        self.assertIn("must be lan, wan or local", child.output.splitlines()[-1])
-        self.assertNotIn("Traceback", child.output)
+            self.assertEqual(await child.exit_status, 1)
+            (line,) = child.output.splitlines()
+            self.assertIn(error, line)

@@ -12,7 +12,7 @@ from twisted.python import usage
 from gossipchat.errors import ConfigError, RefusedError
 from gossipchat.node.config.settings import TABLES, NodeSettings
 from gossipchat.system.platforms import default_data_dir
-from gossipchat.tap import COMMAND_LINE_OPTIONS, HELP_WIDTH, Options
+from gossipchat.tap import COMMAND_LINE_OPTIONS, HELP_WIDTH, NodeOptions
 
 
 @pytest.fixture(autouse=True)
@@ -30,7 +30,7 @@ def parse(command_line: str = "", config: str = "") -> NodeSettings:
     if config:
         Path("etc/node.toml").write_text(config, encoding="utf-8")
         args.insert(0, "--config=etc/node.toml")
-    options: Any = Options()  # type: ignore[no-untyped-call]
+    options: Any = NodeOptions()  # type: ignore[no-untyped-call]
     options.parseOptions(args)
     return cast(NodeSettings, options.settings)
 
@@ -285,7 +285,7 @@ def test_listening_on_the_network_requires_a_key_and_enables_discovery(
 
 
 def test_help_lists_every_option_once_with_its_full_description() -> None:
-    options: Any = Options()  # type: ignore[no-untyped-call]
+    options: Any = NodeOptions()  # type: ignore[no-untyped-call]
     listed = [option.name for option in COMMAND_LINE_OPTIONS]
     help_text = str(options)
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from gossipchat.node.config.settings import NodeSettings
-from gossipchat.tap import ConfigFileError, Options
+from gossipchat.tap import ConfigFileError, NodeOptions
 from gossipchat.wire.keyring import format_key
 
 KEY = bytes(range(16))
@@ -17,7 +17,7 @@ KEY = bytes(range(16))
 def settings_from(directory: Path, config: object, *arguments: str) -> NodeSettings:
     path = directory / "agent.json"
     path.write_text(json.dumps(config))
-    options: Any = Options()  # type: ignore[no-untyped-call]
+    options: Any = NodeOptions()  # type: ignore[no-untyped-call]
     options.parseOptions(["--config", str(path), "--data", str(directory), *arguments])
     settings: NodeSettings = options.settings
     return settings
