@@ -10,6 +10,7 @@ import click
 from msgspec import Struct
 
 from gossipchat import __version__
+from gossipchat.cli.arguments import split_data_option
 
 _Decorator = Callable[[Callable[..., None]], click.Command]
 
@@ -63,17 +64,17 @@ class CommandGroup(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert the default subcommand if the arguments do not start with one."""
+        data_option, args = split_data_option(args)
         if ctx.resilient_parsing and not args:
             return super().parse_args(ctx, args)  # The shell is completing its name.
-        has_subcommand = bool(args) and not args[0].startswith("-")
-        if not has_subcommand and args != ["--help"]:
+        if not _starts_with_name(args) and args != ["--help"]:
             if self.default is None:
                 names = ", ".join(sorted(self.commands))
                 raise click.UsageError(
                     f"start with one of these commands: {names}", ctx
                 )
             args = [self.default, *args]
-        return super().parse_args(ctx, args)
+        return super().parse_args(ctx, _insert_after_name(data_option, args))
 
     def format_commands(
         self, ctx: click.Context, formatter: click.HelpFormatter
@@ -93,6 +94,12 @@ CLUSTER = CommandGroup(Section.CLUSTER, "cluster", "Inspect and change the clust
 
 
 class _RootGroup(click.Group):
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        data_option, args = split_data_option(args)
+        if args == ["--data"] and not ctx.resilient_parsing:
+            raise click.UsageError("Option '--data' requires an argument", ctx)
+        return super().parse_args(ctx, _insert_after_name(data_option, args))
+
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         for entry in CATALOG:
             if cmd_name in entry.aliases:
@@ -183,6 +190,15 @@ def write_section(formatter: click.HelpFormatter, section: Section) -> None:
     rows = [(entry.path, _summary(entry.command)) for entry in commands_in(section)]
     with formatter.section(section.value):
         formatter.write_dl(rows)
+
+
+def _starts_with_name(args: list[str]) -> bool:
+    return bool(args) and not args[0].startswith("-")
+
+
+def _insert_after_name(option: list[str], args: list[str]) -> list[str]:
+    """Pass an option on to the command that the arguments name, if they name one."""
+    return [args[0], *option, *args[1:]] if _starts_with_name(args) else args
 
 
 def _first_words(section: Section) -> str:

@@ -9,6 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 
+from gossipchat.cli.arguments import split_data_option
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.system.platforms import is_broken_pipe, use_utf8_output
 from gossipchat.system.signals import catch_signals
@@ -64,12 +65,13 @@ def run(args: Sequence[str]) -> int:
 
 def _node_options(args: Sequence[str]) -> list[str] | None:
     """Return the node's options if a command line does nothing but run one."""
-    match args:
+    data_option, rest = split_data_option(args)
+    match rest:
         case ["node", *options]:
-            return options
+            return [*data_option, *options]
         case ["server", "run", *options] if "--help" not in options:
             # On a terminal, the full command may have to ask a question first.
-            return None if sys.stdin.isatty() else ["--server", *options]
+            return None if sys.stdin.isatty() else ["--server", *data_option, *options]
     return None
 
 

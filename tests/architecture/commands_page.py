@@ -27,6 +27,7 @@ command starts a node, or controls a running one through its [API socket](api.md
 - `--data DIR` chooses the node by its data directory. The default is `$GOSSIPCHAT_DATA`
   if that is set, then `$XDG_DATA_HOME/gossipchat`, then `~/.local/share/gossipchat`.
   macOS and Windows use [their own locations][locations] instead of the last two.
+  The option can come before or after the command's name.
 - `--json` prints one JSON object per line, as soon as it is available. Unless a command
   says otherwise, these are the results of its [API request](requests.md), such as
   [Sent], [Message], [PersonInfo], [MemberInfo] and [NodeStatus]. Ignore any fields that

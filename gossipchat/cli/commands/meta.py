@@ -16,8 +16,11 @@ from gossipchat.cli.parameters import data_option, json_option
 @command(Section.HELP, "help", example="gossipchat help say")
 @click.argument("words", metavar="[COMMAND]", nargs=-1)
 @click.option("--all", "lists_all", is_flag=True, help="Summarize every command.")
+@data_option
 @click.pass_context
-def show_help(context: click.Context, words: tuple[str, ...], lists_all: bool) -> None:
+def show_help(
+    context: click.Context, words: tuple[str, ...], lists_all: bool, data_dir: Path
+) -> None:
     """Show help for a command."""
     if lists_all:
         formatter = context.make_formatter()

@@ -87,6 +87,38 @@ async def test_relative_data_dir_is_resolved_against_the_working_directory(
     assert (await run("status", "--data", served.data_dir.name)).status == 0
 
 
+@pytest.mark.parametrize(
+    "command_line",
+    [
+        "--data {} status",
+        "--data={} say -- lobby --data",
+        "--data {} rooms",
+        "--data {} rooms list --json",
+        "rooms --data {} list",
+        "--data /nonexistent status --data {}",
+        "--data {} help say",
+        "--data {} --help",
+    ],
+)
+async def test_data_option_works_before_the_name_of_a_command(
+    served: ServedNode, command_line: str
+) -> None:
+    command = await run(*command_line.format(served.data_dir).split())
+
+    assert (command.status, command.errors) == (0, b"")
+
+
+@pytest.mark.parametrize("name", ["node", "server run"])
+async def test_data_option_before_the_name_of_a_command_reaches_its_node(
+    tmp_path: Path, name: str
+) -> None:
+    (tmp_path / "options.json").write_text("{")
+
+    command = await run("--data", str(tmp_path), *name.split())
+
+    assert f"{tmp_path / 'options.json'} is corrupt" in command.error_line
+
+
 # --- Help and version -----------------------------------------------------------------
 
 
