@@ -13,7 +13,7 @@
 #   make docs                          build the documentation site (in build/docs)
 #   make soak                          run the long versions of the fault tests
 #   make chaos SEEDS=10000             simulate new random fault scenarios
-#   make bench                         run short benchmarks (in bench/results/short)
+#   make bench                         measure partition recovery (under five minutes)
 #   make bench-full                    run all benchmarks (hours; in bench/results)
 #   make clean                         delete everything that make has created
 
@@ -47,6 +47,8 @@ BENCH := $(BIN)/python bench
 REAL := tools/with-namespaces $(BENCH)
 HAS_NPM := $(shell command -v npm)
 SERF := $(if $(shell command -v serf),--with serf)
+# This is expanded only when a recipe runs, by which time .venv exists.
+KINSHIP = $(shell $(BIN)/python -c 'import kinship' 2>/dev/null && echo --with kinship)
 
 # A virtual environment contains absolute paths, so recreate it if the checkout moved.
 ifneq ($(shell cat .venv/made-in 2>/dev/null),$(CURDIR))
@@ -120,26 +122,22 @@ soak: .venv/with-dask
 chaos: .venv/tested
 	$(BIN)/python tools/chaos --seeds $(SEEDS)
 
-bench: export BENCH_RESULTS := bench/results/short
+# Partitions need network namespaces. Without them, the simulator is the next best thing.
+bench: export BENCH_SKIPPED_STATUS := 77
 bench: .venv/benched
-	$(BENCH)/message_path.py
-	$(BENCH)/newcomer.py
-	$(BENCH)/long_history.py
-	$(BENCH)/partition_recovery.py --seeds 2
-	$(BENCH)/crash_detection.py --sizes 16
-	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
-	$(BENCH)/scale.py --sizes 16,64
-	$(BENCH)/large_list.py --seconds 10
-	$(REAL)/scale.py --real --members 16 $(SERF) --with kinship
-	$(REAL)/throughput.py --seconds 6 --single-seconds 10 --rates 100,300
-	@$(BENCH)/results_index.py
+	@echo "Partitioning 16 real processes. This takes one or two minutes per system."
+	@$(REAL)/partition_recovery.py --real --seeds 1 $(SERF) $(KINSHIP) || { \
+		[ $$? = $(BENCH_SKIPPED_STATUS) ] && \
+		echo "== cannot partition real processes: using the simulator instead ==" && \
+		$(BENCH)/partition_recovery.py; }
 
 # These commands produce the figures in docs/reference/benchmarks.md and
 # docs/explanation/scaling.md. The simulations come first. Other load on the machine slows
 # them down but does not change their results, whereas the others need an idle machine.
 bench-full: ABLATED := --scenarios killed,vanished,short-partition,long-partition
-bench-full: .venv/benched
-	$(BENCH)/partition_recovery.py
+bench-full: export BENCH_RESULTS := bench/results
+bench-full: .venv/benched .venv/with-dask
+	$(BENCH)/partition_recovery.py --shapes half,tenth,one,three --durations 10,60
 	$(BENCH)/scale.py --sizes 16,64,128,250
 	$(BENCH)/scale.py --scenarios start --sizes 2000 --workers 1 --name 2000
 	$(BENCH)/false_positives.py --members 128 --scenarios stall,crash --seeds 3
@@ -181,7 +179,7 @@ bench-full: .venv/benched
 
 clean:
 	rm -rf .venv .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
-	rm -rf node_modules gossipchat.egg-info twisted/plugins/dropin.cache bench/results/short
+	rm -rf node_modules gossipchat.egg-info twisted/plugins/dropin.cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 .venv/made:
@@ -235,6 +233,8 @@ node_modules/installed: package.json package-lock.json
 .venv/windows/ready: .venv/made tools/setup-windows tools/requirements/test.txt
 	tools/setup-windows $(@D) $(BIN)/python
 
-.venv/benched: .venv/fully-tested .venv/with-dask tools/requirements/bench.txt
-	$(BIN)/python -m pip install -q -r tools/requirements/bench.txt
+.venv/benched: .venv/installed tools/requirements/bench.txt
+	$(BIN)/python -m pip install -q -c tools/requirements/bench.txt matplotlib
+	$(BIN)/python -m pip install -q -c tools/requirements/bench.txt --only-binary :all: kinship \
+		|| echo "kinship has no wheel for this system: the benchmarks will leave it out."
 	@touch $@

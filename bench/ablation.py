@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure what each membership feature contributes, by disabling one at a time.
 
@@ -12,13 +13,18 @@ variant gets the same random seeds. The scenarios are:
     pause             ten times, one process pauses for 2 s
 
 Example:
-    python bench/ablation.py --members 16 --seeds 3
+    bench/ablation.py --members 16 --seeds 3
 """
 
 from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from math import inf
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.charts import draw_bars

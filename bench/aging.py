@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how a node's costs change as its team gets older.
 
@@ -11,9 +12,9 @@ The rooms are opened as soon as the node is up. A young team's rooms have only a
 messages, so at every age the same full page is written on top of their history.
 
 Examples:
-    python bench/aging.py
-    python bench/aging.py --people 5 --days 5,50
-    python bench/aging.py --people 5 --interval 5 --messages 5 --histories /tmp/aged
+    bench/aging.py
+    bench/aging.py --people 5 --days 5,50
+    bench/aging.py --people 5 --interval 5 --messages 5 --histories /tmp/aged
 """
 
 import json
@@ -28,6 +29,11 @@ from contextlib import ExitStack, closing
 from dataclasses import asdict, astuple, dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.history import add_histories_option

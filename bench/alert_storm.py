@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure a storm of alerts: whether all arrive, and how they delay people's messages.
 
@@ -6,7 +7,7 @@ rate. Meanwhile, a person on that node and one on the second each write twice a 
 Every delay runs from the start of the request until the third node shows the message.
 
 Example:
-    python bench/alert_storm.py --alerts 1000 --seconds 10
+    bench/alert_storm.py --alerts 1000 --seconds 10
 """
 
 import time
@@ -14,6 +15,11 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from statistics import median
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how long a cluster takes to detect that one member has failed.
 
@@ -25,14 +26,19 @@ put behind a slow link with --satellite one. That member is never made to fail, 
 failures that it detects are ignored.
 
 Examples:
-    python bench/crash_detection.py --sizes 16,128 --seeds 10
-    sudo python bench/crash_detection.py --real --members 16 --with serf --with kinship
+    bench/crash_detection.py --sizes 16,128 --seeds 10
+    tools/as-root bench/crash_detection.py --real --with serf --with kinship
 """
 
 from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from math import inf
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.charts import draw_cdf

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Count how often healthy members are declared dead, and compare it with detection speed.
 
@@ -29,10 +30,10 @@ ip and nft, and can include Serf or kinship in the same run. The faults are:
 Without namespaces, the members run on loopback, where no packets can be lost.
 
 Examples:
-    python bench/false_positives.py
-    python bench/false_positives.py --members 128 --seeds 3 --scenarios stall,crash
-    sudo python bench/false_positives.py --real --members 16 --seconds 60 --with serf
-    sudo python bench/false_positives.py --real --faults none --satellite all
+    bench/false_positives.py
+    bench/false_positives.py --members 128 --seeds 3 --scenarios stall,crash
+    tools/as-root bench/false_positives.py --real --members 16 --seconds 60 --with serf
+    tools/as-root bench/false_positives.py --real --faults none --satellite all
 """
 
 import statistics
@@ -40,6 +41,11 @@ from argparse import Namespace
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.charts import draw_bars

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how fast files move, and what that does to chat and to failure detection.
 
@@ -28,6 +29,11 @@ from collections.abc import Callable, Sequence
 from contextlib import closing
 from datetime import datetime
 from pathlib import Path
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.loopback import SKIPPED_EXIT_STATUS

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure the web UI and the terminal UI with a long history and a large cluster.
 
@@ -13,7 +14,7 @@ The node, the browser and tmux are real. The other members are sockets in this p
 that only respond to pings. The output is one JSON object, with times in milliseconds.
 
 Example:
-    python bench/frontends.py web --messages 100000 --members 500
+    bench/frontends.py web --messages 100000 --members 500
 """
 
 import json
@@ -27,6 +28,11 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from select import select
 from statistics import median
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv(needs=["selenium"])
 
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results
@@ -336,7 +342,12 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--members", type=int, default=500, help="cluster size (default: %(default)s)"
     )
-    return parser.parse_args(argv)
+    args = parser.parse_args(argv)
+    if args.scenario == "terminal":
+        options.require_programs(parser, "tmux")
+    else:
+        options.require_programs(parser, "chromium", "chromedriver")
+    return args
 
 
 if __name__ == "__main__":

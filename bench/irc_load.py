@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure message loss and latency with many IRC clients connected to one node.
 
@@ -7,7 +8,7 @@ benchmark is repeated against it for comparison. Unlike gossipchat, ngIRCd does 
 store messages.
 
 Example:
-    python bench/irc_load.py --clients 500 --rooms 50
+    bench/irc_load.py --clients 500 --rooms 50
 """
 
 import asyncio
@@ -19,6 +20,11 @@ from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import suppress
 from random import Random
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.labs import open_lab

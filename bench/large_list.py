@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure one real node whose member list has 10,000 entries.
 
@@ -14,7 +15,7 @@ cover membership, but not the people, presence and messages of 10,000 users.
 This requires Linux, where every address in 127.0.0.0/8 is local.
 
 Example:
-    python bench/large_list.py --members 1000,10000
+    bench/large_list.py --members 1000,10000
 """
 
 import argparse
@@ -27,6 +28,11 @@ from dataclasses import asdict, dataclass
 from multiprocessing import get_context
 from pathlib import Path
 from subprocess import PIPE, Popen
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import crowd, options
 from bench.harness.labs import open_lab

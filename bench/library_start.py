@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure the CPU time, memory and modules that a library member needs to start.
 
@@ -5,8 +6,8 @@ Each run is a new process that imports gossipchat and starts a ``Cluster``. The 
 only imports Twisted's reactor, msgspec and cryptography.
 
 Examples:
-    python bench/library_start.py
-    python bench/library_start.py --with ../other-checkout
+    bench/library_start.py
+    bench/library_start.py --with ../other-checkout
 """
 
 import json
@@ -16,6 +17,11 @@ from argparse import ArgumentParser, RawDescriptionHelpFormatter
 from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 BASELINE = """
 import twisted.internet.reactor

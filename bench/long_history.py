@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure what it costs to start, search and delete on a node that has a long history.
 
@@ -7,8 +8,8 @@ The bytes read at startup include the node's own code. The deleted message is th
 one, so its cost depends on how full the last shard of the search index is.
 
 Examples:
-    python bench/long_history.py
-    python bench/long_history.py --messages 300000 --with ../other-checkout
+    bench/long_history.py
+    bench/long_history.py --messages 300000 --with ../other-checkout
 """
 
 import re
@@ -19,6 +20,11 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.connections import request_from_node

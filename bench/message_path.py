@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure the latency of a message between two nodes, and the speed of backfill.
 
@@ -14,8 +15,8 @@ The nodes run on the loopback interface. With --with, the versions take turns in
 each message, so that other load on the machine affects them equally.
 
 Examples:
-    python bench/message_path.py
-    python bench/message_path.py --workloads latency --with ../other-checkout
+    bench/message_path.py
+    bench/message_path.py --workloads latency --with ../other-checkout
 """
 
 import time
@@ -23,6 +24,11 @@ from argparse import Namespace
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.cluster import ProcessCluster

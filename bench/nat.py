@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how members behind NAT cope with ordinary and failing home networks.
 
@@ -40,6 +41,11 @@ from dataclasses import asdict, dataclass
 from datetime import datetime
 from functools import partial
 from threading import Barrier
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.loopback import SKIPPED_EXIT_STATUS

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how soon a newcomer to a team can read its latest messages, and all of them.
 
@@ -10,8 +11,8 @@ once it is in the table that the node's clients read, so a reply that is held ba
 its parent does not. If the time runs out, the table says how far the node got.
 
 Examples:
-    python bench/newcomer.py
-    python bench/newcomer.py --messages 300000 --timeout 120 --with ../other-checkout
+    bench/newcomer.py
+    bench/newcomer.py --messages 300000 --timeout 120 --with ../other-checkout
 """
 
 import sqlite3
@@ -21,6 +22,11 @@ from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import asdict, dataclass
 from itertools import pairwise
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.connections import request_from_node

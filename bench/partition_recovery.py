@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how long a cluster takes to recover from a network partition.
 
@@ -20,9 +21,10 @@ members are behind masquerading routers. A side that loses its relays has to fin
 ones, and its members are isolated from each other if it has no reachable member.
 
 Examples:
-    python bench/partition_recovery.py --members 16 --seeds 5
-    sudo python bench/partition_recovery.py --real --durations 30 --seeds 3 --with serf
-    sudo python bench/partition_recovery.py --real --durations 30 --relayed 12
+    bench/partition_recovery.py
+    bench/partition_recovery.py --shapes half,tenth,one,three --durations 10,60
+    tools/as-root bench/partition_recovery.py --real --seeds 3 --with serf
+    tools/as-root bench/partition_recovery.py --real --relayed 12
 """
 
 import statistics
@@ -32,10 +34,21 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
+
 from bench.harness import options
 from bench.harness.charts import draw_cdf
 from bench.harness.protocols import FULL_STACK, MEMBERLIST, MEMBERSHIP_ONLY, PROTOCOLS
-from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.results import (
+    format_finite,
+    markdown_table,
+    print_report,
+    print_saved_files,
+    save_results,
+)
 from bench.harness.stats import group_by
 from bench.harness.sweep import sweep
 from bench.real import partition_recovery as real
@@ -71,9 +84,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     if args.redraw:
         chart = real.draw_chart(args.redraw.stem, real.load_results(args.redraw))
         if chart is None:
-            sys.exit(
-                "cannot draw a chart without matplotlib and gossipchat or Serf results"
-            )
+            sys.exit("cannot draw a chart without matplotlib; run `make .venv/benched`")
         print(chart)
     elif args.real:
         real.run(args)
@@ -114,15 +125,17 @@ def format_table(results: Results) -> str:
                 str(sum(run.false_positives for run in runs)),
             ]
         )
-    note = "\nTimes are from the end of the partition: median [minimum - maximum].\n"
+    note = (
+        "\nSimulated times from the end of the partition: median [minimum - maximum].\n"
+    )
     return markdown_table(header, rows) + note
 
 
-def draw_chart(name: str, results: Results) -> None:
+def draw_chart(name: str, results: Results) -> Path | None:
     """Draw the distribution of membership recovery times for each protocol."""
     by_protocol = group_by(results, lambda pair: pair[0].protocol)
     size = results[0][0].size
-    draw_cdf(
+    return draw_cdf(
         name,
         title=f"Time until all {size} members see each other as alive (simulated)",
         samples={
@@ -157,8 +170,8 @@ def _run_simulated(args: Namespace) -> None:
     table = format_table(results)
     runs = [asdict(job) | asdict(times) for job, times in results]
     save_results(name, {"runs": runs}, table)
-    draw_chart(name, results)
-    print(table, end="")
+    print_report(f"\n{table}")
+    print_saved_files(name, draw_chart(name, results))
 
 
 def _row_label(job: Job) -> str:
@@ -188,7 +201,7 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--durations",
         type=options.list_of(options.number()),
-        default="10,60",
+        default="30",
         help="how long the partitions last, in seconds (default: %(default)s)",
     )
     options.add_list(
@@ -196,7 +209,8 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         "--shapes",
         PARTITION_SHAPES,
         "whether to split off half of the members, a tenth or one member, or to split"
-        " three ways",
+        " three ways (default: half)",
+        default=["half"],
     )
     options.add_list(
         parser,

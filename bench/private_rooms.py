@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Compare the speed, disk usage, startup time and traffic of private and public rooms.
 
@@ -7,7 +8,7 @@ carry unchanged, so it includes room keys and invitations. Runs alternate betwee
 and private rooms, and the table shows the medians.
 
 Example:
-    python bench/private_rooms.py --rooms 100 --messages 30000
+    bench/private_rooms.py --rooms 100 --messages 30000
 """
 
 import sqlite3
@@ -18,6 +19,11 @@ from contextlib import ExitStack, closing
 from random import Random
 from select import select
 from statistics import median
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.labs import open_lab

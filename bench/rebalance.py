@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how quickly Flask workers take over the jobs of a worker that is killed.
 
@@ -7,7 +8,7 @@ last survivor no longer assigns any job to that worker. gunicorn starts a replac
 meanwhile, which competes for the CPU as it would in production.
 
 Example:
-    python bench/rebalance.py --workers 5 --kills 10
+    bench/rebalance.py --workers 5 --kills 10
 """
 
 import json
@@ -19,6 +20,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from statistics import median
 from typing import Any
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv(needs=["flask", "gunicorn"])
 
 from bench.harness import options
 from bench.harness.labs import open_lab

@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how quickly a team locks out a removed device.
 
@@ -22,6 +23,11 @@ import time
 from argparse import Namespace
 from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.loopback import SKIPPED_EXIT_STATUS

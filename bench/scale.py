@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how joining, failure detection and idle cost grow with the size of the cluster.
 
@@ -23,12 +24,12 @@ traffic is not counted and the partition and the vanished host are skipped. The 
 draws a chart of the time to recover against the size of the cluster.
 
 Examples:
-    python bench/scale.py --sizes 16,128
-    python bench/scale.py --scenarios start --sizes 2000 --seeds 1
-    sudo python bench/scale.py --real --members 16,64 --with serf --with kinship
-    sudo python bench/scale.py --real --members 250 --gradual
-    sudo python bench/scale.py --real --phases partition --with gossipchat-no-chat
-    python bench/scale.py --combine bench/results/scale-real-{small,large}.json
+    bench/scale.py --sizes 16,128
+    bench/scale.py --scenarios start --sizes 2000 --seeds 1
+    tools/as-root bench/scale.py --real --members 16,64 --with serf --with kinship
+    tools/as-root bench/scale.py --real --members 250 --gradual
+    tools/as-root bench/scale.py --real --phases partition --with gossipchat-no-chat
+    bench/scale.py --combine bench/results/scale-real-{small,large}.json
 """
 
 import gc
@@ -38,6 +39,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from math import inf
 from pathlib import Path
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.results import format_finite, markdown_table, save_results

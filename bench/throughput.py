@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure message latency, the highest rate without loss, and the CPU cost of messages.
 
@@ -22,8 +23,8 @@ Each member is a process in its own network namespace, which requires root, ip a
 Without namespaces, the members run on loopback.
 
 Examples:
-    sudo python bench/throughput.py --with serf
-    sudo python bench/throughput.py --workloads light --seconds 60
+    tools/as-root bench/throughput.py --with serf
+    tools/as-root bench/throughput.py --workloads light --seconds 60
 """
 
 import json
@@ -32,6 +33,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from random import Random
 from typing import Any
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv()
 
 from bench.harness import options
 from bench.harness.charts import draw_bars, draw_lines

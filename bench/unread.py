@@ -1,3 +1,4 @@
+#!/usr/bin/env python3
 """
 Measure how long the web UI takes to open a room with ten or 10,000 unread messages.
 
@@ -5,12 +6,17 @@ The time runs from the click in the sidebar until the first unread message has b
 painted. The node and the browser are real, and both rooms have the same length.
 
 Example:
-    python bench/unread.py --rounds 15
+    bench/unread.py --rounds 15
 """
 
 from collections.abc import Sequence
 from contextlib import closing
 from statistics import median
+
+if not __package__:
+    from _launcher import use_venv
+
+    use_venv(needs=["selenium"])
 
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results
@@ -54,6 +60,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         "--rounds", type=int, default=15, help="the number of page loads"
     )
     args = parser.parse_args(argv)
+    options.require_programs(parser, "chromium", "chromedriver")
     backlogs = {"few": FEW, "many": args.unread}
     times: dict[str, list[float]] = {room: [] for room in backlogs}
     with closing(Lab(lambda *_: None)) as lab:

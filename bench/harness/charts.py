@@ -2,7 +2,7 @@
 Draw SVG charts into the results directory.
 
 Charts are optional. The ``draw_*`` functions do nothing unless matplotlib is installed,
-for example through the ``bench`` extra. Each takes the name of the output file, without
+for example by ``make .venv/benched``. Each takes the name of the output file, without
 an extension, as its first argument.
 """
 
@@ -80,18 +80,18 @@ def draw_lines(
 
 def draw_cdf(
     name: str, *, title: str, samples: Mapping[str, Sequence[float]], x_label: str
-) -> None:
-    """Draw the cumulative distribution of each sample."""
+) -> Path | None:
+    """Draw the cumulative distribution of each sample, and return the file's path."""
     figure = new_figure()
     if figure is None:
-        return
+        return None
     axes = figure.add_subplot()
     for label, values in samples.items():
         fractions = [rank / len(values) for rank in range(len(values) + 1)]
         axes.step([0.0, *sorted(values)], fractions, where="post", label=label)
     axes.set_xlim(left=0)
     label_axes(axes, title=title, x_label=x_label, y_label="Fraction of runs")
-    save_figure(figure, name)
+    return save_figure(figure, name)
 
 
 def series_style(index: int) -> tuple[str, str]:

@@ -108,7 +108,9 @@ def _name_suffix(text: str) -> str:
 def new_parser(description: str | None) -> ArgumentParser:
     """Create a parser whose help text keeps the line breaks of the description."""
     return ArgumentParser(
-        description=description, formatter_class=RawDescriptionHelpFormatter
+        description=description,
+        epilog="Result files go to $BENCH_RESULTS, or else to build/bench.",
+        formatter_class=RawDescriptionHelpFormatter,
     )
 
 
@@ -276,6 +278,13 @@ def require_real(
         parser.error(f"{flag} requires --real")
 
 
+def require_programs(parser: ArgumentParser, *programs: str) -> None:
+    """Exit with a usage error unless all of these programs are installed."""
+    missing = [program for program in programs if not shutil.which(program)]
+    if missing:
+        parser.error(f"install {' and '.join(missing)} first")
+
+
 def selected_systems(args: Namespace) -> list[System]:
     """Return the systems selected with ``--with`` or ``--only``."""
     only = getattr(args, "only", None)
@@ -313,4 +322,4 @@ def _check_installed(parser: ArgumentParser, systems: Sequence[System]) -> None:
     if SERF in systems and not shutil.which("serf"):
         parser.error("serf is not installed; run 'apt install serf'")
     if KINSHIP in systems and not find_spec("kinship"):
-        parser.error("kinship is not installed; run 'pip install kinship'")
+        parser.error("kinship is not installed; run 'make .venv/benched'")

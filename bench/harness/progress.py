@@ -1,9 +1,12 @@
-"""A progress bar on standard error, shown only if that is a terminal."""
+"""Show progress on standard error: as a bar on a terminal, and otherwise as lines."""
 
 import sys
 from collections.abc import Callable
 
 BAR_WIDTH = 30
+
+LINES_PER_RUN = 5
+"""Without a terminal, a line is printed this often, and at the start of each stage."""
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the number of completed steps and the total number of steps."""
@@ -15,6 +18,7 @@ class ProgressBar:
     def __init__(self, stages: int) -> None:
         self._stages = stages
         self._stages_started = 0
+        self._last_line: tuple[str, int] | None = None
 
     def start_stage(self, label: str) -> ProgressCallback:
         """Start the next stage, and return a callback for progress within it."""
@@ -22,10 +26,20 @@ class ProgressBar:
         self._stages_started += 1
 
         def report(step: int, steps: int) -> None:
-            _draw((stages_done + step / max(1, steps)) / self._stages, label)
+            fraction = (stages_done + step / max(1, steps)) / self._stages
+            if sys.stderr.isatty():
+                _draw(fraction, label)
+            else:
+                self._print_line(fraction, label)
 
         report(0, 1)
         return report
+
+    def _print_line(self, fraction: float, label: str) -> None:
+        line = (label, int(fraction * LINES_PER_RUN))
+        if line != self._last_line:
+            self._last_line = line
+            print(f"{fraction:4.0%} {label}", file=sys.stderr)
 
 
 def ignore_progress(step: int, steps: int) -> None:
@@ -33,8 +47,6 @@ def ignore_progress(step: int, steps: int) -> None:
 
 
 def _draw(fraction: float, label: str) -> None:
-    if not sys.stderr.isatty():
-        return
     filled = round(min(1.0, fraction) * BAR_WIDTH)
     bar = "#" * filled + "." * (BAR_WIDTH - filled)
     end = "\n" if fraction >= 1 else ""

@@ -4,19 +4,25 @@ import json
 import math
 import os
 import platform
+import re
 import shlex
 import sys
+import textwrap
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import groupby, zip_longest
 from pathlib import Path
 from typing import Any
 
 from bench.harness.systems import REPOSITORY_ROOT, git_revision
 
+CELL_BREAK = re.compile(r"(?<=:) | (?=\[)")
+"""On a terminal, a cell continues on a new line after a colon or before a range."""
+
 
 def results_dir() -> Path:
-    """Return the output directory: ``$BENCH_RESULTS``, or else ``bench/results``."""
-    return Path(os.environ.get("BENCH_RESULTS") or REPOSITORY_ROOT / "bench/results")
+    """Return the output directory: ``$BENCH_RESULTS``, or else ``build/bench``."""
+    return Path(os.environ.get("BENCH_RESULTS") or REPOSITORY_ROOT / "build/bench")
 
 
 def markdown_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -25,6 +31,19 @@ def markdown_table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """
     alignments = ["---"] + ["---:"] * (len(header) - 1)
     return "".join(f"| {' | '.join(row)} |\n" for row in (header, alignments, *rows))
+
+
+def print_report(report: str) -> None:
+    """Print a Markdown report for a terminal, with its tables in aligned columns."""
+    blocks = groupby(report.splitlines(), lambda line: line.startswith("|"))
+    for is_table, lines in blocks:
+        print(*(_align_table(list(lines)) if is_table else lines), sep="\n")
+
+
+def print_saved_files(name: str, chart: Path | None) -> None:
+    """Tell the user where the report and the chart are, or how to get a chart."""
+    print(f"\nReport: {results_dir() / name}.md")
+    print(f"Chart:  {chart or 'needs matplotlib, which `make bench` installs'}")
 
 
 def format_finite(value: float, spec: str, unit: str = "") -> str:
@@ -55,6 +74,24 @@ def save_results(name: str, data: Mapping[str, Any], report: str) -> None:
     (directory / f"{name}.json").write_text(document + "\n", encoding="utf-8")
     preamble = "".join(f"{key}: {value}  \n" for key, value in metadata.items())
     (directory / f"{name}.md").write_text(f"{preamble}\n{report}", encoding="utf-8")
+
+
+def _align_table(lines: Sequence[str]) -> list[str]:
+    """Lay out a ``markdown_table`` as plain text, in narrow columns."""
+    header, _, *rows = (line[2:-2].split(" | ") for line in lines)
+    body: list[tuple[str, ...]] = []
+    for row in rows:
+        body += zip_longest(*map(CELL_BREAK.split, row), fillvalue="")
+    widths = [
+        max(map(len, [" ", *heading.split(), *cells]))
+        for heading, *cells in zip(header, *body, strict=True)
+    ]
+    headings = zip_longest(*map(textwrap.wrap, header, widths), fillvalue="")
+    rule = ["-" * width for width in widths]
+    return [
+        "  ".join(map(str.ljust, row, widths)).rstrip()
+        for row in (*headings, rule, *body)
+    ]
 
 
 def _run_metadata() -> dict[str, str]:

@@ -7,6 +7,7 @@ from concurrent.futures import ProcessPoolExecutor
 from typing import Any, TypeVar
 
 from bench.harness.progress import ProgressBar
+from bench.harness.results import format_run_count
 
 Job = TypeVar("Job")
 Result = TypeVar("Result")
@@ -35,7 +36,9 @@ def sweep(
         pending = _run_locally(simulate, jobs, workers)
     else:
         pending = _run_on_dask(simulate, jobs, dask)
-    report_progress = ProgressBar(stages=1).start_stage("simulating")
+    report_progress = ProgressBar(stages=1).start_stage(
+        f"simulating {format_run_count(len(jobs))}"
+    )
     results = []
     for result in pending:
         results.append(result)

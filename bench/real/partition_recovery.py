@@ -15,15 +15,16 @@ from bench.harness import options
 from bench.harness.charts import new_figure, save_figure
 from bench.harness.cluster import ProcessCluster, ip_addresses
 from bench.harness.members import Member
-from bench.harness.progress import ProgressBar
+from bench.harness.progress import ProgressBar, ProgressCallback, ignore_progress
 from bench.harness.results import (
     format_finite,
-    format_run_count,
     markdown_table,
+    print_report,
+    print_saved_files,
     save_results,
 )
 from bench.harness.stats import group_by
-from bench.harness.systems import GOSSIPCHAT, SERF, System
+from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, System
 from bench.harness.workload import NO_RATE_LIMIT
 from testbed.network.config import NetworkConfig
 from testbed.simulator.experiments import PARTITION_SHAPES, choose_sides
@@ -40,9 +41,13 @@ MAX_START_OFFSET = 30.0
 RECOVERY_TIMEOUT = 90.0
 """Seconds after which a cluster counts as never having recovered."""
 
+STEPS_PER_RUN = 4
+"""A run starts a cluster, lets it settle, partitions it and waits for its recovery."""
+
 CHART_STYLES = {
     GOSSIPCHAT.name: ("gossipchat", "#2563eb"),
     SERF.name: ("Serf", "#a3abb8"),
+    KINSHIP.name: ("kinship", "#e0a458"),
 }
 """The label and color of each system that the chart shows. The table shows them all."""
 
@@ -103,13 +108,14 @@ def run(args: Namespace) -> None:
             seed=seed,
             network=network,
             send_messages=system.recovers_messages and not args.no_messages,
+            report_progress=report_progress,
         )
         recoveries.append(recovery)
         data = {"network": asdict(network), "runs": list(map(asdict, recoveries))}
         save_results(name, data, format_table(recoveries) + footnote)
         report_progress(1, 1)
-    draw_chart(name, recoveries)
-    print(format_table(recoveries) + footnote, end="")
+    print_report(f"\n{format_table(recoveries)}{footnote}")
+    print_saved_files(name, draw_chart(name, recoveries))
 
 
 def measure(
@@ -121,14 +127,17 @@ def measure(
     seed: int,
     network: NetworkConfig,
     send_messages: bool,
+    report_progress: ProgressCallback = ignore_progress,
 ) -> Recovery:
     """Start a cluster, partition it for ``duration`` seconds and time its recovery."""
     with ProcessCluster(
         system, size, listeners=size, settings=NO_RATE_LIMIT, network=network
     ) as cluster:
+        report_progress(1, STEPS_PER_RUN)
         rng = Random(seed)
         sides = choose_sides(rng, cluster.members, shape)[::-1]
         cluster.watch(SETTLE_TIME + rng.random() * MAX_START_OFFSET)
+        report_progress(2, STEPS_PER_RUN)
 
         cluster.deliveries.clear()
         cluster.packet_filter.partition([ip_addresses(side) for side in sides])
@@ -138,6 +147,7 @@ def measure(
         else:
             cluster.watch(duration)
         lost_pairs = _pairs_not_alive(cluster)
+        report_progress(3, STEPS_PER_RUN)
 
         cluster.packet_filter.clear()
         ended_at = time.monotonic()
@@ -199,11 +209,11 @@ def load_results(path: Path) -> list[Recovery]:
 
 def draw_chart(name: str, recoveries: Sequence[Recovery]) -> Path | None:
     """
-    Draw the recovery times of gossipchat and Serf, with one panel per kind of recovery.
+    Draw the recovery times of each system, with one panel per kind of recovery.
 
     Returns:
-        The path of the SVG file, or None if matplotlib is not installed or neither
-        system was measured.
+        The path of the SVG file, or None if matplotlib is not installed or no system
+        in ``CHART_STYLES`` was measured.
     """
     shown = [run for run in recoveries if run.system in CHART_STYLES]
     if not shown:
@@ -211,8 +221,10 @@ def draw_chart(name: str, recoveries: Sequence[Recovery]) -> Path | None:
     panels: dict[str, Callable[[Recovery], float]] = {
         "All members see each other as alive": lambda run: run.members_converged
     }
-    if all(run.messages_sent for run in shown):
-        panels["All members have all messages"] = lambda run: run.messages_converged
+    if any(run.messages_sent for run in shown):
+        panels["All members have all messages"] = lambda run: (
+            run.messages_converged if run.messages_sent else math.nan
+        )
 
     bars = group_by(shown, lambda run: (run.sides, run.duration, run.system))
     height = 1.75 + 0.42 * len(bars)
@@ -226,8 +238,9 @@ def draw_chart(name: str, recoveries: Sequence[Recovery]) -> Path | None:
 
     size = sum(map(int, shown[0].sides.split("+")))
     run_count = min(len(runs) for runs in bars.values())
+    basis = f"median of {run_count} runs" if run_count > 1 else "one run each"
     subtitle = (
-        f"{size} real processes, median of {format_run_count(run_count)}."
+        f"{size} real processes, {basis}."
         " Shorter is better. The panels have separate scales."
     )
     _draw_header(figure, "Time to recover from a network partition", subtitle)
@@ -250,11 +263,11 @@ def _draw_panel(
         for system, runs in by_system.items():
             label, color = CHART_STYLES[system]
             median = statistics.median(map(metric, runs))
-            length = min(median, RECOVERY_TIMEOUT)
+            length, text = _bar_length_and_text(median)
             bar = axes.barh(position, length, height=0.82, color=color, label=label)
             axes.bar_label(
                 bar,
-                labels=[format_finite(median, ".1f", " s")],
+                labels=[text],
                 padding=5,
                 bbox={"facecolor": "white", "edgecolor": "none", "pad": 1},
                 color=color if system == GOSSIPCHAT.name else TEXT_COLOR,
@@ -277,6 +290,14 @@ def _draw_panel(
     axes.grid(axis="x", color="#e5e7eb")
     axes.set_axisbelow(True)
     axes.spines[:].set_visible(False)
+
+
+def _bar_length_and_text(seconds: float) -> tuple[float, str]:
+    if math.isnan(seconds):
+        return 0.0, "not measured"
+    if math.isinf(seconds):
+        return RECOVERY_TIMEOUT, f"over {RECOVERY_TIMEOUT:g} s"
+    return seconds, f"{seconds:.1f} s"
 
 
 def _draw_header(figure: Any, title: str, subtitle: str) -> None:
@@ -382,4 +403,4 @@ def _median_and_range(times: Sequence[float]) -> str:
         format_finite(value, ".1f", " s")
         for value in (statistics.median(times), min(times), max(times))
     )
-    return f"{median} [{minimum} - {maximum}]"
+    return f"{median} [{minimum} - {maximum}]" if len(times) > 1 else median

@@ -14,9 +14,9 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import mkdtemp
+from unittest import SkipTest
 from urllib.parse import urlsplit
 
-import pytest
 from selenium import webdriver
 from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.chrome.service import Service
@@ -354,7 +354,7 @@ def open_browsers(
 ) -> Iterator[list[Browser]]:
     """Open each node's web UI in its own browser, and close the browsers on exit."""
     if CHROMIUM is None or DRIVER is None:
-        pytest.skip("not installed: chromium, chromium-driver")
+        raise SkipTest("not installed: chromium, chromium-driver")
     with ExitStack() as cleanup:
         browsers = []
         for node in nodes:

@@ -4,8 +4,7 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-
-import pytest
+from unittest import SkipTest
 
 
 @contextmanager
@@ -15,7 +14,7 @@ def small_disk(directory: Path, size: str) -> Iterator[None]:
     mount = "mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", directory
     result = subprocess.run(mount, capture_output=True, text=True, check=False)
     if result.returncode:
-        pytest.skip(f"cannot mount a tmpfs: {result.stderr.strip()}")
+        raise SkipTest(f"cannot mount a tmpfs: {result.stderr.strip()}")
     try:
         yield
     finally:

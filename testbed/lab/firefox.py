@@ -15,8 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from ssl import PEM_FOOTER, PEM_HEADER
 from typing import Any, Self
-
-import pytest
+from unittest import SkipTest
 
 from testbed.lab import Lab
 from testbed.lab.push import PushService
@@ -86,7 +85,7 @@ class Firefox:
 
     def __init__(self, lab: Lab, name: str, push_service: PushService) -> None:
         if FIREFOX is None:
-            pytest.skip("not installed: firefox-esr")
+            raise SkipTest("not installed: firefox-esr")
         self._lab = lab
         profile = lab.home / f"{name}-firefox"
         profile.mkdir()

@@ -7,8 +7,7 @@ has the cluster key.
 
 import shutil
 from collections.abc import Callable, Sequence
-
-import pytest
+from unittest import SkipTest
 
 from gossipchat.types import DEFAULT_PORT
 from testbed.lab import NO_FRONTENDS, MemberProcess, NodeProcess
@@ -106,7 +105,7 @@ class NatLab(NamespaceLab):
         Like a typical office proxy, it requires a password and allows only port 443.
         """
         if shutil.which("tinyproxy") is None:
-            pytest.skip("tinyproxy isn't installed: apt-get install tinyproxy-bin")
+            raise SkipTest("tinyproxy isn't installed: apt-get install tinyproxy-bin")
         address = f"{self.host_of(name)}:{PROXY_PORT}"
         config = self.home / f"{name}.conf"
         config.write_text(

@@ -7,8 +7,8 @@ import ssl
 from contextlib import closing, suppress
 from datetime import UTC, datetime, timedelta
 from http.client import HTTPConnection
+from unittest import SkipTest
 
-import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -51,7 +51,7 @@ class Pebble:
         blocked: tuple[str, ...] = (),
     ) -> None:
         if shutil.which("pebble") is None:
-            pytest.skip("pebble isn't installed: apt-get install pebble")
+            raise SkipTest("pebble isn't installed: apt-get install pebble")
         self._lab = lab
         self._host = lab.host_of(HOST_NAME)
         self._log = lab.home / "pebble.log"

@@ -5,8 +5,7 @@ import os
 import re
 import shutil
 from base64 import b64encode
-
-import pytest
+from unittest import SkipTest
 
 from testbed.lab import (
     CommandResult,
@@ -57,7 +56,7 @@ class SerfAgent(MemberProcess):
         self, lab: Lab, name: str, *options: str, address: str = "", token: str = ""
     ) -> None:
         if shutil.which("serf") is None:
-            pytest.skip("serf isn't installed: apt-get install serf")
+            raise SkipTest("serf isn't installed: apt-get install serf")
         super().__init__(lab, name, f"serf-{name}.log")
         host = loopback_host()
         self.address = address or f"{host}:7946"
