@@ -167,7 +167,7 @@ def _wait_for_arrival(node: Member, minimum: int) -> int:
     Return the latest arrival number. A node numbers messages as they arrive.
     """
 
-    def latest_arrival() -> int | None:
+    def latest_news() -> int | None:
         with suppress(OSError):  # The node may still be starting.
             for response in request_from_node(node.data_dir, do="tail", last=1):
                 if "item" in response and response["item"]["n"] >= minimum:
@@ -175,7 +175,7 @@ def _wait_for_arrival(node: Member, minimum: int) -> int:
         return None
 
     description = f"{node.name} has {minimum} messages"
-    return wait_until(latest_arrival, description, TIMEOUT, interval=POLL_INTERVAL)
+    return wait_until(latest_news, description, TIMEOUT, interval=POLL_INTERVAL)
 
 
 def _format_latencies(results: dict[str, Latencies]) -> str:

@@ -259,6 +259,21 @@ class LinkLost(Struct, frozen=True):
     one, which suggests that the peer has crashed."""
 
 
+class HistoryEnd(Struct, frozen=True):
+    """The last entry of a feed that is history on this node, rather than news."""
+
+    feed: FeedId
+    """The ID that the feed was signed with."""
+    seq: int
+    order_key: int
+
+
+class HistoryFound(Struct, frozen=True):
+    """A new database has learned where the history of some feeds ends."""
+
+    ends: tuple[HistoryEnd, ...]
+
+
 class BatchesArrived(Struct, frozen=True):
     """
     New batches from other nodes have been verified and assigned to their feeds.

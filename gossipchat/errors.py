@@ -145,6 +145,10 @@ class SlowConsumerError(UsageError):
     """A subscriber read too slowly, so its buffer overflowed and it missed events."""
 
 
+class PositionError(UsageError):
+    """A stream cannot resume from a saved position without missing something."""
+
+
 class PeerError(GossipChatError):
     """Another node misbehaved or could not be reached. Its input is dropped."""
 

@@ -107,6 +107,7 @@ ROUTES: dict[type, str] = {
     effects.PauseFetching: REPLICATION,
     # Effects of replication.
     effects.BatchesArrived: CHAT,
+    effects.HistoryFound: CHAT,
     effects.RegisterChanged: CHAT,
     effects.ValidEntriesChanged: CHAT,
     # Datagrams from other nodes.

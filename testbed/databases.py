@@ -9,6 +9,7 @@ from contextlib import closing
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any, Self
 
 from gossipchat.store import database
 
@@ -41,3 +42,18 @@ def _file_template() -> bytes:
         with closing(database.connect(path)) as connection:
             database.prepare(connection, path)
         return path.read_bytes()
+
+
+class CopyableDatabase(sqlite3.Connection):
+    """An in-memory database that is copied along with a simulated disk."""
+
+    def __init__(self) -> None:
+        super().__init__(":memory:", isolation_level=None, check_same_thread=False)
+
+    def __deepcopy__(self, memo: dict[int, Any]) -> Self:
+        copied = type(self)()
+        self.backup(copied)
+        return copied
+
+    def __del__(self) -> None:
+        self.close()

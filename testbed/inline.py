@@ -40,6 +40,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
+from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.membership.events import QueryReply
 from gossipchat.memory import MemoryCap
 from gossipchat.node.async_utils import Watchers
@@ -174,6 +175,12 @@ class CompleteLog:
 
     def contiguous_end(self, feed: FeedId) -> int:
         return self._feeds[feed].segments[0].last if feed in self._feeds else 0
+
+    def persisted(self, feed: FeedId) -> Ranges:
+        return self._feeds[feed].ranges if feed in self._feeds else NO_RANGES
+
+    def obtainable(self, signed: FeedId) -> Ranges:
+        return self.persisted(signed)
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         feed = self._feeds.get(entry.feed)

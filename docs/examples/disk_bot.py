@@ -1,4 +1,4 @@
-"""Answer `!disk` in #alerts. The argument is the node's data directory."""
+"""Answer `!disk` in #alerts. Pass a data directory, and a file for the position."""
 
 import shutil
 import socket
@@ -9,12 +9,14 @@ from gossipchat.api import schema
 from gossipchat.client.connection import connect
 
 data_dir = Path(sys.argv[1])
+position_file = Path(sys.argv[2])
 
 # A connection handles one request at a time, so the answers need their own.
 with connect(data_dir) as listener, connect(data_dir) as speaker:
-    since = listener.latest_message_number()
+    after = position_file.read_text() if position_file.exists() else None
+    since = None if after else listener.latest_message_number()
     print("Listening.", flush=True)
-    tail = schema.TailRequest(room="#alerts", since=since, follow=True)
+    tail = schema.TailRequest(room="#alerts", after=after, since=since, follow=True)
     for message in listener.stream(tail):
         if message.kind is schema.MessageKind.SAY and message.text == "!disk":
             gigabytes = shutil.disk_usage(data_dir).free / 1e9
@@ -22,3 +24,7 @@ with connect(data_dir) as listener, connect(data_dir) as speaker:
             speaker.request(
                 schema.ReplyRequest(target=message.id, text=text, nick="disk")
             )
+        # Replace the file in one step, so that a crash cannot leave it empty.
+        unfinished = position_file.with_suffix(".new")
+        unfinished.write_text(message.id)
+        unfinished.replace(position_file)

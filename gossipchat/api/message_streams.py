@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -11,9 +11,10 @@ from twisted.internet.defer import Deferred, maybeDeferred
 
 from gossipchat.api.schema import Result
 from gossipchat.api.streams import ItemStream
+from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import Edit
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.memory import MemoryUsage
 from gossipchat.node.async_utils import Unsubscribe
 
@@ -38,6 +39,8 @@ MIN_QUEUED_BYTES = 4096
 MESSAGE_OVERHEAD_BYTES = 200
 """Estimated bytes of memory that a queued message uses in addition to its content."""
 
+START_OF_NEWS = StreamPosition(news_number=0, n=0)
+
 RenderMessage = Callable[[ChatMessage], Result | Deferred[Any]]
 """Converts a message to a stream item, or to a Deferred that fires with one."""
 
@@ -56,6 +59,18 @@ class MessageSource(Protocol):
 
     def watch_messages(self, watcher: Callable[[ChatMessage], None], /) -> Unsubscribe:
         """Call a watcher with each new message."""
+
+    def news(
+        self,
+        conversation: Conversation | None,
+        after: StreamPosition | None,
+        limit: int,
+        /,
+    ) -> Deferred[list[ChatMessage]]:
+        """Like ``messages``, but in the order of streams: history, and then news."""
+
+    def watch_news(self, watcher: Callable[[DeliverNews], None], /) -> Unsubscribe:
+        """Call a watcher when messages are appended to the live streams."""
 
 
 @dataclass
@@ -263,7 +278,7 @@ class MessagePage(_MessageStream):
 
 class Tail(_MessageStream):
     """
-    Stream chat messages in arrival order, without gaps or duplicates.
+    Stream chat messages in each sender's order, without gaps or duplicates.
 
     The stream subscribes to new messages before it reads from the store, so that no
     message is missed in between. It is *behind* while the store has messages that it
@@ -274,8 +289,8 @@ class Tail(_MessageStream):
         source: The messages that the client may read.
         totals: Shared with the frontend's other streams.
         conversation: The conversation to read, or None for all of them.
-        since: Start after the message with this arrival number.
-        last: If ``since`` is None, start with this many of the latest messages.
+        find_start: Returns the position after which to start.
+        last: If ``find_start`` is None, start with this many of the latest messages.
         follow: Continue with new messages until the stream is stopped.
         render: Converts a message to a result. ``take_message`` does not need it.
         shown_as: See ``PersonView.shown_as``.
@@ -286,7 +301,7 @@ class Tail(_MessageStream):
         source: MessageSource,
         totals: MessageTotals,
         conversation: Conversation | None,
-        since: int | None,
+        find_start: Callable[[], Awaitable[StreamPosition]] | None,
         last: int,
         follow: bool,
         render: RenderMessage | None = None,
@@ -297,10 +312,11 @@ class Tail(_MessageStream):
         self._source = source
         self._conversation = conversation
         self._shown_as = shown_as
-        self._initial_count = last if since is None else 0
-        self._cursor = since or 0
-        """The arrival number up to which messages have been queued or skipped."""
-        self._is_behind = since is not None or last > 0
+        self._find_start = find_start
+        self._initial_count = last if find_start is None else 0
+        self._cursor = START_OF_NEWS
+        """The position up to which messages have been queued or skipped."""
+        self._is_behind = find_start is not None or last > 0
         self._is_reading = False
         self._missed_message = False
         """True if a message has arrived since the latest read was started."""
@@ -326,16 +342,36 @@ class Tail(_MessageStream):
 
     def _refill(self) -> None:
         if self._is_behind and not self._queue and not self._is_reading:
-            self._read_page()
+            Deferred.fromCoroutine(self._read_page()).addErrback(self._fail)
 
     def _start(self) -> None:
         if self.follows:
-            self._unsubscribe = self._source.watch_messages(self._handle_message)
+            self._unsubscribe = self._subscribe()
         self._is_complete = not (self.follows or self._is_behind)
         self._wake()
 
+    def _subscribe(self) -> Unsubscribe:
+        return self._source.watch_news(self._handle_news)
+
+    def _position_of(self, message: ChatMessage) -> StreamPosition:
+        return message.stream_position
+
+    def _read(
+        self, after: StreamPosition | None, limit: int
+    ) -> Deferred[list[ChatMessage]]:
+        if after is not None and self.follows:
+            after = max(after, START_OF_NEWS)  # History may still be arriving.
+        return self._source.news(self._conversation, after, limit)
+
+    def _handle_news(self, news: DeliverNews) -> None:
+        if news.messages is None:
+            self._fall_behind(StreamPosition(news.first_number, 0))
+        for message in news.messages or ():
+            self._handle_message(message)
+
     def _handle_message(self, message: ChatMessage) -> None:
-        if message.n <= self._cursor:
+        position = self._position_of(message)
+        if position <= self._cursor:
             return
         room = message.conversation
         if self._conversation not in (None, room, self._shown_as(room)):
@@ -346,36 +382,57 @@ class Tail(_MessageStream):
         needs_store = may_be_redacted or message.reply_to or message.thread
         queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES or self._queue.is_full
         if self._is_behind or needs_store or queue_is_full:
-            if not self._is_behind:
-                # The cursor is still 0 if this is the stream's first message.
-                self._cursor = message.n - 1
-            self._is_behind = True
-            self._missed_message = True
+            self._fall_behind(position._replace(n=message.n - 1))
         else:
-            self._cursor = message.n
+            self._cursor = position
             self._queue.extend([message])
+            self._wake()
+
+    def _fall_behind(self, after: StreamPosition) -> None:
+        """Note that the store has new messages after a position."""
+        if not self._is_behind:
+            # The cursor has not been set if these are the stream's first messages.
+            self._cursor = max(self._cursor, after)
+        self._is_behind = True
+        self._missed_message = True
         self._wake()
 
-    def _read_page(self) -> None:
+    async def _read_page(self) -> None:
         self._is_reading = True
+        if self._find_start is not None:
+            self._cursor = await self._find_start()
+            self._find_start = None
         self._missed_message = False
-        reads_latest = self._initial_count > 0
-        since = None if reads_latest else self._cursor
-        limit = self._initial_count if reads_latest else PAGE_SIZE
-        self._initial_count = 0
-        page = maybeDeferred(self._source.messages, self._conversation, since, limit)
-        page.addCallback(self._handle_page, is_latest=reads_latest)
-        page.addErrback(self._fail)
-
-    def _handle_page(self, messages: list[ChatMessage], *, is_latest: bool) -> None:
+        if self._initial_count:
+            messages = await self._read(None, self._initial_count)
+            self._initial_count = 0
+            reached_end = True
+        else:
+            messages = await self._read(self._cursor, PAGE_SIZE)
+            reached_end = len(messages) < PAGE_SIZE
         self._is_reading = False
         if messages:
-            self._cursor = messages[-1].n
+            self._cursor = self._position_of(messages[-1])
         self._queue.extend(messages)
-        reached_end = is_latest or len(messages) < PAGE_SIZE
         self._is_behind = self._missed_message or not reached_end
         self._is_complete = not (self.follows or self._is_behind)
         self._wake()
+
+
+class ArrivalTail(Tail):
+    """A ``Tail`` in order of arrival, with history, for clients that sort messages."""
+
+    def _subscribe(self) -> Unsubscribe:
+        return self._source.watch_messages(self._handle_message)
+
+    def _position_of(self, message: ChatMessage) -> StreamPosition:
+        return StreamPosition(news_number=0, n=message.n)
+
+    def _read(
+        self, after: StreamPosition | None, limit: int
+    ) -> Deferred[list[ChatMessage]]:
+        since = None if after is None else after.n
+        return self._source.messages(self._conversation, since, limit)
 
 
 def _size_of(message: ChatMessage) -> int:

@@ -162,7 +162,8 @@ class MessageRenderer:
             replies=self._replies(replies) if replies and replies.count else None,
             target=None if target is None else str(target.id),
             claimed_time=None if claimed_ms is None else iso_time(claimed_ms),
-            late=message.late,
+            late=message.late or message.is_overtaken,
+            overtaken=message.is_overtaken,
             gap=message.gap,
             fork=message.fork,
         )

@@ -28,6 +28,7 @@ from gossipchat.chat.core.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.delivery import incoming
 from gossipchat.chat.delivery.judging import Judging
 from gossipchat.chat.delivery.moderation import Moderation
+from gossipchat.chat.delivery.news import NewsDelivery
 from gossipchat.chat.delivery.outgoing import LocalFeed
 from gossipchat.chat.delivery.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
@@ -187,6 +188,7 @@ class Chat:
         self._local_feed = LocalFeed(state, self.room_actions, self.linked)
         self._names = Names(state, self._append_entries)
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
+        self._news = NewsDelivery(state, stored)
         self._has_due_messages = stored.has_due_messages
         """Whether any restored messages or released replies wait for a ``Reveal``."""
         self._is_revealing = False
@@ -263,6 +265,7 @@ class Chat:
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
             events.Revealed: self._handle_revealed,
+            events.NewsReleased: self._news.handle_released,
             events.RemovalApplied: self._handle_removal_applied,
             events.ActionsJudged: self._handle_actions_judged,
             events.RereadDone: self._handle_reread_done,
@@ -274,6 +277,7 @@ class Chat:
             effects.MemberIdentified: self._handle_member_identified,
             effects.MemberForgotten: self._handle_member_forgotten,
             effects.BatchesArrived: self._handle_batches,
+            effects.HistoryFound: self._news.handle_history,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
             effects.ValidEntriesChanged: self._discarding.handle_report,
@@ -293,6 +297,7 @@ class Chat:
             *self._sign(),
             *self._discarding.start(),
             *self._judging.start(),
+            *self._news.start(),
             *self._reveal(),
             *self._erase(self._removed_at_start),
             *self._continue_room_changes(),
@@ -648,6 +653,7 @@ class Chat:
             arrived_ms=self._state.wall_ms,
             highest_order_key=self._state.clock.value,
             discarded_parents=discarded_parents,
+            history=self._news.unsaved_history,
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
@@ -681,28 +687,25 @@ class Chat:
         """Deliver the persisted entries, except for remote actions."""
         next_n = done.first_n
         new_messages: list[ChatMessage] = []
-        new_broadcasts: list[events.Broadcast] = []
         for index, stored in enumerate(map(self._with_current_feed, write.batches)):
             messages = incoming.messages_of(stored, next_n, write.arrived_ms)
             # A removal may have been invalidated while the batch was being written.
             has_withheld_messages = len(messages) < len(stored.messages)
             self._has_due_messages |= has_withheld_messages
             next_n += stored.batch.count
-            if index in done.already_stored:
-                continue
-            new_messages += messages
-            if stored.broadcasts:
-                new_broadcasts += incoming.broadcasts_of(stored)
+            if index not in done.already_stored:
+                new_messages += messages
 
         shown = [
             replace(message, late=True) if message.n in done.late else message
             for message in blank_erased(new_messages, done.erased)
             if message.n not in done.held and (write.is_local or not is_action(message))
         ]
-        result: list[Effect] = [Deliver(tuple(shown))]
-        if new_broadcasts:
-            result.append(events.DeliverBroadcasts(tuple(new_broadcasts)))
-        return result + self._apply_kicks(shown)
+        return [
+            Deliver(tuple(shown)),
+            *self._news.handle_persisted(write, done.news, shown),
+            *self._apply_kicks(shown),
+        ]
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
         write = self._pending_writes.pop(failure.number, None)
@@ -740,7 +743,7 @@ class Chat:
 
     def _handle_actions_judged(self, judged: events.ActionsJudged) -> list[Effect]:
         result = self._judging.handle_judged(judged)
-        if judged.shown:
+        if not judged.failed:
             result += self._redeliver(judged.shown)
         return result + self._apply_kicks(judged.shown)
 
@@ -796,7 +799,11 @@ class Chat:
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
         """Show stored messages that have just become due or been decrypted."""
         shown = tuple(each for each in messages if not self.is_discarded(each.id))
-        return [Deliver(shown), *self._discard_stragglers(each.id for each in messages)]
+        return [
+            Deliver(shown),
+            *self._discard_stragglers(each.id for each in messages),
+            *self._news.handle_revealed(messages),
+        ]
 
 
 def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:

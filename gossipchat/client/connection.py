@@ -237,9 +237,9 @@ class Client:
                     self.send(schema.StopRequest(stream=request_id))
             raise
 
-    def latest_message_number(self) -> int:
-        """Return the arrival number of the latest message, or 0 if there is none."""
-        latest = self.stream(schema.TailRequest(last=1))
+    def latest_message_number(self, *, unordered: bool = False) -> int:
+        """Return the ``since`` with which a ``TailRequest`` starts from now on."""
+        latest = self.stream(schema.TailRequest(last=1, unordered=unordered))
         return max((message.n for message in latest), default=0)
 
     # --- Pipelining -------------------------------------------------------------------

@@ -252,7 +252,7 @@ def format_annotations(message: schema.Message) -> str:
         "pinned": bool(message.pinned_by),
         "delayed" if message.is_alert else "late": message.is_delayed,
         "from a forked log": message.fork,
-        "arrived out of order": message.gap,
+        "arrived out of order": message.gap or message.overtaken,
     }
     labels = [label for label, value in applies.items() if value]
     if message.claimed_time is not None:

@@ -20,7 +20,7 @@ from gossipchat.cluster.broadcast_message import BroadcastMessage
 from gossipchat.cluster.hashing import owner_of
 from gossipchat.cluster.operations import iterator, operation
 from gossipchat.cluster.queries import IncomingQuery, QueryDispatcher, QueryHandler
-from gossipchat.cluster.subscriptions import StopNotice
+from gossipchat.cluster.subscriptions import PagedSource, StopNotice
 from gossipchat.errors import (
     JoinTimeoutError,
     RefusedError,
@@ -164,15 +164,12 @@ class BaseCluster(ABC):
         self._gone: Signal[str | None] = Signal()
         self._changes: Watchers[Change] = Watchers()
         self._events: Watchers[UserEvent] = Watchers()
-        self._broadcasts: Watchers[BroadcastMessage] = Watchers()
         self._queries = QueryDispatcher()
         self._log: BroadcastLog | None = None
         if chat:
             from gossipchat.cluster import broadcast_log
 
-            self._log = broadcast_log.BroadcastLog(
-                self._settings, self._broadcasts.notify
-            )
+            self._log = broadcast_log.BroadcastLog(self._settings)
         self._set_up()
 
     # --- Lifecycle --------------------------------------------------------------------
@@ -513,24 +510,56 @@ class BaseCluster(ABC):
 
     @public_api
     def subscribe_broadcasts(
-        self, callback: Callable[[BroadcastMessage], None]
+        self, callback: Callable[[BroadcastMessage], None], since: int | None = None
     ) -> Unsubscribe:
         """
-        Call a function with every broadcast, including those that this member sends.
+        Call a function with each broadcast that ``broadcasts(since)`` would yield.
 
-        Broadcasts can arrive out of order. Compare their ``sort_key`` if that matters.
+        If the broadcasts cannot be read any further, the calls end. The member then
+        logs the error, and its status has a warning.
 
         Returns:
             A function that cancels the subscription.
         """
-        self._require_log()
-        return self._subscribe(self._broadcasts, callback)
+        self._check_process()
+        cursor = self._require_log().cursor(since)
+        receiver, stop_calling = self._pace(callback, cursor.request_more)
+
+        def receive(item: BroadcastMessage | Exception) -> None:
+            if not isinstance(item, Exception):
+                receiver(item)
+                return
+            unsubscribe()
+            warning = f"a subscription to broadcasts has ended: {item}"
+            log.error("{warning}", warning=warning)
+            self._running().warnings.local["broadcasts"] = warning
+
+        def unsubscribe() -> None:
+            stop_reading()
+            stop_calling()
+
+        stop_reading = cursor.add(receive)
+        self._call_soon(cursor.request_more)
+        return unsubscribe
 
     @iterator
-    def broadcasts(self) -> Watchers[BroadcastMessage]:
-        """Return an iterator over all broadcasts from now on."""
-        self._require_log()
-        return self._broadcasts
+    def broadcasts(self, since: int | None = None) -> PagedSource[BroadcastMessage]:
+        """
+        Return an iterator over the broadcasts, including those that this member sends.
+
+        Each sender's broadcasts come once and in order, except those marked ``late``.
+        They are read from disk, so a slow reader misses none.
+
+        Args:
+            since: Resume after the broadcast with this ``position``. With 0, start at
+                the oldest one, after waiting for a new member to fetch its history. The
+                default is to start with the next broadcast, and to leave out history.
+
+        Raises:
+            PositionError: Retention or a restore has invalidated the position. If the
+                member has not started yet, ``start`` raises this instead.
+        """
+        return self._require_log().cursor(since)
 
     def _require_log(self) -> BroadcastLog:
         if self._log is None:
@@ -562,7 +591,22 @@ class BaseCluster(ABC):
         """Have one of the program's functions called with each item."""
 
     @abstractmethod
-    def _iterate(self, watchers: Watchers[T]) -> object:
+    def _pace(
+        self, callback: Callable[[T], None], request_more: Callable[[], None]
+    ) -> tuple[Callable[[T], None], Unsubscribe]:
+        """
+        Wrap a callback so that more items are requested when it has handled its last.
+
+        Returns:
+            The function to pass the items to, and a function that ends the calls.
+        """
+
+    @abstractmethod
+    def _call_soon(self, function: Callable[[], None]) -> None:
+        """Call a function on the reactor, without waiting for it."""
+
+    @abstractmethod
+    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> object:
         """Return the result of an ``iterator`` method."""
 
     @abstractmethod
@@ -632,6 +676,8 @@ class BaseCluster(ABC):
             elif self._failure_reason:
                 # The member may be only partly initialized, so reject calls right away.
                 self._member = None
+            if self._log is not None:
+                self._log.close()
             await member.close()
             self._member = None
         for signal in (self._started, self._joined):

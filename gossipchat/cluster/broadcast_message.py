@@ -19,6 +19,12 @@ class BroadcastMessage(Struct, frozen=True):
     sort_key: str
     """A string that sorts broadcasts into the order that all members share. A broadcast
     sorts after those that its sender had already sent or received."""
+    position: int
+    """The value to pass as ``since``, to resume after this broadcast. Positions
+    increase but are not consecutive, and are valid only for this data directory."""
+    late: bool = False
+    """Whether this member had stopped waiting for the broadcast, because no reachable
+    member had it. Later broadcasts from its sender may have come first."""
 
     @property
     def key(self) -> AuthorKey:

@@ -14,7 +14,11 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.cluster.argument_checks import public_api
 from gossipchat.cluster.futures import Outcome
-from gossipchat.cluster.subscriptions import Subscription, TwistedSubscription
+from gossipchat.cluster.subscriptions import (
+    PagedSource,
+    Subscription,
+    TwistedSubscription,
+)
 from gossipchat.node.async_utils import Watchers
 
 P = ParamSpec("P")
@@ -39,18 +43,18 @@ class Operation(Protocol[P, T]):
     def __get__(self, cluster: object, owner: type, /) -> Callable[P, Deferred[T]]: ...
 
 
-class IteratorMethod(Protocol[T]):
+class IteratorMethod(Protocol[P, T]):
     """A method that returns an iterator over future items."""
 
     @overload
     def __get__(
         self, cluster: _Threaded, owner: type, /
-    ) -> Callable[[], Subscription[T]]: ...  # type: ignore[overload-overlap, unused-ignore]
+    ) -> Callable[P, Subscription[T]]: ...  # type: ignore[overload-overlap, unused-ignore]
 
     @overload
     def __get__(
         self, cluster: object, owner: type, /
-    ) -> Callable[[], TwistedSubscription[T]]: ...
+    ) -> Callable[P, TwistedSubscription[T]]: ...
 
 
 def operation(method: Callable[Concatenate[Any, P], Deferred[T]]) -> Operation[P, T]:
@@ -63,11 +67,15 @@ def operation(method: Callable[Concatenate[Any, P], Deferred[T]]) -> Operation[P
     return cast(Operation[P, T], public_api(perform))
 
 
-def iterator(method: Callable[[Any], Watchers[T]]) -> IteratorMethod[T]:
-    """Turn a method that selects a list of watchers into one that iterates."""
+def iterator(
+    method: Callable[Concatenate[Any, P], Watchers[T] | PagedSource[T]],
+) -> IteratorMethod[P, T]:
+    """Turn a method that selects a source of items into one that iterates."""
+    select = public_api(method)
 
     @wraps(method, assigned=("__name__", "__qualname__", "__module__", "__doc__"))
-    def iterate(cluster: Any) -> Any:
-        return cluster._iterate(method(cluster))
+    def iterate(cluster: Any, /, *args: Any, **kwargs: Any) -> Any:
+        cluster._check_process()
+        return cluster._iterate(select(cluster, *args, **kwargs))
 
-    return cast(IteratorMethod[T], iterate)
+    return cast(IteratorMethod[P, T], iterate)

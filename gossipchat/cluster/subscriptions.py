@@ -1,7 +1,8 @@
 """
 Deliver a member's changes, events and broadcasts to the program.
 
-The member never waits for the program. Items are buffered instead, up to a limit.
+The member never waits for the program. Changes and events are buffered instead, up to a
+limit. Broadcasts are on disk, and are read when the program is ready for them.
 """
 
 import asyncio
@@ -9,7 +10,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from threading import RLock, Thread
-from typing import Generic, Self, TypeVar
+from typing import Generic, Protocol, Self, TypeVar
 from weakref import finalize
 
 from twisted.internet.defer import Deferred
@@ -29,12 +30,23 @@ from gossipchat.node.async_utils import Unsubscribe, Watchers
 log = Logger()
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 MAX_UNREAD_BYTES = 32 * MIB
 """Maximum size of the items that are buffered for one consumer."""
 
 ITEM_BYTES = 1024
 """Approximate memory for a buffered item, without its payload."""
+
+
+class PagedSource(Protocol[T_co]):
+    """A source for one consumer, which produces items only on request."""
+
+    def add(self, watcher: Callable[[T_co | Exception], None]) -> Unsubscribe:
+        """Set the function that receives the items, or an error that ends them."""
+
+    def request_more(self) -> None:
+        """Pass on a few items as soon as there are any. Call this on the reactor."""
 
 
 class Backlog(Generic[T]):
@@ -94,13 +106,13 @@ class _Buffer(Generic[T]):
 
     def __init__(
         self,
-        subscribe: Callable[[Callable[[T], None]], Unsubscribe],
+        subscribe: Callable[[Callable[[T | Exception], None]], Unsubscribe],
         stop_notice: StopNotice,
     ) -> None:
         self._reader_lock = RLock()
         self._backlog: Backlog[T] = Backlog()
         self._waiter: LockFreeFuture[None] | None = None
-        self._has_overflowed = False
+        self._error: Exception | None = None
         self._is_stopped = False
         self._cleanups: list[Unsubscribe] = []
         self._cleanups += [subscribe(self._append), stop_notice.watch(self.stop)]
@@ -136,20 +148,21 @@ class _Buffer(Generic[T]):
         with self._reader_lock:
             if self._backlog:
                 return self._backlog.take()
-        if self._has_overflowed:
-            raise SlowConsumerError(
+        raise self._error or end
+
+    def _append(self, item: T | Exception) -> None:
+        if self._is_stopped:
+            return
+        if isinstance(item, Exception):
+            self._error = item
+            self.stop()
+        elif self._backlog.add(item):
+            self._wake_reader()
+        else:
+            self._error = SlowConsumerError(
                 "too many items were left unread, so some were dropped: subscribe again"
                 " and reload the current state"
             )
-        raise end
-
-    def _append(self, item: T) -> None:
-        if self._is_stopped:
-            return
-        if self._backlog.add(item):
-            self._wake_reader()
-        else:
-            self._has_overflowed = True
             self.stop()
 
     def _wake_reader(self) -> None:
@@ -163,9 +176,11 @@ class _Iterator(Generic[T]):
 
     def __init__(
         self,
-        subscribe: Callable[[Callable[[T], None]], Unsubscribe],
+        subscribe: Callable[[Callable[[T | Exception], None]], Unsubscribe],
         stop_notice: StopNotice,
+        request_more: Callable[[], object] = lambda: None,
     ) -> None:
+        self._request_more = request_more
         self._buffer = _Buffer(subscribe, stop_notice)
         # Otherwise every loop that ends with ``break`` would leave a buffer to fill up.
         # A waiting task stays alive, because the buffer's waiter refers to it.
@@ -190,12 +205,15 @@ class _Iterator(Generic[T]):
         raise NotImplementedError
 
     def _waiter_if_empty(self) -> LockFreeFuture[None] | None:
-        return self._buffer.waiter_if_empty()
+        waiter = self._buffer.waiter_if_empty()
+        if waiter is not None and not waiter.done():
+            self._request_more()
+        return waiter
 
 
 class Subscription(_Iterator[T]):
     """
-    The items that arrive after this object is created, for one consumer.
+    A stream of changes, events or broadcasts for one consumer.
 
     Read it with ``for`` in a thread, or with ``async for`` under asyncio. Iteration
     ends when ``stop`` is called or the member shuts down. If the buffer overflows, the
@@ -204,12 +222,13 @@ class Subscription(_Iterator[T]):
 
     def __init__(
         self,
-        subscribe: Callable[[Callable[[T], None]], Unsubscribe],
+        subscribe: Callable[[Callable[[T | Exception], None]], Unsubscribe],
         stop_notice: StopNotice,
         check_process: Callable[[], None],
+        request_more: Callable[[], object] = lambda: None,
     ) -> None:
         self._check_process = check_process
-        super().__init__(subscribe, stop_notice)
+        super().__init__(subscribe, stop_notice, request_more)
 
     def __iter__(self) -> Self:
         return self
@@ -254,11 +273,16 @@ class CallbackQueue(Generic[T]):
         callback: The function. It is called for one item at a time, in order.
         loop: The event loop to call it on. With None, it is called on a thread that
             exists for as long as items are waiting.
+        on_empty: Called whenever the callback has had every queued item.
     """
 
     def __init__(
-        self, callback: Callable[[T], object], loop: asyncio.AbstractEventLoop | None
+        self,
+        callback: Callable[[T], object],
+        loop: asyncio.AbstractEventLoop | None,
+        on_empty: Callable[[], object] = lambda: None,
     ) -> None:
+        self._on_empty = on_empty
         self._callback = callback
         self._name = getattr(callback, "__qualname__", "a callback")
         self._loop = loop
@@ -310,6 +334,8 @@ class CallbackQueue(Generic[T]):
                 if not self._backlog:
                     self._is_dropping = False
                 self._schedule()
+        if not self._backlog and not self._is_closed:
+            self._on_empty()
 
     def _call(self, item: T) -> None:
         try:

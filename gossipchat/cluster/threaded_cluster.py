@@ -20,7 +20,7 @@ from gossipchat.cluster.futures import (
 )
 from gossipchat.cluster.member_thread import MemberThread, check_may_block
 from gossipchat.cluster.queries import HandlerRunner, QueryHandler
-from gossipchat.cluster.subscriptions import CallbackQueue, Subscription
+from gossipchat.cluster.subscriptions import CallbackQueue, PagedSource, Subscription
 from gossipchat.errors import UsageError
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 
@@ -137,9 +137,22 @@ class Cluster(BaseCluster):
 
         return unsubscribe
 
-    def _iterate(self, watchers: Watchers[T]) -> Subscription[T]:
-        self._thread.check_process()
-        return Subscription(watchers.add, self._stop_notice, self._thread.check_process)
+    def _pace(
+        self, callback: Callable[[T], None], request_more: Callable[[], None]
+    ) -> tuple[Callable[[T], None], Unsubscribe]:
+        on_empty = partial(self._call_soon, request_more)
+        queue = CallbackQueue(callback, running_loop(), on_empty)
+        return queue.put, queue.close
+
+    def _call_soon(self, function: Callable[[], None]) -> None:
+        self._thread.submit(function)
+
+    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> Subscription[T]:
+        check_process = self._thread.check_process
+        if isinstance(source, Watchers):
+            return Subscription(source.add, self._stop_notice, check_process)
+        request_more = partial(self._call_soon, source.request_more)
+        return Subscription(source.add, self._stop_notice, check_process, request_more)
 
     def _adapt_handler(self, handler: QueryHandler) -> QueryHandler:
         self._thread.check_process()

@@ -9,7 +9,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.cluster.base import BaseCluster
 from gossipchat.cluster.queries import QueryHandler
-from gossipchat.cluster.subscriptions import TwistedSubscription
+from gossipchat.cluster.subscriptions import PagedSource, TwistedSubscription
 from gossipchat.errors import (
     UsageError,
     short_repr,
@@ -76,8 +76,23 @@ class TwistedCluster(BaseCluster):
     ) -> Unsubscribe:
         return watchers.add(callback)
 
-    def _iterate(self, watchers: Watchers[T]) -> TwistedSubscription[T]:
-        return TwistedSubscription(watchers.add, self._stop_notice)
+    def _pace(
+        self, callback: Callable[[T], None], request_more: Callable[[], None]
+    ) -> tuple[Callable[[T], None], Unsubscribe]:
+        def call(item: T) -> None:
+            request_more()
+            callback(item)
+
+        watchers: Watchers[T] = Watchers()
+        return watchers.notify, watchers.add(call)
+
+    def _call_soon(self, function: Callable[[], None]) -> None:
+        function()
+
+    def _iterate(self, source: Watchers[T] | PagedSource[T]) -> TwistedSubscription[T]:
+        if isinstance(source, Watchers):
+            return TwistedSubscription(source.add, self._stop_notice)
+        return TwistedSubscription(source.add, self._stop_notice, source.request_more)
 
     def _adapt_handler(self, handler: QueryHandler) -> QueryHandler:
         return handler

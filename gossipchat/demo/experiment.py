@@ -57,7 +57,7 @@ class NodeView:
         self._arrival_times: dict[str, float] = {}
         self._members_request = client.send(schema.MembersRequest(follow=True))
         self._tail_request = client.send(
-            schema.TailRequest(room=ROOM, since=0, follow=True)
+            schema.TailRequest(room=ROOM, since=0, follow=True, unordered=True)
         )
         # Only a conversation of one's own leads to a notice.
         client.send(schema.JoinRequest(room=ROOM))

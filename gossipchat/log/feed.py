@@ -49,8 +49,8 @@ batches that would start another range. A gap is permanent if the other nodes de
 its entries while this node was away, and a weekly gap makes 520 in ten years."""
 
 PAGE_ENTRIES = 64
-"""Number of entries in the pages into which backfill divides a feed. The newest page
-comes first, and the entries of a page arrive in ascending order."""
+"""Number of entries in the pages into which backfill divides a feed. The entries of a
+page arrive in ascending order."""
 
 MAX_BRANCHES = 128
 """Number of branches of one feed at which a node accepts no new ones. An honest device
@@ -183,6 +183,8 @@ class Feed:
         """The sequence number and order key at the start of the latest fetched page."""
         self._pace: float | None = None
         """The growth of the order key per entry within and just after that page."""
+        self._before_gap: tuple[int, int] | None = None
+        """The sequence number and order key of the latest entry to precede a gap."""
         if self.signed != id:
             segments = list(segments)
             starts = [segment.root for segment in segments]
@@ -283,11 +285,26 @@ class Feed:
         sample_seq, sample_order_key = self._sample
         return sample_order_key - self._pace * (sample_seq - 1 - seq)
 
+    def interpolate_order_key(self, seq: int) -> float | None:
+        """
+        Estimate the order key of an entry in a gap that is being filled from its start.
+
+        The result is None until entries have arrived on both sides of the gap.
+        """
+        highest = self.ranges.highest
+        if self._before_gap is None or max(seq, self._before_gap[0]) >= highest:
+            return None
+        known_seq, known_order_key = self._before_gap
+        pace = max(0, self.last_order_key - known_order_key) / (highest - known_seq)
+        return known_order_key + pace * (seq - known_seq)
+
     def note_timestamps(self, run: Sequence[Batch]) -> None:
         """Learn the feed's pace from consecutive batches that were just added."""
         last_order_key = run[-1].entries()[-1].order_key
         if run[-1].last == self.ranges.highest:
             self.last_order_key = last_order_key
+        elif not self.holds(run[-1].last + 1):
+            self._before_gap = (run[-1].last, last_order_key)
         first = run[0].first
         if not self.holds(first - 1):
             self._sample = (first, run[0].entries()[0].order_key)

@@ -21,7 +21,7 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     is_group,
 )
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.effects import RosterChanged
 from gossipchat.errors import StoreError
 from gossipchat.files import events as files
@@ -67,6 +67,7 @@ T = TypeVar("T")
 
 WATCHABLE_TYPES = (
     ChatMessage,
+    events.DeliverNews,
     events.EntriesDiscarded,
     events.MessagesDiscarded,
     events.PrivateRoomChanged,
@@ -214,6 +215,13 @@ class ChatNode:
         limit = min(limit, MAX_PAGE_SIZE)
         return self.storage.read(lambda reader: reader.messages(None, since, limit))
 
+    def news(
+        self, after: StreamPosition | None, limit: int
+    ) -> Deferred[list[ChatMessage]]:
+        """Like ``arrivals``, but in the order of live streams."""
+        limit = min(limit, MAX_PAGE_SIZE)
+        return self.storage.read(lambda reader: reader.news(None, after, limit))
+
     def _open_services(self, new_file_worker: Callable[[], Executor]) -> None:
         member = self.member
         storage = self.storage
@@ -343,6 +351,8 @@ class ChatNode:
     def _handle_delivered(self, item: object) -> None:
         if isinstance(item, ChatMessage):
             self._handle_message(item)
+        elif isinstance(item, events.DeliverNews):
+            self._watching[events.DeliverNews].notify(item)
 
     def _handle_message(self, message: ChatMessage) -> None:
         self.file_service.follow(message)

@@ -256,6 +256,7 @@ class Load(Struct, frozen=True):
 _ForNetwork = Dial | EndLink | SendFrames | SendDatagram
 _ForChat = (
     shared.BatchesArrived
+    | shared.HistoryFound
     | shared.RegisterChanged
     | shared.Rename
     | shared.ValidEntriesChanged

@@ -24,6 +24,8 @@ from itertools import chain, groupby, islice
 from random import Random
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from gossipchat import effects as shared
 from gossipchat.effects import BatchesArrived, Count, Gap, RosterChanged, guarded
 from gossipchat.errors import DecodeError
@@ -36,6 +38,7 @@ from gossipchat.replication import events, intake, pull, push
 from gossipchat.replication.allowance import RefusedAuthor
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
+from gossipchat.replication.history import History, salvaged_history
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.overlay import Overlay, RedialDue
@@ -103,6 +106,7 @@ class Replication:
         *,
         roster: TeamRoster | None = None,
         received: Mapping[AuthorKey, int] | None = None,
+        history: Mapping[FeedId, int] | None = None,
     ) -> None:
         """
         Create the state machine.
@@ -118,6 +122,7 @@ class Replication:
                 membership's frames.
             roster: The team's roster, or None outside a team.
             received: The cost of the batches that each author has had stored so far.
+            history: The last sequence number of each feed's history.
         """
         self.local_key = local_key
         restricted = None
@@ -137,6 +142,11 @@ class Replication:
             author=author,
             has_log=has_log,
             inventory=self._inventory,
+            history=History(
+                history or {},
+                is_wanted=all(feed.author == local_key for feed in feeds),
+                max_feeds=config.max_feeds,
+            ),
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
@@ -221,6 +231,21 @@ class Replication:
         stored = self._inventory[feed]
         first_segment = stored.segment_at(stored.floor + 1)
         return first_segment.last if first_segment else stored.floor
+
+    def persisted(self, feed: FeedId) -> Ranges:
+        """Return the entries of a feed that are on disk."""
+        cache = self._inventory.cache
+        pending = (cache.batches[encoded] for encoded in cache.pending)
+        spans = [(each.first, each.last) for each in pending if each.feed == feed]
+        return self._inventory[feed].ranges.minus(NO_RANGES.union(Ranges(spans)))
+
+    def obtainable(self, signed: FeedId) -> Ranges:
+        """Return the entries that have arrived or are on offer, in any branch."""
+        ranges = NO_RANGES
+        for feed in self.feeds_of(signed) or [self._inventory[signed]]:
+            offered = self._missing(feed.id, self.state.neighbors)
+            ranges = ranges.union(feed.ranges).union(offered)
+        return ranges
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """Return the last range of a feed that starts at or before an entry."""
@@ -475,6 +500,8 @@ class Replication:
         is_suitable = member.has_log or not self.state.has_log
         self._overlay.classify(member)
         if member.reachable and is_suitable:
+            if not self._overlay.is_live(member.key):
+                self.state.recent_joins.add_member(member.key)
             self._inventory.member_up(member.key)
             return self._overlay.member_up(
                 member.key, member.address, is_suspect=member.is_suspect
@@ -544,7 +571,7 @@ class Replication:
             case frames.Prune() as prune:
                 push.receive_prune(self.state, sender, prune)
             case frames.Digest() as digest:
-                _receive_digest(sender, digest)
+                self._receive_digest(sender, digest)
             case frames.UnknownFrame():
                 pass  # The sender runs a newer version.
             case _:
@@ -585,6 +612,8 @@ class Replication:
         self, sender: Neighbor, have: frames.Have, now: float
     ) -> list[Effect]:
         effects: list[Effect] = []
+        if sender.was_asked_for_history and not have.fresh:
+            effects += self.state.history.add_offers(have.feeds)
         for item in have.feeds:
             has_wanted_entries = pull.receive_have(self.state, sender, item)
             if has_wanted_entries and have.fresh:
@@ -592,6 +621,19 @@ class Replication:
             elif has_wanted_entries:
                 sender.offer(item.feed)
         return effects
+
+    def _receive_digest(self, sender: Neighbor, digest: frames.Digest) -> None:
+        if len(sender.haves) >= MAX_UNSENT_HAVES:
+            sender.digests.force_next = True
+            sender.digests.is_due |= digest.wants_reply
+            return
+        differing = sender.digests.compare(digest)
+        for feed in differing:
+            sender.advertise(feed)
+        if digest.wants_history:
+            member = sender.peer if self._overlay.is_live(sender.peer) else None
+            feeds = (self._inventory[feed] for feed in differing)
+            sender.history_ends = self.state.recent_joins.history_for(member, feeds)
 
     def _enforce_limit(self, neighbor: Neighbor, now: float) -> list[Effect]:
         if neighbor.link not in self.state.links:
@@ -668,7 +710,10 @@ class Replication:
             except DecodeError:
                 # The remaining batches may still be intact.
                 effects.append(Count("dropped.invalid_batch"))
-        return effects
+        accepted = (
+            each.batches for each in effects if isinstance(each, BatchesArrived)
+        )
+        return [*salvaged_history(chain.from_iterable(accepted)), *effects]
 
     # --- Timers -----------------------------------------------------------------------
 
@@ -746,7 +791,11 @@ class Replication:
             *pull.next_haves(self.state, neighbor),
         ]
         if neighbor.digests.is_due:
-            outgoing.append(neighbor.digests.take_digest())
+            digest = neighbor.digests.take_digest()
+            if self.state.history.is_wanted and not neighbor.was_asked_for_history:
+                neighbor.was_asked_for_history = True
+                digest = replace(digest, wants_history=True)
+            outgoing.append(digest)
 
         effects: list[Effect] = []
         if neighbor.outbox:
@@ -802,15 +851,6 @@ class Replication:
         if batches:
             merged.append(BatchesArrived(batches=tuple(batches), live=frozenset(live)))
         return merged
-
-
-def _receive_digest(sender: Neighbor, digest: frames.Digest) -> None:
-    if len(sender.haves) >= MAX_UNSENT_HAVES:
-        sender.digests.force_next = True
-        sender.digests.is_due |= digest.wants_reply
-        return
-    for feed in sender.digests.compare(digest):
-        sender.advertise(feed)
 
 
 def _pack_into_frames(batches: list[EncodedBatch]) -> list[frames.Batches]:

@@ -6,9 +6,10 @@ link is ready for more data, we request part of what the neighbor offers, up to 
 of outstanding entries. Each missing range is requested from one neighbor at a time. If
 that request times out or the link closes, we try another neighbor.
 
-People read the latest messages first, so each feed is fetched backward, in *pages* of
-consecutive entries, and the window is filled with the newest pages of all feeds. Their
-age is estimated from timestamps that may be wrong, which can only change that order.
+Feeds are fetched in *pages* of consecutive entries. News comes oldest first, because
+live streams have to deliver it in that order. History comes after it, and newest first,
+because people read the latest messages first. The age of a page is estimated from
+timestamps that may be wrong, which can only change the order among the feeds.
 
 Some entries are requested without an offer: to compare them with ours, to search for a
 fork point or to replace a corrupt copy. These are *doubted*, and their requests time
@@ -18,13 +19,16 @@ the batches or with a ``Lack`` frame.
 
 import heapq
 from collections.abc import Iterable, Iterator
-from itertools import islice
-from math import inf
+from enum import IntEnum
+from itertools import chain, islice
 from operator import attrgetter
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from gossipchat.effects import Gap
 from gossipchat.log.batch import Batch, footprint_of
+from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import REGISTERS, Feed
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
@@ -73,6 +77,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
         if sum(map(len, items_by_freshness.values())) >= FEEDS_PER_FRAME:
             break
         fresh = neighbor.haves.pop(feed_id)
+        history_end = neighbor.history_ends.pop(feed_id, 0)
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
         for waiting in (neighbor.unannounced, neighbor.deferred):
             if feed_id in waiting:
@@ -85,6 +90,8 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
                 ranges = Ranges(ranges[-MAX_RANGES:])  # Live entries are the newest.
             items = items_by_freshness.setdefault(fresh, [])
             items += inventory.describe(feed_id, ranges)
+            if history_end:
+                items[-1] = replace(items[-1], history=history_end)
     return [
         Have(feeds=group, fresh=fresh)
         for fresh, items in items_by_freshness.items()
@@ -400,7 +407,7 @@ def _request_doubted(state: ReplicationState, neighbor: Neighbor, now: float) ->
 
 def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
     """
-    Request the newest pages that a neighbor offers, if half of its window is free.
+    Request the next pages that a neighbor offers, if half of its window is free.
 
     Nothing is requested while disk writes are falling behind.
     """
@@ -415,18 +422,19 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     if free_entries < window / 2 or free_feeds < config.max_wanted_feeds / 2:
         return
 
-    chosen: dict[FeedId, Ranges] = {}
+    chosen: dict[FeedId, list[_Page]] = {}
     page_size = min(config.page_entries, free_entries)
     feeds = [_pages_of(state, neighbor, feed, page_size) for feed in neighbor.offers]
-    for page in heapq.merge(*feeds, key=attrgetter("order_key"), reverse=True):
+    for page in heapq.merge(*feeds, key=attrgetter("stage", "rank")):
         if not page.entries:
             continue
         free_entries -= page.entries.size
         if free_entries < 0 or (page.feed not in chosen and len(chosen) == free_feeds):
             break
-        chosen[page.feed] = chosen.get(page.feed, NO_RANGES).union(page.entries)
-    for feed, ranges in chosen.items():
-        _request(neighbor, feed, ranges, now, urgent=False)
+        chosen.setdefault(page.feed, []).append(page)
+    for page in chain.from_iterable(chosen.values()):
+        is_urgent = page.stage is _Stage.LATEST_NEWS
+        _request(neighbor, page.feed, page.entries, now, urgent=is_urgent)
 
 
 def _window_size(state: ReplicationState, sources: int) -> int:
@@ -440,13 +448,24 @@ def _window_size(state: ReplicationState, sources: int) -> int:
     return max(1, int(share / footprint_of(int(state.mean_entry_bytes), entries=1)))
 
 
+class _Stage(IntEnum):
+    """The kinds of page, in the order in which they are requested."""
+
+    LIVE = 0
+    LATEST_NEWS = 1
+    """The end of a long gap. Screens and notifications must not wait for the rest."""
+    NEWS = 2
+    HISTORY = 3
+
+
 class _Page(NamedTuple):
     """Some missing entries of a feed, which could be requested together."""
 
     feed: FeedId
     entries: Ranges
-    order_key: float
-    """The estimated timestamp of the newest of the entries."""
+    stage: _Stage
+    rank: float = 0
+    """Within a stage, the page with the lowest rank is requested first."""
 
 
 def _pages_of(
@@ -460,42 +479,73 @@ def _pages_of(
     inventory = state.inventory
     stored = inventory[feed]
     is_fresh = neighbor.offers[feed]
-    newest = (
-        inf
-        if is_fresh
-        else max(neighbor.last_order_keys.get(feed, 0), stored.last_order_key)
-    )
-    # There can be thousands of offers. An empty page puts off the examination of this
-    # one until all newer pages have been taken.
-    yield _Page(feed, NO_RANGES, order_key=newest)
+    newest = max(neighbor.last_order_keys.get(feed, 0), stored.last_order_key)
+    # A removed device's entries can be verified only backward from its cutoff.
+    is_restricted = inventory.is_restricted(feed.author)
+    history_end = MAX_SEQ if is_restricted else state.history.end_of(feed)
+    if not is_fresh and neighbor.known_ranges(feed).highest <= history_end:
+        # A newcomer can have thousands of offers. An empty page puts off the
+        # examination of this one until all newer pages have been taken.
+        yield _Page(feed, NO_RANGES, _Stage.HISTORY, -newest)
+    else:
+        yield _Page(feed, NO_RANGES, _Stage.LIVE)
 
     missing = inventory.missing(feed, neighbor.offered_ranges(feed))
     if not missing:
         del neighbor.offers[feed]
         state.backfill.is_complete = not any(each.offers for each in state.neighbors)
         return
-    if feed in neighbor.requests and not is_fresh:
-        # A neighbor sends the lowest entries first, so an older page would interrupt
-        # the one that it is sending.
-        return
-
     remaining = _requestable(state, neighbor, feed, missing)
-    # Live entries are fetched in ascending order, and so is a forked feed, in which a
-    # batch that arrives before its predecessor needs a provisional branch.
-    is_forked = inventory.has_forked(feed) and not inventory.is_restricted(feed.author)
-    if is_fresh or is_forked:
-        remaining = Ranges(remaining[:MAX_RANGES_PER_FEED])
-        while page := remaining.take(page_size):
-            yield _Page(feed, page, order_key=newest)
-            remaining = remaining.minus(page)
-        return
+    # A neighbor sends the lowest entries first, so an older page would interrupt the
+    # one that it is sending.
+    is_busy = feed in neighbor.requests
+    if is_fresh:
+        for page in _ascending(remaining, page_size):
+            yield _Page(feed, page, _Stage.LIVE)
+    elif inventory.has_forked(feed) and not is_restricted:
+        # A batch that arrived before its predecessor would need a provisional branch.
+        for page in () if is_busy else _ascending(remaining, page_size):
+            yield _Page(feed, page, _Stage.HISTORY, -newest)
+    else:
+        history = remaining.within(1, history_end)
+        yield from _news_pages(stored, remaining.minus(history), missing, page_size)
+        if not is_busy:
+            last_missing = missing.within(1, history_end).highest
+            yield from _history_pages(stored, history, last_missing, newest, page_size)
 
-    remaining = Ranges(remaining[-MAX_RANGES_PER_FEED:])
+
+def _ascending(entries: Ranges, page_size: int) -> Iterator[Ranges]:
+    remaining = Ranges(entries[:MAX_RANGES_PER_FEED])
+    while page := remaining.take(page_size):
+        yield page
+        remaining = remaining.minus(page)
+
+
+def _news_pages(
+    stored: Feed, entries: Ranges, missing: Ranges, page_size: int
+) -> Iterator[_Page]:
+    if missing.size > page_size:
+        last_page = missing.take_last(page_size).intersection(entries)
+        latest = last_page.within(stored.ranges.highest + 1, MAX_SEQ)
+        yield _Page(stored.id, latest, _Stage.LATEST_NEWS)
+        entries = entries.minus(latest)
+    for page in _ascending(entries, page_size):
+        order_key = stored.interpolate_order_key(page.lowest)
+        yield _Page(stored.id, page, _Stage.NEWS, order_key or 0)
+        if order_key is None:
+            return  # This page has yet to show how old the others are.
+
+
+def _history_pages(
+    stored: Feed, entries: Ranges, last_missing: int, newest: int, page_size: int
+) -> Iterator[_Page]:
+    remaining = Ranges(entries[-MAX_RANGES_PER_FEED:])
     while page := remaining.take_last(page_size):
         order_key = stored.estimate_order_key(page.highest)
-        if order_key is None and page.highest != missing.highest:
+        if order_key is None and page.highest != last_missing:
             return  # The first page has yet to show how old the others are.
-        yield _Page(feed, page, order_key=newest if order_key is None else order_key)
+        age = -(newest if order_key is None else order_key)
+        yield _Page(stored.id, page, _Stage.HISTORY, age)
         remaining = remaining.minus(page)
 
 

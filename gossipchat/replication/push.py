@@ -16,6 +16,7 @@ parent is never pruned, so at least one link always stays eager.
 
 from itertools import islice
 
+from gossipchat.log.feed import REGISTERS
 from gossipchat.log.ranges import NO_RANGES
 from gossipchat.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
 from gossipchat.replication.events import Effect
@@ -64,6 +65,8 @@ def forward(
     if inventory.is_restricted(feed.author):
         return []
 
+    if is_live and feed.epoch not in REGISTERS:
+        state.recent_joins.add_live_batch(feed.entry(batch.first))
     is_new_feed = batch.span.lowest == 1 and inventory[feed].ranges == batch.span
     if is_new_feed and not is_live:
         state.new_feeds[feed] = None

@@ -32,6 +32,7 @@ from gossipchat.replication.config import (
 )
 from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Effect, Link
+from gossipchat.replication.history import History, RecentJoins
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.outbox import Outbox
 from gossipchat.replication.progress import Backfill
@@ -115,6 +116,7 @@ class ReplicationState(Struct):
     author: Author | None
     has_log: bool
     inventory: Inventory
+    history: History
     link_memory: MemoryCap[Link]
     """Charges each link's ``Neighbor.footprint`` to its peer."""
     links: dict[Link, Neighbor] = {}
@@ -144,6 +146,7 @@ class ReplicationState(Struct):
     """Seconds for which backfill was last paused after a failed disk write. The pause
     doubles with each failure."""
     backfill: Backfill = field(default_factory=Backfill)
+    recent_joins: RecentJoins = field(default_factory=RecentJoins)
 
     def advertise_to_all(self, feed: FeedId) -> None:
         """Schedule a ``Have`` frame about a feed for every neighbor."""
@@ -247,6 +250,9 @@ class Neighbor(Struct, eq=False):
     haves: dict[FeedId, bool] = {}
     """The feeds to advertise in the next ``Have`` frames, and whether to mark each
     one's entries as live traffic instead of history."""
+    history_ends: dict[FeedId, int] = {}
+    """For the feeds in ``haves``, where their history ends if the peer has asked."""
+    was_asked_for_history: bool = False
 
     # State for ``push``.
     lazy: set[AuthorKey] = set()
@@ -274,7 +280,7 @@ class Neighbor(Struct, eq=False):
             450 * self.known_range_count
             + 300 * queued
             + 100 * authors
-            + 40 * len(self.haves)
+            + 40 * (len(self.haves) + len(self.history_ends))
         )
 
     def may_have_output(self) -> bool:

@@ -168,6 +168,33 @@ AFFECTS_MEMBERS = "tag IS NULL AND grant_id IS NOT NULL"
 
 _DEVICE_BYTES = 32
 
+NEWS_SCHEMA = f"""
+    -- For these two tables, see news_queue.
+    CREATE TABLE news_feeds (
+        id INTEGER PRIMARY KEY,
+        author BLOB NOT NULL,
+        epoch INTEGER NOT NULL,  -- the signed epoch, even for a branch
+        settled BLOB,  -- the ranges that were stored or skipped, as MessagePack
+        complete_up_to INTEGER NOT NULL DEFAULT 0,  -- all is settled or history
+        -- The last entry of the history, and the last one that was released in order.
+        history_seq INTEGER NOT NULL DEFAULT 0,
+        history_key INTEGER NOT NULL DEFAULT {-(2**63)},
+        released_seq INTEGER NOT NULL DEFAULT 0,
+        released_key INTEGER NOT NULL DEFAULT {-(2**63)},
+        UNIQUE (author, epoch)
+    ) STRICT;
+    CREATE TABLE waiting_news (
+        n INTEGER PRIMARY KEY,
+        kind INTEGER NOT NULL,
+        feed INTEGER NOT NULL,  -- a row of news_feeds
+        seq INTEGER NOT NULL,
+        order_key INTEGER NOT NULL,
+        parent_key INTEGER,
+        UNIQUE (feed, seq, order_key)
+    ) STRICT;
+    CREATE INDEX waiting_by_order ON waiting_news (order_key);
+"""
+
 # Epochs and order keys (order_key) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
@@ -274,6 +301,8 @@ SCHEMA = f"""
         arrived INTEGER NOT NULL,
         late INTEGER NOT NULL,
         gap INTEGER NOT NULL,
+        news_number INTEGER NOT NULL DEFAULT 0,  -- see news
+        overtaken INTEGER NOT NULL DEFAULT 0,
         erased INTEGER NOT NULL,  -- whether its sender has deleted it
         conversation INTEGER NOT NULL,
         sender TEXT NOT NULL,  -- a PersonId
@@ -299,6 +328,29 @@ SCHEMA = f"""
     CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
+    CREATE INDEX all_news ON entries (news_number) WHERE news_number != 0;
+    CREATE INDEX news ON entries (conversation, news_number) WHERE news_number != 0;
+
+    {NEWS_SCHEMA}
+
+    -- The library's broadcasts, whose content is in their batches. See broadcasts.
+    CREATE TABLE broadcasts (
+        n INTEGER PRIMARY KEY,
+        order_key INTEGER NOT NULL,
+        is_history INTEGER NOT NULL,
+        is_late INTEGER NOT NULL,
+        position INTEGER UNIQUE
+    ) STRICT;
+    CREATE INDEX unnumbered_broadcasts ON broadcasts (order_key) WHERE position IS NULL;
+    CREATE TRIGGER news_expired AFTER DELETE ON runs BEGIN
+        DELETE FROM waiting_news WHERE n BETWEEN old.n AND old.n + old.last - old.first;
+        DELETE FROM broadcasts WHERE n BETWEEN old.n AND old.n + old.last - old.first;
+    END;
+    CREATE TRIGGER broadcast_expired AFTER DELETE ON broadcasts
+        WHEN old.position IS NOT NULL BEGIN
+        INSERT INTO marks VALUES ('expired', old.position)
+        ON CONFLICT DO UPDATE SET value = max(value, old.position);
+    END;
 
     -- An index of the words in entries.mentions.
     CREATE TABLE mentioned (
@@ -652,6 +704,9 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     These marks exist:
 
     - ``n``: an arrival number that may have been used, even if its entry is gone.
+    - ``news``: the highest news number that may have been used.
+    - ``history``: set while history is being fetched. See ``broadcasts``.
+    - ``expired``: the highest position of a broadcast that retention has deleted.
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``boot``: the kernel's boot ID while the store is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.

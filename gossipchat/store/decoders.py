@@ -13,7 +13,7 @@ from gossipchat.chat.core.events import RoomsChecked
 from gossipchat.chat.core.room_roster import RoomChange, RoomTerms
 from gossipchat.chat.core.shared_items import ReadPage, SharedItem
 from gossipchat.chat.model.attachments import FileRecord
-from gossipchat.chat.model.entries import MessagePayload, Revocation
+from gossipchat.chat.model.entries import BroadcastPayload, MessagePayload, Revocation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.identity.statements import NameStatement
@@ -22,6 +22,7 @@ from gossipchat.store.handovers import DiscardedSpan
 from gossipchat.store.read_sets import Skippable
 
 DECODED_TYPES = (
+    BroadcastPayload,
     ChatMessage,
     DiscardedSpan,
     Envelope,

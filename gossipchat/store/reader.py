@@ -43,7 +43,7 @@ from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
 )
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.effects import Gap
 from gossipchat.errors import DecodeError, UsageError
@@ -65,6 +65,7 @@ from gossipchat.store.database import (
     MAY_HAVE_ATTACHMENT,
     corruption_error,
     fetch_value,
+    get_mark,
     kind_in,
     pack_reference,
     stat_file,
@@ -303,6 +304,37 @@ class Reader:
         where += " ORDER BY n DESC" if since is None else " AND n > :since ORDER BY n"
         page = self.read_page(self.select(where, limit, since=since, **parameters))
         return page[::-1] if since is None else page
+
+    def news(
+        self, scope: Scope, after: StreamPosition | None, limit: int
+    ) -> list[ChatMessage]:
+        """Like ``messages``, but in the order of streams: history, and then news."""
+        where, parameters = scope_filter(scope)
+        where += " AND news_number != 0"
+        if after is None:
+            where += " ORDER BY news_number DESC, n DESC"
+        else:
+            where += (
+                " AND (news_number, n) > (:news_number, :n) ORDER BY news_number, n"
+            )
+            parameters |= after._asdict()
+        index = "news" if isinstance(scope, ConversationScope) else "all_news"
+        page = self.read_page(self.select(where, limit, index, **parameters))
+        return page[::-1] if after is None else page
+
+    def stream_position(self, n: int) -> StreamPosition:
+        """
+        Return the position of the message with an arrival number.
+
+        If it has none, the result precedes every message that arrived after it.
+        """
+        database = self.database
+        next_number = get_mark(database, "news") + 1
+        own = fetch_value(database, "SELECT news_number FROM entries WHERE n = ?", n)
+        if own:
+            return StreamPosition(own, n)
+        query = "SELECT min(news_number) FROM entries WHERE n > ? AND news_number != 0"
+        return StreamPosition(fetch_value(database, query, n) or next_number, 0)
 
     def history(
         self,

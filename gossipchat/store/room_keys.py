@@ -49,7 +49,13 @@ from gossipchat.store.database import (
     unpack_devices,
 )
 from gossipchat.store.feeds import read_batch, read_branches, read_tip
-from gossipchat.store.room_records import add_room, is_addressed_to_us, number_change
+from gossipchat.store.room_records import (
+    add_room,
+    has_unchecked_rooms,
+    is_addressed_to_us,
+    number_change,
+    read_rooms_checked,
+)
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
 MAX_REREAD_MESSAGES = 256
@@ -524,6 +530,14 @@ def has_due_messages(database: sqlite3.Connection) -> bool:
     """Return whether any message of a private room is waiting for a ``Reread``."""
     query = f"SELECT 1 FROM room_messages WHERE state = {_State.DUE} LIMIT 1"
     return bool(fetch_value(database, query))
+
+
+def may_become_readable(database: sqlite3.Connection, n: int) -> bool:
+    """Return whether work that is in progress may decrypt the entry numbered ``n``."""
+    state = fetch_value(database, "SELECT state FROM room_messages WHERE n = ?", n)
+    if state == _State.WAITING:
+        return has_unchecked_rooms(database, read_rooms_checked(database))
+    return bool(state == _State.DUE)
 
 
 class _MessageReader:

@@ -105,7 +105,8 @@ def select_messages(index: str | None = None) -> str:
     entries = "entries" if index is None else f"entries INDEXED BY {index}"
     return f"""
         SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap,
-            erased, name, sender, text, body, spans, tags, claimed
+            erased, name, sender, text, body, spans, tags, claimed, news_number,
+            overtaken
         FROM {entries} CROSS JOIN feeds ON feeds.id = feed
         CROSS JOIN conversations ON conversations.id = conversation
     """
@@ -120,7 +121,7 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
     """
     n, author, epoch, signed_epoch, seq, order_key, wall_ms, arrived_ms = row[:8]
     late, gap, erased, conversation_id, sender, text, body, spans, tags = row[8:17]
-    claimed_ms = row[17]
+    claimed_ms, news_number, overtaken = row[17:]
     return ChatMessage(
         n=n,
         id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
@@ -133,6 +134,8 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
         body=body_from_columns(text, body),
         formatting=None if spans is None else _decode(_SPANS_DECODER, spans),
         tags=tags,
+        news_number=news_number,
+        is_overtaken=bool(overtaken),
         late=bool(late),
         gap=bool(gap),
         fork=signed_epoch != epoch,

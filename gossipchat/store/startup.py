@@ -19,9 +19,11 @@ from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
 from gossipchat.store.accounting import read_received
 from gossipchat.store.actions import has_due_actions
+from gossipchat.store.broadcasts import BroadcastTable, is_fetching_history
 from gossipchat.store.database import (
     fetch_value,
     get_mark,
+    set_mark,
     stat_file,
 )
 from gossipchat.store.discarding import read_restricted_devices
@@ -29,6 +31,7 @@ from gossipchat.store.feeds import read_feeds
 from gossipchat.store.handovers import read_shared_items
 from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.local_feed import read_local_end
+from gossipchat.store.news_queue import has_waiting_news, read_history_ends
 from gossipchat.store.people import read_people
 from gossipchat.store.room_keys import has_due_messages
 from gossipchat.store.room_records import (
@@ -58,6 +61,8 @@ class StoredState(StoredChat, frozen=True):
     """The most recent value of each ``PersistCounter``."""
     last_n: int
     """The highest arrival number that may have been used."""
+    last_broadcast: int = 0
+    """The position among the broadcasts that all future news will come after."""
     local_end: FeedEnd | None = None
     """Where to continue the local feed, or None if a new feed is needed."""
     received: dict[AuthorKey, int] = field(default_factory=dict)
@@ -104,6 +109,10 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
         has_due_messages=tables.has_due_withheld(database),
         has_held_replies=has_held_replies(database),
         has_due_actions=has_due_actions(database),
+        has_waiting_news=has_waiting_news(database),
+        history=read_history_ends(database),
+        is_fetching_history=is_fetching_history(database),
+        last_broadcast=BroadcastTable(database).last_position(),
         private_rooms=read_summaries(database),
         room_source=RoomRecords(database),
         rooms_checked=rooms_checked,
@@ -139,6 +148,8 @@ def resume_arrival_numbers(database: sqlite3.Connection) -> int:
     # "unknown" never matches, so without a boot ID every unclean shutdown causes a
     # jump.
     _save_arrival_number(database, last_n, boot_id=boot_id or "unknown")
+    # News numbers must not be reused either, so they take part in any jump.
+    set_mark(database, "news", max(last_n, get_mark(database, "news")))
     return last_n + 1
 
 

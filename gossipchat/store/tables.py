@@ -68,6 +68,7 @@ from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.held_replies import HeldReplies
 from gossipchat.store.lateness import Lateness
 from gossipchat.store.local_feed import record_local_end
+from gossipchat.store.news import NewsTables
 from gossipchat.store.people import write_people
 from gossipchat.store.retention import Retention
 from gossipchat.store.revocations import write_revocations
@@ -179,6 +180,7 @@ class LogTables:
         self.room_keys = RoomKeyTables(database)
         self._shared = SharedItemTables(database)
         self._held = HeldReplies(database)
+        self._news = NewsTables(database)
         self._actions = ActionTable(database)
         self.local_author = local_author
         self._committed_next_n = next_n
@@ -281,6 +283,8 @@ class LogTables:
         has_due_room_messages, changed_rooms = self.room_keys.add(
             new_batches, is_local=request.is_local
         )
+        has_due_actions = self._add_actions(new_batches, is_local=request.is_local)
+        visible = {arrival.n for arrival in arrivals} - held
         return events.Persisted(
             number=request.number,
             first_n=first_n,
@@ -288,11 +292,12 @@ class LogTables:
             erased=erased_arrivals(batches, first_n),
             has_new_keys=has_new_keys,
             has_due_room_messages=has_due_room_messages,
-            has_due_actions=self._add_actions(new_batches, is_local=request.is_local),
+            has_due_actions=has_due_actions,
             changed_rooms=changed_rooms,
             held=held,
             late=late,
             has_due_replies=has_due_replies,
+            news=self._news.add(request, new_batches, visible),
         )
 
     def _add_actions(self, batches: Sequence[NewBatch], *, is_local: bool) -> bool:
@@ -475,6 +480,10 @@ class LogTables:
         match request:
             case events.Reveal():
                 return self._reveal(request)
+            case events.ReleaseNews():
+                released = self._news.release(request)
+                self.written_bytes += WAL_BYTES_PER_ROW * len(released.news.messages)
+                return released
             case events.ApplyRemoval():
                 return self._apply_removal(request)
             case events.JudgeActions():
@@ -700,7 +709,10 @@ class LogTables:
                 rows_by_table["future"].append(self._held.row_for(feed_row, message))
                 continue
             visible = replace(
-                message, gap=message.gap or is_orphan, late=lateness.add(message)
+                message,
+                gap=message.gap or is_orphan,
+                late=lateness.add(message),
+                news_number=0,
             )
             n = self.next_n
             self.next_n += 1
@@ -712,6 +724,7 @@ class LogTables:
         for message in shown:
             self.eraser.handle_late_message(message)
         self._wake_replies(shown)
+        self._news.add_revealed(shown)
         return tuple(shown)
 
     def _wake_replies(self, shown: Iterable[ChatMessage | Reference]) -> bool:

@@ -126,7 +126,7 @@ class FullScreenApp:
         self._fatal_error: GossipChatError | None = None
 
         self.session = FullScreenSession(
-            self._send, client.hello, since=client.latest_message_number()
+            self._send, client.hello, since=client.latest_message_number(unordered=True)
         )
         self.session.transfers.connect = client.connect_again
         self.session.start()

@@ -38,11 +38,14 @@ PARTITION_ENDED = "Contact has been restored."
 class PlainSession(ChatSession):
     """A chat session whose output is a sequence of lines. See ``take_output``."""
 
+    sorts_messages = False
+
     def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
         super().__init__(send, greeting, since)
         self._output: list[str] = []
         self._backlog_request: PendingRequest | None = None
-        self._last_displayed_number = 0
+        self._backlog_numbers: set[int] = set()
+        """The arrival numbers in the backlog, which the live stream can overlap."""
         self._buffered: deque[schema.Message] | None = None
         """Live messages that are waiting for the backlog. None once it has loaded."""
         self._shown_warnings: list[str] = []
@@ -97,13 +100,13 @@ class PlainSession(ChatSession):
             self.show(notice(PARTITION_BEGAN if is_partitioned else PARTITION_ENDED))
 
     def _load_current(self) -> None:
-        self._last_displayed_number = 0
+        self._backlog_numbers.clear()
         self._buffered = deque(maxlen=MAX_BUFFERED_MESSAGES)
         self._requests.discard(self._backlog_request)
         self._backlog_request = self._requests.call(
             schema.TailRequest(room=self.current.id, last=BACKLOG_SIZE),
             "Could not load recent messages",
-            self._display_in_current,
+            self._display_backlog,
             on_end=self._flush_buffered,
         )
 
@@ -116,10 +119,12 @@ class PlainSession(ChatSession):
         else:
             self._display_in_current(message)
 
+    def _display_backlog(self, message: schema.Message) -> None:
+        self._backlog_numbers.add(message.n)
+        self._print(message)
+
     def _display_in_current(self, message: schema.Message) -> None:
-        # The backlog and the live stream can overlap.
-        if message.n > self._last_displayed_number:
-            self._last_displayed_number = message.n
+        if message.n not in self._backlog_numbers:
             self._print(message)
 
     def _flush_buffered(self) -> None:

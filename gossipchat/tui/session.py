@@ -88,6 +88,9 @@ class ChatSession(ABC):
             calls ``poll_transfers`` regularly while it is active.
     """
 
+    sorts_messages = True
+    """Whether the display can insert a message above those that it already shows."""
+
     def __init__(self, send: Send, greeting: schema.Greeting, since: int = 0) -> None:
         self.current = LOBBY
         self.thread: str | None = None
@@ -216,7 +219,9 @@ class ChatSession(ABC):
         self._show_all(self.people.rename_requests())
 
     def _subscribe_to_messages(self) -> None:
-        request = schema.TailRequest(follow=True, since=self._last_message_number)
+        request = schema.TailRequest(
+            follow=True, since=self._last_message_number, unordered=self.sorts_messages
+        )
         self._message_subscription = self._requests.subscribe(
             request, self._handle_message
         )

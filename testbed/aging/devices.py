@@ -186,6 +186,7 @@ class RunningDevice(InlineNode):
             author=self.author,
             roster=self.roster,
             received=stored.received,
+            history=stored.history,
         )
         chat = self._make_chat(stored, replication, self.name)
         chat.people.name_owner(self.device.nick, is_default=True)

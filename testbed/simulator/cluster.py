@@ -157,6 +157,11 @@ class Observer(Protocol):
     ) -> None:
         """Observe the delivery of messages to a node's users."""
 
+    def messages_streamed(
+        self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
+    ) -> None:
+        """Observe the messages that are appended to a node's live streams."""
+
     def send_acknowledged(
         self, node: SimulatedNode, request_id: Hashable, entry_id: EntryId
     ) -> None:
@@ -648,6 +653,8 @@ class SimulatedNode(Process):
         self.has_left = False
 
         self.delivered: list[ChatMessage] = []
+        self.streamed: list[ChatMessage] = []
+        """The messages that a live stream on this node has delivered, in order."""
         self.sent_ids: dict[Hashable, EntryId] = {}
         self.refusals: dict[Hashable, str] = {}
         self.responses: list[RequestCompleted | membership.QueryReplyReceived] = []
@@ -681,6 +688,8 @@ class SimulatedNode(Process):
             chat.Persist: self._persist,
             PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
+            chat.ReleaseNews: self._release_news,
+            chat.DeliverNews: self._deliver_news,
             chat.ApplyRemoval: self._apply_removal,
             chat.JudgeActions: self._judge_actions,
             chat.Deliver: self._deliver,
@@ -858,7 +867,13 @@ class SimulatedNode(Process):
         self.author = author
         feeds = self.disk.feeds()
         replicator = components.replication(
-            self.key, config, rng, feeds, author, roster=roster
+            self.key,
+            config,
+            rng,
+            feeds,
+            author,
+            roster=roster,
+            history=self.disk.news.history_ends(),
         )
         return combine(
             create_membership(),
@@ -917,6 +932,9 @@ class SimulatedNode(Process):
             has_held_replies=bool(disk.held_replies),
             room_source=StoredRules(disk.counting_actions),
             has_due_actions=bool(disk.actions),
+            has_waiting_news=disk.news.has_waiting,
+            history=disk.news.history_ends(),
+            is_fetching_history=disk.news.is_fetching_history,
         )
         config = self.cluster.chat_config
         machine = self.cluster.components.chat(
@@ -1084,6 +1102,12 @@ class SimulatedNode(Process):
             self.cluster.observer.messages_delivered(self, effect.messages)
         self.delivered += effect.messages
 
+    def _deliver_news(self, effect: chat.DeliverNews) -> None:
+        messages = effect.messages or self.disk.read_news(effect.first_number)
+        if self.cluster.observer is not None:
+            self.cluster.observer.messages_streamed(self, messages)
+        self.streamed += messages
+
     def _complete_request(self, effect: RequestCompleted) -> None:
         result = effect.result
         if not isinstance(result, EntryId):
@@ -1144,6 +1168,9 @@ class SimulatedNode(Process):
 
     def _reveal(self, effect: chat.Reveal) -> None:
         self._queue_write(lambda: self.handle(self.disk.reveal(effect)))
+
+    def _release_news(self, effect: chat.ReleaseNews) -> None:
+        self._queue_write(lambda: self.handle(self.disk.release_news(effect)))
 
     def _apply_removal(self, effect: chat.ApplyRemoval) -> None:
         self._queue_write(lambda: self.handle(self.disk.apply_removal(effect)))

@@ -26,8 +26,10 @@ from gossipchat.chat.core.events import (
     ActionsJudged,
     ApplyRemoval,
     JudgeActions,
+    NewsReleased,
     Persist,
     Persisted,
+    ReleaseNews,
     RemovalApplied,
     Reveal,
     Revealed,
@@ -47,6 +49,7 @@ from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, FeedEnd, Segment, is_permanent
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
+from gossipchat.store.news_queue import Item
 from gossipchat.types import (
     AuthorKey,
     EntryId,
@@ -55,6 +58,7 @@ from gossipchat.types import (
     RoomName,
     SortPosition,
 )
+from testbed.simulator.news import SimulatedNews
 
 Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
 """A small piece of state that is persisted separately from the log."""
@@ -88,6 +92,7 @@ class SimulatedDisk:
             node.
         latency: Seconds that each read or commit takes.
         messages: The visible messages, in order of arrival.
+        news: The order of the messages in live streams.
         due_messages: Restored messages, and replies whose parents have just become
             visible. The next ``reveal`` shows them.
         held_replies: Replies that are held until their parents are visible.
@@ -111,6 +116,8 @@ class SimulatedDisk:
         self.is_failing = False
         self.latency = COMMIT_LATENCY
         self.messages: list[ChatMessage] = []
+        self.news = SimulatedNews(self._is_withheld)
+        self._unjudged: set[EntryId] = set()
         self.due_messages: dict[EntryId, ChatMessage] = {}
         self.held_replies: dict[EntryId, ChatMessage] = {}
         self.discarded_messages: dict[EntryId, ChatMessage] = {}
@@ -162,6 +169,7 @@ class SimulatedDisk:
         first_arrival_number = self._next_arrival_number
         already_stored: list[int] = []
         arrivals: list[ChatMessage] = []
+        new_batches = []
         for position, stored in enumerate(batches):
             batch = stored.batch
             if batch in self.corrupt_batches and self.holds(_first_id(batch)):
@@ -170,6 +178,7 @@ class SimulatedDisk:
             else:
                 self._insert(stored)
                 first_n = self._next_arrival_number
+                new_batches.append((stored, first_n))
                 arrivals += messages_of(stored, first_n, request.arrived_ms)
             self._next_arrival_number += batch.count
             self._set_aside(stored, is_local=request.is_local)
@@ -189,6 +198,22 @@ class SimulatedDisk:
             late=frozenset(message.n for message in shown if message.late),
             has_due_actions=bool(self.actions),
             has_due_replies=self._wake_replies(shown),
+            news=self.news.add(request, new_batches, {each.n for each in shown}),
+        )
+
+    def release_news(self, request: ReleaseNews) -> NewsReleased:
+        """Release the messages whose turn in live streams has come."""
+        if self.write_error:
+            return NewsReleased(failed=True)
+        return self.news.release(request)
+
+    def _is_withheld(self, entry: EntryId, n: int) -> bool:
+        withheld = (*self.due_messages, *self.held_replies, *self._unjudged)
+        return any(self.signed_feed(id.feed).entry(id.seq) == entry for id in withheld)
+
+    def _queue_news(self, revealed: Iterable[ChatMessage]) -> None:
+        self.news.add_revealed(
+            Item.of(each, each.n, self.signed_feed(each.id.feed)) for each in revealed
         )
 
     def _set_aside(self, stored: StoredBatch, *, is_local: bool) -> None:
@@ -197,6 +222,7 @@ class SimulatedDisk:
             entry_id = EntryId(*stored.batch.feed, message.id.seq)
             if is_action(message):
                 self.actions[entry_id] = message
+                self._unjudged.add(entry_id)
                 if is_local:
                     self._counting[entry_id] = message
             elif message.is_withheld:
@@ -240,6 +266,7 @@ class SimulatedDisk:
             self._show(arrived)
             revealed.append(arrived)
         self._wake_replies(revealed)
+        self._queue_news(revealed)
         return Revealed(
             messages=tuple(revealed),
             has_due_messages=bool(self.due_messages),
@@ -326,6 +353,8 @@ class SimulatedDisk:
                 )
                 self._next_arrival_number += 1
                 self._show(shown[-1])
+        self._unjudged.clear()
+        self._queue_news(shown)
         return ActionsJudged(
             counted=tuple(counted),
             shown=tuple(shown),
@@ -555,6 +584,16 @@ class SimulatedDisk:
             loaded.append(batch)
         return tuple(loaded)
 
+    def read_news(self, first_number: int) -> tuple[ChatMessage, ...]:
+        """Read the messages of live streams, from a news number on."""
+        by_arrival = {message.n: message for message in self.messages}
+        released = enumerate(self.news.stream[first_number - 1 :], first_number)
+        return tuple(
+            replace(by_arrival[item.n], news_number=number, is_overtaken=is_overtaken)
+            for number, (item, is_overtaken) in released
+            if item.n in by_arrival
+        )
+
     def holds(self, entry_id: EntryId) -> bool:
         """Return whether an entry is stored."""
         feed = self._feeds.get(entry_id.feed)
@@ -753,6 +792,12 @@ class WriteBackDisk(SimulatedDisk):
         if not self.write_error:
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)
+
+    def release_news(self, request: ReleaseNews) -> NewsReleased:
+        """Release messages to live streams, and journal the change."""
+        if not self.write_error:
+            self._journal.append(lambda disk: disk.release_news(request))
+        return super().release_news(request)
 
     def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
         """Discard or restore a removed device's messages, and journal the change."""

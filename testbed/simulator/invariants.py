@@ -42,6 +42,10 @@ SETTLING_TIME = 15.0
 """Seconds after a pause or restart by which every suspicion that it caused is over."""
 
 
+MIN_STREAM_WAIT = 4.0
+"""Seconds for which a live stream must wait for an entry before it goes on without."""
+
+
 class Guarantee(IntEnum):
     """The checked guarantees, as numbered in docs/explanation/architecture.md."""
 
@@ -50,7 +54,8 @@ class Guarantee(IntEnum):
     DURABILITY = 3
     """An acknowledged message is on disk and eventually reaches every node."""
     CONSISTENT_DELIVERY = 4
-    """No message is delivered twice, and no reply before the message it responds to."""
+    """No message is delivered twice, and no reply before the message it responds to.
+    Live streams keep each sender's order."""
     PARTITION_RECOVERY = 5
     """Membership and messages converge automatically after a partition."""
     HONEST_STATUS = 6
@@ -108,6 +113,7 @@ class InvariantChecker:
             current disk, in order.
         loaded_at_startup: For each hostname, the messages that were on disk when the
             node started. Users see these in the history instead of as deliveries.
+        streamed: Like ``delivered``, but for live streams.
     """
 
     def __init__(self, cluster: SimulatedCluster) -> None:
@@ -121,7 +127,11 @@ class InvariantChecker:
         self.links_may_drop_until: dict[str, float] = {}
         self.delivered: dict[str, dict[Fingerprint, ChatMessage]] = defaultdict(dict)
         self.loaded_at_startup: dict[str, set[Fingerprint]] = defaultdict(set)
+        self.streamed: dict[str, dict[Fingerprint, ChatMessage]] = defaultdict(dict)
+        self._first_delivered_at: dict[Fingerprint, float] = {}
         self._cluster = cluster
+        self._discarded: set[Fingerprint] = set()
+        """The messages that a removal has discarded, which may yet be restored."""
         self._members_that_lost_data: set[str] = set()
         self._awaiting_receipts: dict[tuple[str, int, EntryId], Fingerprint | None] = {}
         self._true_since: dict[Hashable, float] = {}
@@ -136,6 +146,9 @@ class InvariantChecker:
         """Record which messages a node finds on its disk at startup."""
         stored = set(map(Fingerprint.of, node.disk.messages))
         self.loaded_at_startup[node.hostname] |= stored
+        # A stream continues from the disk, which may have lost its latest writes.
+        news = node.disk.read_news(first_number=1)
+        self.streamed[node.hostname] = {Fingerprint.of(each): each for each in news}
 
     def messages_delivered(
         self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
@@ -154,6 +167,39 @@ class InvariantChecker:
             if message.text.startswith(FORGED_PREFIX):
                 self._report(Guarantee.SECURITY, f"{prefix}, which is forged")
             delivered[entry] = message
+            self._first_delivered_at.setdefault(entry, self._cluster.scheduler.now)
+
+    def messages_streamed(
+        self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
+    ) -> None:
+        """Check that a live stream delivers each message once and in order."""
+        for message in messages:
+            for problem in self._stream_problems(node, message):
+                self._report(
+                    Guarantee.CONSISTENT_DELIVERY,
+                    f"{node.name} streamed {message.text!r} {problem}",
+                )
+            self.streamed[node.hostname][Fingerprint.of(message)] = message
+
+    def _stream_problems(
+        self, node: SimulatedNode, message: ChatMessage
+    ) -> Iterator[str]:
+        streamed = self.streamed[node.hostname]
+        entry = Fingerprint.of(message)
+        if entry in streamed:
+            yield "twice"
+        # The branches of a forked feed have no order among them.
+        has_forked = len(node.disk.branches(node.disk.signed_feed(message.id.feed))) > 1
+        age = self._cluster.scheduler.now - self._first_delivered_at.get(entry, -inf)
+        may_be_late = message.is_overtaken and age >= MIN_STREAM_WAIT
+        for earlier in streamed.values():
+            is_same_feed = earlier.id.feed == message.id.feed and not has_forked
+            if is_same_feed and earlier.id.seq > message.id.seq and not may_be_late:
+                yield f"after its sender's later message {earlier.text!r}"
+            parent = earlier.reply_to
+            is_reply = parent is not None and parent.order_key == message.order_key
+            if is_reply and not earlier.gap and entry not in self._discarded:
+                yield f"after the reply {earlier.text!r}"
 
     def send_acknowledged(
         self, node: SimulatedNode, request_id: Hashable, entry_id: EntryId
@@ -301,6 +347,7 @@ class InvariantChecker:
         """
         self._members_that_lost_data.add(node.name)
         self.delivered[node.hostname] = {}
+        self.streamed[node.hostname] = {}
         self.loaded_at_startup[node.hostname] = set()
 
     def unsynced_writes_lost(self, node: SimulatedNode) -> None:
@@ -444,6 +491,7 @@ def check_final_state(
         (Guarantee.PARTITION_RECOVERY, _wrong_statuses(cluster)),
         (Guarantee.DURABILITY, _missing_messages(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _undelivered_messages(cluster, checker)),
+        (Guarantee.CONSISTENT_DELIVERY, _unstreamed_news(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _diverged_logs(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _reused_ids(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _misordered_replies(cluster, checker)),
@@ -531,6 +579,17 @@ def _undelivered_messages(
         for message in node.disk.messages:
             if Fingerprint.of(message) not in visible:
                 yield f"{node.name} stored {message.text!r} but never delivered it"
+
+
+def _unstreamed_news(
+    cluster: SimulatedCluster, checker: InvariantChecker
+) -> Iterator[str]:
+    for node in cluster.running_nodes:
+        history = {item.n for item in node.disk.news.history}
+        streamed = checker.streamed[node.hostname]
+        for message in node.disk.messages:
+            if message.n not in history and Fingerprint.of(message) not in streamed:
+                yield f"{node.name} stored {message.text!r} but never streamed it"
 
 
 def _diverged_logs(

@@ -101,6 +101,8 @@ class TeamChecker(InvariantChecker):
             for message in event.messages:
                 entry = Fingerprint.of(message)
                 self.delivered[node.hostname].pop(entry, None)
+                self.streamed[node.hostname].pop(entry, None)
+                self._discarded.add(entry)
                 self.loaded_at_startup[node.hostname].discard(entry)
 
     def messages_delivered(

@@ -18,7 +18,7 @@ from gossipchat import (
     TwistedCluster,
     UserEvent,
 )
-from gossipchat.errors import GossipChatError, RefusedError, UsageError
+from gossipchat.errors import GossipChatError, PositionError, RefusedError, UsageError
 from gossipchat.log.feed import PAGE_ENTRIES
 from tests.integration.support import IntegrationTestCase, alive_names, wait_until
 
@@ -212,8 +212,8 @@ class MessagingTests(IntegrationTestCase):
             self.assertEqual([reply for reply in replies if not reply.ack], [])
             self.assertEqual(len(self.flushLoggedErrors(UsageError)), 1)
 
-    async def test_broadcasts_reach_a_late_joiner_once_and_sort_as_sent(self) -> None:
-        """A live broadcast can overtake the history, which arrives newest first."""
+    async def test_broadcasts_reach_a_late_joiner_once_and_in_order(self) -> None:
+        """History arrives newest first, and only ``since=0`` asks for it."""
         alice = await self.start_member("alice", chat=True, data=self.make_directory())
         without_chat = await self.start_member("without-chat", alice)
         history = [b"\xff%d" % number for number in range(4 * PAGE_ENTRIES)]
@@ -223,19 +223,26 @@ class MessagingTests(IntegrationTestCase):
         bob = await self.start_member(
             "bob",
             alice,
-            before_start=lambda member: member.subscribe_broadcasts(received.append),
+            before_start=lambda member: member.subscribe_broadcasts(
+                received.append, since=0
+            ),
             chat=True,
             data=self.make_directory(),
         )
+        news = bob.broadcasts()
         await alice.broadcast(b"question")
         await wait_until(lambda: len(received) == len(history) + 1)
         await bob.broadcast(b"answer")
         await wait_until(lambda: len(received) == len(history) + 2)
 
-        by_sort_key = {message.sort_key: message for message in received}
-        ordered = [message for _, message in sorted(by_sort_key.items())]
+        self.assertEqual([await anext(news), await anext(news)], received[-2:])
+        resumed = bob.broadcasts(since=received[9].position)
+        self.assertEqual([await anext(resumed) for _ in received[10:]], received[10:])
+        with self.raises(PositionError, "another member"):
+            alice.broadcasts(since=received[9].position)
+        self.assertEqual(received, sorted(received, key=lambda each: each.sort_key))
         self.assertEqual(
-            [(message.key, message.topic, message.payload) for message in ordered],
+            [(message.key, message.topic, message.payload) for message in received],
             [
                 *((alice.key, "news", payload) for payload in history),
                 (alice.key, "", b"question"),

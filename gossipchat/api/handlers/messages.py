@@ -2,12 +2,13 @@
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_or_start
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers.reading import page_with_unread
-from gossipchat.api.message_streams import MessagePage, Tail
+from gossipchat.api.message_streams import ArrivalTail, MessagePage, Tail
 from gossipchat.api.rendering import renderer_for, sent, sent_text
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.chat.core.events import Receipt, ReceiptChanged
@@ -20,9 +21,9 @@ from gossipchat.chat.model.bodies import (
     Written,
 )
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.search_query import mark_matches, parse_query
-from gossipchat.errors import UsageError
+from gossipchat.errors import PositionError, UsageError
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.store.reader import Thread
@@ -193,16 +194,34 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     if last is None:
         last = 0 if request.follow else DEFAULT_TAIL_LENGTH
     renderer = renderer_for(caller, is_following=request.follow)
-    return Tail(
+    if request.after is not None and (request.since is not None or request.unordered):
+        raise UsageError("after cannot be combined with since or unordered")
+    resumes = request.since is not None or request.after is not None
+    stream_type = ArrivalTail if request.unordered else Tail
+    return stream_type(
         view,
         caller.totals,
         _optional_conversation(caller, request.room),
-        since=request.since,
+        find_start=partial(_find_start, view, request) if resumes else None,
         last=last,
         follow=request.follow,
         render=renderer.render_with_update,
         shown_as=view.shown_as,
     )
+
+
+async def _find_start(view: PersonView, request: schema.TailRequest) -> StreamPosition:
+    if request.unordered:
+        return StreamPosition(news_number=0, n=request.since or 0)
+    if request.after is None:
+        return await view.stream_position(request.since or 0)
+    message = await view.message(EntryId.parse(request.after))
+    if message is None or message.news_number <= 0:
+        raise PositionError(
+            f"cannot resume after message {request.after}, which has expired or is from"
+            " before this node's data was restored or replaced: start again without it"
+        )
+    return message.stream_position
 
 
 @HANDLERS.register

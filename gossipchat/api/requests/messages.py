@@ -169,6 +169,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     of arrival."""
     late: bool = False
     """Whether the message sorts before one that was already shown."""
+    overtaken: bool = False
+    """Whether ``tail`` sent a later message from the same device first, because this
+    one was unavailable."""
     gap: bool = False
     """Whether the message is a reply that was shown before its parent."""
     fork: bool = False
@@ -334,7 +337,10 @@ class MessageRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="mes
 
 class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail"):
     """
-    Stream messages in the order in which they arrived at this node.
+    Stream messages in each sender's order, with replies after what they answer.
+
+    With ``follow``, the history that the node fetched when it first joined is left out,
+    except from the ``last`` messages.
 
     If a message in a private room turns out to be invalid because its sender had been
     removed, it is sent again with the kind ``void``.
@@ -344,7 +350,14 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
 
     room: ConversationRef | None = None
     since: Number | None = None
-    """Start after the message with this arrival number."""
+    """Start after the message with this arrival number. To resume, pass the ``n`` of
+    the last message received, which need not be the highest."""
+    after: MessageId | None = None
+    """Resume after a message that a stream with ``follow`` has delivered. Unlike
+    ``since``, this fails if retention or a restore has removed that message."""
+    unordered: bool = False
+    """Send every message as soon as it arrives, including history. This is for clients
+    that sort messages by ``sort_key``."""
     last: TailLength | None = None
     """The number of recent messages to start with if ``since`` is not set. The default
     is 20, or 0 with ``follow``."""

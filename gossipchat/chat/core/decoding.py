@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.core.deletions import is_allowed_in
 from gossipchat.chat.core.encryption import KeyId, key_id_in
+from gossipchat.chat.core.events import Broadcast
 from gossipchat.chat.model.bodies import (
     Amendment,
     Body,
@@ -26,6 +27,7 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.entries import (
     MAX_TEXT_BYTES,
+    BroadcastPayload,
     EntryKind,
     MessagePayload,
     try_decode,
@@ -52,6 +54,21 @@ class Senders(Protocol):
 
     def is_someone_elses(self, device: AuthorKey, person: PersonId) -> bool:
         """Return whether a device is known not to be one of a person's devices."""
+
+
+def decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
+    """Decode a broadcast, or return None if it is malformed."""
+    content = try_decode(entry.body, BroadcastPayload)
+    # An entry with a lock could be erased before a subscriber has read it.
+    if content is None or entry.lock is not None:
+        return None
+    return Broadcast(
+        id=id,
+        order_key=entry.order_key,
+        wall_ms=entry.wall_ms,
+        topic=content.topic,
+        payload=content.payload,
+    )
 
 
 def decode_payload(packed: bytes) -> MessagePayload | None:

@@ -35,7 +35,8 @@ from gossipchat.identity.roster.admins import Admins
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import ValidRanges
-from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
+from gossipchat.log.ranges import Ranges
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
 NO_GRANT = b""
@@ -212,7 +213,6 @@ class StoredBatch(Struct, frozen=True):
     """The chat messages that this node can read, in order. There may be none."""
     records: tuple[RoomRecord, ...] = ()
     broadcasts: tuple[Broadcast, ...] = ()
-    """The store ignores these, because a broadcast is delivered only on arrival."""
     shared: tuple[HeldItem, ...] = ()
     """The keys and preferences that the batch shares among its author's devices."""
     account: AccountId = OWNER
@@ -342,6 +342,11 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """Whether stored messages are waiting for a ``Reread``."""
     has_due_actions: bool = False
     """Whether stored actions are waiting for a ``JudgeActions``."""
+    has_waiting_news: bool = False
+    """Whether stored entries are waiting for a ``ReleaseNews``."""
+    history: Mapping[FeedId, int] = field(default_factory=dict)
+    """The last sequence number of each feed's history."""
+    is_fetching_history: bool = False
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -465,6 +470,45 @@ class ReceiptRequest(Struct, frozen=True):
     """The entry's room if it is private. Only its members' nodes are then queried."""
 
 
+class NumberedMessage(NamedTuple):
+    """A message's place in live streams. See the fields of ``ChatMessage``."""
+
+    n: int
+    news_number: int
+    is_overtaken: bool
+
+
+class News(Struct, frozen=True, kw_only=True):
+    """What the store has just released to live streams."""
+
+    messages: tuple[NumberedMessage, ...] = ()
+    last_broadcast: int = 0
+    """The highest position of a broadcast, or 0 if none was released."""
+    has_waiting: bool = False
+    """Whether any stored entry has yet to be released."""
+
+
+class WaitingFeed(Struct, frozen=True, kw_only=True):
+    """A feed with stored entries that live streams cannot deliver yet."""
+
+    feed: FeedId
+    next_seq: int
+    """The entry that the others are waiting for."""
+    last_seq: int
+    """The last entry that is waiting."""
+    missing: Ranges
+    """The entries before ``last_seq`` that have not been stored."""
+
+
+class NewsReleased(Struct, frozen=True, kw_only=True):
+    """The response to ``ReleaseNews``."""
+
+    news: News = News()
+    waiting: tuple[WaitingFeed, ...] = ()
+    has_more: bool = False
+    failed: bool = False
+
+
 class Persisted(Struct, frozen=True):
     """The response to ``Persist``: the write with this number is on disk."""
 
@@ -493,6 +537,7 @@ class Persisted(Struct, frozen=True):
     """Whether the write stored the parent of a held reply, which is now due."""
     late: frozenset[int] = frozenset()
     """The arrival numbers of the messages that sort before one that was shown."""
+    news: News = News()
 
 
 class PersistFailed(Struct, frozen=True):
@@ -629,6 +674,7 @@ class PrivateDataErased(Struct, frozen=True, kw_only=True):
 
 StoreResponse = (
     Revealed
+    | NewsReleased
     | RemovalApplied
     | ActionsJudged
     | RereadDone
@@ -651,6 +697,7 @@ Event = (
     | SharePreferences
     | AddHostedDevice
     | effects.ValidEntriesChanged
+    | effects.HistoryFound
     | _FromNode
     | _FromStore
     | _FromPeers
@@ -678,6 +725,8 @@ class Persist(Struct, frozen=True):
     discarded_parents: frozenset[EntryId] = frozenset()
     """The parents that replies must not wait for, because the removal of their device
     has invalidated them."""
+    history: tuple[effects.HistoryEnd, ...] = ()
+    """Where history ends, for the feeds for which no write has recorded that yet."""
 
 
 class Reread(Struct, frozen=True, kw_only=True):
@@ -865,10 +914,31 @@ class Deliver(Struct, frozen=True):
     messages: tuple[ChatMessage, ...]
 
 
-class DeliverBroadcasts(Struct, frozen=True):
-    """Hand these broadcasts to the application. They are already on disk."""
+class DeliverNews(Struct, frozen=True, kw_only=True):
+    """Append the messages from a news number on to the live streams."""
 
-    broadcasts: tuple[Broadcast, ...]
+    first_number: int
+    messages: tuple[ChatMessage, ...] | None
+    """The messages in order, or None if they have to be read from the store."""
+
+
+class DeliverBroadcasts(Struct, frozen=True):
+    """Tell the application that it can read broadcasts up to a position."""
+
+    last_position: int
+
+
+class ReleaseNews(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to release the next few waiting entries to live streams.
+
+    The store responds with ``NewsReleased``.
+    """
+
+    skip: Mapping[FeedId, int] = field(default_factory=dict)
+    """For some feeds, the sequence number up to which to stop waiting."""
+    history_ends_at: int | None = None
+    """The current order key, if the node has fetched all the history that it can."""
 
 
 class Reveal(Struct, frozen=True):
@@ -886,6 +956,7 @@ class Reveal(Struct, frozen=True):
 
 StoreRequest = (
     Reveal
+    | ReleaseNews
     | ApplyRemoval
     | JudgeActions
     | Reread
@@ -898,6 +969,7 @@ StoreRequest = (
 
 _RESPONSE_TYPES: dict[type[StoreRequest], type[StoreResponse]] = {
     Reveal: Revealed,
+    ReleaseNews: NewsReleased,
     ApplyRemoval: RemovalApplied,
     JudgeActions: ActionsJudged,
     Reread: RereadDone,
@@ -915,7 +987,11 @@ def failure_of(request: StoreRequest) -> StoreResponse:
 
 
 _ToUsers = (
-    effects.RequestCompleted | effects.RequestRejected | Deliver | DeliverBroadcasts
+    effects.RequestCompleted
+    | effects.RequestRejected
+    | Deliver
+    | DeliverNews
+    | DeliverBroadcasts
 )
 _ToNode = effects.StartTimer | effects.Notify
 _ToStore = Persist | StoreRequest | RememberRoom | PersistPeople

@@ -20,6 +20,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.log.clock import OrderClock
 from gossipchat.log.feed import Author, Feed, Segment
+from gossipchat.log.ranges import Ranges
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 
 TimerCallback = Callable[..., list[Effect]]
@@ -48,6 +49,12 @@ class LogView(Protocol):
 
         Entries that are not yet persisted count as present.
         """
+
+    def persisted(self, feed: FeedId) -> Ranges:
+        """Return the entries of a feed that are on disk."""
+
+    def obtainable(self, signed: FeedId) -> Ranges:
+        """Return the entries that have arrived or are on offer, in any branch."""
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """

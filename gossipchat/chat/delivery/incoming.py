@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from gossipchat.chat.core.decoding import (
     build_direct_message,
     build_message,
+    decode_broadcast,
     decode_payload,
 )
 from gossipchat.chat.core.events import Broadcast, RoomRecord, StoredBatch, records_in
@@ -29,7 +30,6 @@ from gossipchat.chat.model.bodies import MarkedUp, Notice, Redaction, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
-    BroadcastPayload,
     EntryKind,
     try_decode,
 )
@@ -234,7 +234,7 @@ class BatchDecoder:
             self._microseconds_left -= _markup_microseconds(message)
             current.messages.append(message)
         elif entry.kind == EntryKind.BROADCAST:
-            if broadcast := _decode_broadcast(id, entry):
+            if broadcast := decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
         elif entry.kind == EntryKind.HANDOVER:
             self._decode_handover(current, id, entry)
@@ -352,15 +352,6 @@ def messages_of(
     ]
 
 
-def broadcasts_of(stored: StoredBatch) -> list[Broadcast]:
-    """Return a batch's broadcasts, with new IDs if its feed has forked meanwhile."""
-    feed = stored.batch.feed
-    return [
-        replace(broadcast, id=feed.entry(broadcast.id.seq))
-        for broadcast in stored.broadcasts
-    ]
-
-
 def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
     """Return a batch's messages, with new IDs if its feed has forked meanwhile."""
     feed = stored.batch.feed
@@ -372,19 +363,6 @@ def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
         replace(message, id=feed.entry(message.id.seq), fork=is_branch)
         for message in messages
     ]
-
-
-def _decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
-    content = try_decode(entry.body, BroadcastPayload)
-    if content is None:
-        return None
-    return Broadcast(
-        id=id,
-        order_key=entry.order_key,
-        wall_ms=entry.wall_ms,
-        topic=content.topic,
-        payload=content.payload,
-    )
 
 
 def _markup_microseconds(message: ChatMessage) -> int:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -50,6 +52,13 @@ _ITEM_BYTES = 150
 _BYTES_PER_FORMATTED_CHARACTER = 24
 
 
+class StreamPosition(NamedTuple):
+    """A place in a stream. Only messages from history can share a news number."""
+
+    news_number: int
+    n: int
+
+
 class ChatMessage(Struct, frozen=True, kw_only=True):
     """
     A log entry that belongs to a conversation, decoded for display.
@@ -76,6 +85,11 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     n: int = 0
     """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
     arrived_ms: int = 0
+    news_number: int = 0
+    """The place in this node's live streams. It is negative for history, and 0 while
+    the message waits for its turn."""
+    is_overtaken: bool = False
+    """Whether live streams delivered a later entry of the same feed first."""
     late: bool = False
     """Whether the message sorts before a message that was already shown."""
     gap: bool = False
@@ -176,6 +190,11 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     def position(self) -> SortPosition:
         """The message's position in the order that all nodes share."""
         return SortPosition(order_key=self.order_key, id=self.id)
+
+    @property
+    def stream_position(self) -> StreamPosition:
+        """The message's position in this node's live streams."""
+        return StreamPosition(self.news_number, self.n)
 
     @property
     def people(self) -> set[PersonId]:

@@ -58,7 +58,7 @@ def tail(
     session: NodeSession, room: str | None, since: int | None, follow: bool
 ) -> None:
     """
-    Show messages in the order they arrived.
+    Show the latest messages, in each sender's order.
 
     By default, this prints the last 20 messages in ROOM, or in all rooms.
     """
@@ -218,7 +218,8 @@ def unread(session: NodeSession, room: str | None, limit: int, dismiss: bool) ->
     if dismiss and room is None:
         client.request(schema.ReadAllRequest())
     elif dismiss and room is not None:
-        client.request(schema.ReadRequest(room=room, n=client.latest_message_number()))
+        latest = client.latest_message_number(unordered=True)
+        client.request(schema.ReadRequest(room=room, n=latest))
     elif room is not None:
         session.print_stream(
             schema.UnreadRequest(room=room, limit=limit), format_message

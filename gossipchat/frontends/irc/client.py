@@ -129,11 +129,11 @@ class IrcClient:
         self.announced_nicks = BoundedDict[Hashable, None](MAX_ANNOUNCED_NICKS)
         """The notices from ``moved_nicks`` that the client has been sent."""
 
-        self.last_active_arrival = 0
-        """The node's latest arrival number when the client last sent a line."""
+        self.last_active_news = 0
+        """The node's latest news number when the client last sent a line."""
         self.is_unresponsive = False
         """Whether the client was disconnected for not reading or not responding. If so,
-        it may have missed the messages after ``last_active_arrival``."""
+        it may have missed the messages after ``last_active_news``."""
 
         self.current_response: Response | None = None
         """The response to the command whose handler is running right now."""

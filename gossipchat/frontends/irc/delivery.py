@@ -1,8 +1,8 @@
 """
 Remember how far each client has received each conversation, for replay when it returns.
 
-Positions are the node's arrival numbers, not timestamps. A message that arrives late,
-after a partition, has an old timestamp but a new arrival number, so it is not skipped.
+Positions are the node's news numbers, not timestamps. A message that arrives late,
+after a partition, has an old timestamp but a new news number, so it is not skipped.
 """
 
 from collections.abc import Mapping, Sequence
@@ -30,22 +30,22 @@ class MissedRange(NamedTuple):
     """
     The range of messages that a client missed in a conversation.
 
-    The bounds are arrival numbers, which the node assigns to messages in the order in
-    which it receives them.
+    The bounds are news numbers.
     """
 
-    after: int
-    """The last arrival number that the client received, or 0 on its first visit."""
+    after: int | None
+    """The last news number that the client received, or None on its first visit."""
     until: int
-    """The arrival number after which the client receives messages live."""
+    """The news number after which the client receives messages live."""
+
+    def starts_before(self, news_number: int) -> bool:
+        """Return whether a message is new to the client, as history is at first."""
+        return news_number != 0 if self.after is None else news_number > self.after
 
 
 class DeliveryPositions:
     """
     Track the last message delivered to each client in each conversation.
-
-    A position is an arrival number, which the node assigns to each message in the order
-    in which it receives them.
 
     Args:
         saved: The ``positions`` from the previous run of the node.
@@ -54,15 +54,15 @@ class DeliveryPositions:
     def __init__(self, saved: Mapping[str, Mapping[str, int]]) -> None:
         self.positions = PositionTable(MAX_POSITION_BYTES, saved)
         """The positions, by person and device, and then by conversation."""
-        self.latest_arrival = 0
-        """The highest arrival number that has been relayed to clients."""
-        self.arrival_at_start = 0
-        """The highest arrival number when the frontend started. This is read from disk
+        self.latest_news = 0
+        """The highest news number that has been relayed to clients."""
+        self.news_at_start = 0
+        """The highest news number when the frontend started. This is read from disk
         asynchronously, so it may still be 0 when the first client registers."""
 
     def advance(self, n: int) -> None:
-        """Record that the messages up to an arrival number have been relayed."""
-        self.latest_arrival = max(self.latest_arrival, n)
+        """Record that the messages up to a news number have been relayed."""
+        self.latest_news = max(self.latest_news, n)
 
     def record(self, client: IrcClient) -> None:
         """
@@ -74,9 +74,9 @@ class DeliveryPositions:
 
     def record_in(self, client: IrcClient, scopes: Sequence[Scope]) -> None:
         """Record a client's delivery position in each of the given conversations."""
-        position = self.latest_arrival
+        position = self.latest_news
         if client.is_unresponsive:
-            position = client.last_active_arrival
+            position = client.last_active_news
         positions = {_scope_key(scope): position for scope in scopes}
         self.positions.put(_reader_key(client), positions)
 
@@ -91,7 +91,7 @@ class DeliveryPositions:
         Call this when the client starts receiving the conversation's messages live.
         """
         last_received = self.positions.get(_reader_key(client), _scope_key(scope))
-        return MissedRange(after=last_received or 0, until=self.latest_arrival)
+        return MissedRange(after=last_received, until=self.latest_news)
 
 
 def _reader_key(client: IrcClient) -> str:

@@ -110,7 +110,7 @@ class Dispatcher:
             return
         self._last_input_at = self._network.now()
         if not self.client.send_queue.queued_bytes:
-            self.client.last_active_arrival = self._network.delivery.latest_arrival
+            self.client.last_active_news = self._network.delivery.latest_news
         self._input += data
         if len(self._input) > MAX_QUEUED_BYTES:
             self._is_reading_paused = True

@@ -14,11 +14,11 @@ from twisted.logger import Logger
 
 from gossipchat.api.message_streams import MessageTotals, Tail
 from gossipchat.api.pacing import Pacer
-from gossipchat.chat.core.events import MessagesDiscarded
+from gossipchat.chat.core.events import DeliverNews, MessagesDiscarded
 from gossipchat.chat.model.conversation import (
     Conversation,
 )
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.relay import MAX_EXPECTED_MESSAGES, MessageRelay
@@ -52,6 +52,17 @@ class _Arrivals:
 
     def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
         return self._node.watch(ChatMessage, watcher)
+
+    def news(
+        self,
+        conversation: Conversation | None,
+        after: StreamPosition | None,
+        limit: int,
+    ) -> Deferred[list[ChatMessage]]:
+        return self._node.news(after, limit)
+
+    def watch_news(self, watcher: Callable[[DeliverNews], None]) -> Unsubscribe:
+        return self._node.watch(DeliverNews, watcher)
 
 
 class EventPump:
@@ -117,7 +128,9 @@ class EventPump:
         # The pump has its own memory limit, so that slow clients cannot hold it up.
         totals = MessageTotals("irc_relay")
         source = _Arrivals(self._node)
-        return Tail(source, totals, conversation=None, since=None, last=0, follow=True)
+        return Tail(
+            source, totals, conversation=None, find_start=None, last=0, follow=True
+        )
 
     def _queue_presence(self, presence: Presence) -> None:
         id = presence.person
@@ -224,7 +237,7 @@ class EventPump:
     def _take_in_order(self) -> ChatMessage | None:
         message = self._tail.take_message()
         if message is not None:
-            self._directory.delivery.advance(message.n)
+            self._directory.delivery.advance(message.news_number)
         elif self._tail.failure is not None:
             # The store cannot be read, which the node reports itself. Skip ahead.
             self._tail.stop()

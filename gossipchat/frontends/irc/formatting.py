@@ -60,6 +60,8 @@ def format_text(message: ChatMessage, nick_of: Callable[[PersonId], str]) -> str
         minutes, seconds = divmod((message.arrived_ms - message.wall_ms) // 1000, 60)
         delay = f"{minutes} min" if minutes else f"{seconds} s"
         text = f"(delayed by {delay})\n{text}"
+    if message.is_overtaken:
+        text = f"(arrived out of order) {text}"
     return text.replace(CTCP_DELIMITER, "")
 
 

@@ -89,7 +89,7 @@ class Network:
     def start(self) -> None:
         """Load the node's current state, and subscribe to its events."""
         node = self.node
-        reading = node.arrivals(since=None, limit=1)
+        reading = node.news(after=None, limit=1)
         reading.addCallback(self._record_last_stored_message)
         # The read fails only if the disk does, and the node reports that itself.
         reading.addErrback(lambda _: None)
@@ -152,8 +152,8 @@ class Network:
 
     def _record_last_stored_message(self, messages: list[ChatMessage]) -> None:
         delivery = self.delivery
-        delivery.arrival_at_start = max((message.n for message in messages), default=0)
-        delivery.advance(delivery.arrival_at_start)
+        delivery.news_at_start = max([0, *(each.news_number for each in messages)])
+        delivery.advance(delivery.news_at_start)
 
     def _handle_person(self, change: PersonChanged) -> None:
         local = self.directory.local_users.get(change.person.id)

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.api.message_streams import MessageQueue
 from gossipchat.chat.model.bodies import WRITTEN_KINDS
 from gossipchat.chat.model.conversation import Conversation, DirectConversation, Room
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.delivery import MissedRange
 from gossipchat.frontends.irc.relay import is_for
@@ -72,11 +72,12 @@ async def _read_missed_in_room(
     call: Call, room: Room, missed: MissedRange
 ) -> MessageQueue:
     messages = await _latest_messages(call, room)
-    if missed.after:
+    if missed.after is not None:
         # Messages that arrived after a partition can be anywhere in the room's history,
-        # so also read in order of arrival.
+        # so also read in the order of the live stream.
         limit = 4 * MAX_REPLAYED
-        messages += await call.view.messages(room, since=missed.after, limit=limit)
+        start = StreamPosition(news_number=missed.after + 1, n=0)
+        messages += await call.view.news(room, start, limit)
     return _queue_missed(
         call, room.name, _latest_missed(call, messages, missed), missed
     )
@@ -88,7 +89,6 @@ async def _read_missed_direct(call: Call, missed: MissedRange) -> MessageQueue:
         state
         for state in await call.view.conversations()
         if isinstance(state.conversation, DirectConversation)
-        and state.newest > missed.after
     ]
     updated.sort(key=lambda state: state.newest)
     for state in updated[-MAX_REPLAYED:]:
@@ -122,11 +122,12 @@ def _latest_missed(
 
     The extra message lets the caller detect that there are too many to replay.
     """
-    until = max(missed.until, call.network.delivery.arrival_at_start)
+    until = max(missed.until, call.network.delivery.news_at_start)
     by_position = {
         (message.order_key, message.id): message
         for message in candidates
-        if missed.after < message.n <= until
+        if missed.starts_before(message.news_number)
+        and message.news_number <= until
         and message.kind in WRITTEN_KINDS
         and is_for(call.user, message)
     }
@@ -137,7 +138,7 @@ def _latest_missed(
 def _queue_missed(
     call: Call, target: str, messages: list[ChatMessage], missed: MissedRange
 ) -> MessageQueue:
-    if missed.after and len(messages) > MAX_REPLAYED:
+    if missed.after is not None and len(messages) > MAX_REPLAYED:
         text = (
             f"Showing only the last {MAX_REPLAYED} missed messages."
             " Run `gossipchat history` to see the rest."

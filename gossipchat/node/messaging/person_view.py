@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.chat.core.events import (
+    DeliverNews,
     PersonTyping,
     PrivateRoomChanged,
     Receipt,
@@ -50,7 +51,7 @@ from gossipchat.chat.model.conversation import (
     parse_conversation,
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.model.rules import RoomRules
 from gossipchat.chat.model.search_query import parse_query
@@ -622,6 +623,30 @@ class PersonView:
         page.sort(key=lambda message: message.n)
         return self._still_readable(page[-limit:] if since is None else page[:limit])
 
+    @deferred
+    async def news(
+        self,
+        conversation: Conversation | None,
+        after: StreamPosition | None,
+        limit: int,
+    ) -> list[ChatMessage]:
+        """Like ``messages``, but in the order of streams: history, and then news."""
+        limit = min(limit, MAX_PAGE_SIZE)
+        scopes = self._scopes(conversation)
+        page = await self._read(
+            lambda reader: [
+                message
+                for scope in scopes
+                for message in reader.news(scope, after, limit)
+            ]
+        )
+        page.sort(key=lambda message: message.stream_position)
+        return self._still_readable(page[-limit:] if after is None else page[:limit])
+
+    async def stream_position(self, n: int) -> StreamPosition:
+        """Return where a stream resumes after the message with an arrival number."""
+        return await self._read(lambda reader: reader.stream_position(n))
+
     def _scopes(self, conversation: Conversation | None) -> list[Scope]:
         """Return the query scopes for a conversation and its duplicates, or for all."""
         if conversation is None:
@@ -810,6 +835,15 @@ class PersonView:
     def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
         """Call a watcher with each new message of any kind, in order of arrival."""
         return self._watch(ChatMessage, watcher, self.can_see)
+
+    def watch_news(self, watcher: Callable[[DeliverNews], None]) -> Unsubscribe:
+        """Call a watcher when messages are appended to the live streams."""
+
+        def notify(news: DeliverNews) -> None:
+            readable = news.messages and tuple(filter(self.can_see, news.messages))
+            watcher(replace(news, messages=readable))
+
+        return self._watch(DeliverNews, notify, lambda _: self._access.is_active)
 
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
         """Call a watcher when more members have stored this node's latest messages."""

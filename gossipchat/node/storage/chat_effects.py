@@ -32,7 +32,8 @@ class ChatEffects:
     The store works in its own threads, and its results return to the driver as events.
 
     Attributes:
-        on_delivered: Called in order with each delivered chat message and broadcast.
+        on_delivered: Called with each message that becomes visible, and with each
+            ``DeliverNews`` and ``DeliverBroadcasts``.
         commit_durations: The times from submitting a write until it was on disk.
     """
 
@@ -48,7 +49,7 @@ class ChatEffects:
         self._disk_error_logged_at = float("-inf")
         driver.add_handlers(self._handlers())
         driver.tolerate_failures(
-            chat.Deliver, chat.DeliverBroadcasts, files.EndTransfer
+            chat.Deliver, chat.DeliverNews, chat.DeliverBroadcasts, files.EndTransfer
         )
         driver.tolerate_failures(
             files.TransferFrameReceived,
@@ -59,7 +60,8 @@ class ChatEffects:
     def _handlers(self) -> dict[type, Callable[[Any], object]]:
         return {
             chat.Deliver: self._deliver,
-            chat.DeliverBroadcasts: self._deliver_broadcasts,
+            chat.DeliverNews: self._deliver_news,
+            chat.DeliverBroadcasts: self._deliver_news,
             # The database
             chat.Persist: self._persist,
             **dict.fromkeys(get_args(chat.StoreRequest), self._execute),
@@ -80,9 +82,8 @@ class ChatEffects:
         for message in delivery.messages:
             self.on_delivered(message)
 
-    def _deliver_broadcasts(self, delivery: chat.DeliverBroadcasts) -> None:
-        for broadcast in delivery.broadcasts:
-            self.on_delivered(broadcast)
+    def _deliver_news(self, news: chat.DeliverNews | chat.DeliverBroadcasts) -> None:
+        self.on_delivered(news)
 
     # --- The database -----------------------------------------------------------------
 

@@ -134,6 +134,7 @@ class ChatStorage:
             author=author,
             roster=roster,
             received=stored.received,
+            history=stored.history,
         )
         introduction = AuthorIntroduction(name=name, program=__version__)
         chat = Chat(
@@ -217,6 +218,10 @@ class ChatStorage:
     def write(self, change: Callable[[sqlite3.Connection], T]) -> Deferred[T]:
         """Run a small change to the database in the store's writer thread."""
         return call_in_worker(self._reactor, self.store.write, change)
+
+    def sync(self) -> Deferred[None]:
+        """Make everything that has been written survive a power failure."""
+        return call_in_worker(self._reactor, self.store.sync)
 
     def capacity_warnings(self) -> list[str]:
         """Return a warning for each limit on stored data that is close."""

@@ -162,13 +162,17 @@ def test_every_alert_of_a_storm_arrives_once_among_peoples_messages(
     assert url.rpartition("/")[2] not in monitor.output()
 
 
-def test_example_bot_answers_a_command(nodes: list[NodeProcess]) -> None:
+def test_example_bot_answers_each_command_once_across_a_restart(
+    nodes: list[NodeProcess],
+) -> None:
     monitor, anna = nodes
     lab = monitor.lab
     log = lab.home / "bot.log"
     script = ROOT / "docs/examples/disk_bot.py"
+    position = lab.home / "position"
+    arguments = (sys.executable, str(script), str(monitor.data_dir), str(position))
     with log.open("wb") as output:
-        lab.spawn(sys.executable, str(script), str(monitor.data_dir), output=output)
+        bot = lab.spawn(*arguments, output=output)
     lab.wait_for(lambda: "Listening" in log.read_text(), "the bot is listening")
 
     command = anna.say("!disk", "#alerts")
@@ -176,6 +180,14 @@ def test_example_bot_answers_a_command(nodes: list[NodeProcess]) -> None:
     (answer,) = lab.wait_for(lambda: anna.history("#alerts")[1:], "the bot answers")
     assert answer["reply_to"] == command
     assert re.fullmatch(r"\S+ has [\d.]+ GB free", answer["text"])
+
+    lab.wait_for(position.exists, "the bot saves its position")
+    bot.kill()
+    missed = anna.say("!disk", "#alerts")
+    with log.open("wb") as output:
+        lab.spawn(*arguments, output=output)
+    (answer,) = lab.wait_for(lambda: anna.history("#alerts")[3:], "the bot resumes")
+    assert answer["reply_to"] == missed
 
 
 def start_gitea(lab: Lab) -> Callable[..., None]:

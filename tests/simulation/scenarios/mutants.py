@@ -229,6 +229,33 @@ class DeliversOnlyLocalMessages(Chat):
         return chat.Deliver(tuple(local))
 
 
+class StreamsNewestFirst(Chat):
+    """A mutant that reverses the messages that one write appends to live streams."""
+
+    def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
+        return [
+            replace(effect, messages=effect.messages[::-1])
+            if isinstance(effect, chat.DeliverNews) and effect.messages
+            else effect
+            for effect in super().handle(event, moment)
+        ]
+
+
+class StreamsInOrderOfArrival(Chat):
+    """A mutant whose live streams do not wait for a sender's earlier messages."""
+
+    def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
+        effects: list[chat.Effect] = []
+        for effect in super().handle(event, moment):
+            if not isinstance(effect, chat.DeliverNews):
+                effects.append(effect)
+            if isinstance(effect, chat.Deliver) and effect.messages:
+                effects.append(
+                    chat.DeliverNews(first_number=1, messages=effect.messages)
+                )
+        return effects
+
+
 class SendsReceiptsBeforePersisting(Chat):
     """A mutant that sends a receipt for a batch before writing the batch to disk."""
 
@@ -487,6 +514,8 @@ MUTANTS = {
     ),
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
+    "streams-newest-first": Mutant(Components(chat=StreamsNewestFirst)),
+    "streams-in-order-of-arrival": Mutant(Components(chat=StreamsInOrderOfArrival)),
     "sends-receipts-before-persisting": Mutant(
         Components(chat=SendsReceiptsBeforePersisting)
     ),

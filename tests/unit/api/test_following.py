@@ -6,18 +6,20 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 
 from gossipchat.api.connection import MAX_STREAMS
 from gossipchat.api.message_streams import (
     MAX_QUEUED_MESSAGES,
     PAGE_SIZE,
+    ArrivalTail,
     MessageTotals,
     Tail,
 )
+from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import Edit, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.errors import StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.membership.events import Status
@@ -166,6 +168,31 @@ class SlowStore:
     def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
         return self.watchers.add(watcher)
 
+    def news(
+        self,
+        conversation: Conversation | None,
+        after: StreamPosition | None,
+        limit: int,
+    ) -> Deferred[list[ChatMessage]]:
+        # Here, each message's news number equals its arrival number.
+        since = None if after is None else max(after.n, after.news_number - 1)
+        return self.messages(conversation, since, limit)
+
+    def watch_news(self, watcher: Callable[[DeliverNews], None]) -> Unsubscribe:
+        def notify(message: ChatMessage) -> None:
+            has_waited = message.n % 700 == 0
+            messages = None if has_waited else (message,)
+            watcher(DeliverNews(first_number=message.news_number, messages=messages))
+
+        return self.watchers.add(notify)
+
+    def follow(self, since: int | None, last: int = 0, unordered: bool = False) -> Tail:
+        n = since or 0
+        start = StreamPosition(0 if unordered else n, n)
+        find_start = None if since is None else lambda: succeed(start)
+        create = ArrivalTail if unordered else Tail
+        return create(self, MessageTotals("test"), None, find_start, last, follow=True)
+
     def complete_read(self) -> bool:
         """Run the oldest pending read now. Return False if there is none."""
         if not self.pending_reads:
@@ -177,7 +204,8 @@ class SlowStore:
 
     def receive_messages(self, count: int, like: ChatMessage = LOBBY_MESSAGE) -> None:
         for _ in range(count):
-            self.stored.append(replace(like, n=len(self.stored) + 1))
+            n = len(self.stored) + 1
+            self.stored.append(replace(like, n=n, news_number=n))
             self.watchers.notify(self.stored[-1])
 
 
@@ -196,7 +224,7 @@ def test_late_messages_and_edits_are_read_back_from_the_store(
     stream sends the stored version instead of the one that arrived.
     """
     store = SlowStore()
-    tail = Tail(store, MessageTotals("test"), None, since=None, last=0, follow=True)
+    tail = store.follow(since=None)
     tail.start(lambda: None)
 
     store.receive_messages(1, like=message)
@@ -209,7 +237,7 @@ def test_late_messages_and_edits_are_read_back_from_the_store(
 
 def test_store_error_ends_the_stream() -> None:
     store = SlowStore()
-    tail = Tail(store, MessageTotals("test"), None, since=0, last=0, follow=True)
+    tail = store.follow(since=0)
     TailReader(tail)
 
     store.pending_reads[0][0].errback(StoreError("the disk has failed"))
@@ -255,14 +283,19 @@ STEPS = st.lists(
     stored_count=st.integers(0, 300),
     since=st.none() | st.integers(0, 300),
     last=st.integers(0, 40),
+    unordered=st.booleans(),
 )
 def test_tail_delivers_each_message_exactly_once_and_in_order(
-    steps: list[int | str], stored_count: int, since: int | None, last: int
+    steps: list[int | str],
+    stored_count: int,
+    since: int | None,
+    last: int,
+    unordered: bool,
 ) -> None:
     """Arrivals, store reads and client pauses may be interleaved in any order."""
     store = SlowStore()
     store.receive_messages(stored_count)
-    tail = Tail(store, MessageTotals("test"), None, since, last, follow=True)
+    tail = store.follow(since, last, unordered)
     reader = TailReader(tail)
 
     for step in steps:

@@ -99,7 +99,7 @@ def test_message_queued_without_its_text_is_reloaded_from_the_store() -> None:
     reading = MessageQueue(node.owner, MessageTotals("test"), [elided]).pop()
 
     assert isinstance(reading, Deferred)
-    assert reading.result == stored
+    assert reading.result == replace(stored, news_number=1)
 
 
 def test_stalled_clients_share_one_memory_limit_and_miss_no_messages() -> None:

@@ -19,6 +19,7 @@ from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
+from gossipchat.store.broadcasts import read_broadcasts
 from gossipchat.types import Address, AuthorKey, RoomName
 from tests.unit.store.room_nodes import WALL, Node, signing_key
 
@@ -106,6 +107,5 @@ def rejection_of(
 
 
 def broadcasts_on(node: Node) -> list[events.Broadcast]:
-    """Return the broadcasts that a node has delivered."""
-    deliveries = of_type(events.DeliverBroadcasts, node.effects)
-    return [each for delivery in deliveries for each in delivery.broadcasts]
+    """Return the first page of the broadcasts that a node can deliver."""
+    return [each.broadcast for each in read_broadcasts(node.reader, after=0)]

@@ -65,7 +65,7 @@ def test_message_is_published_and_acknowledged_only_after_it_is_persisted() -> N
     """A feed starts with an introduction and a name, so the message is entry 3."""
     ann = chat_node()
     (write,) = ann.begin_writes(say("hello"))
-    publish, response, _ = ann.feed(write)
+    publish, response, *_ = ann.feed(write)
     assert write.is_local
     assert publish == effects.Publish(write.batches[0].batch)
     assert response == RequestCompleted("hello", ann.author.feed.entry(3))

@@ -30,6 +30,7 @@ from gossipchat.identity.person import AccountId, PersonId, PersonKind
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author, Feed, Segment
+from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
 from tests.ciphers import cipher_of
 
@@ -62,6 +63,12 @@ class RegisterLog:
 
     def contiguous_end(self, feed: FeedId) -> int:
         return 0
+
+    def persisted(self, feed: FeedId) -> Ranges:
+        return NO_RANGES
+
+    def obtainable(self, signed: FeedId) -> Ranges:
+        return NO_RANGES
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         return None

@@ -1,7 +1,9 @@
-"""Tests for the order in which a new node fetches the history of many authors."""
+"""Tests for the order in which a node fetches the history or news of many authors."""
 
 from collections.abc import Iterable, Sequence
 from typing import Any
+
+import pytest
 
 from gossipchat.effects import BatchesArrived, BatchesPersisted
 from gossipchat.log.batch import Batch
@@ -40,7 +42,7 @@ def order_key_of(batch: Batch) -> int:
     return batch.entries()[-1].order_key
 
 
-def backfill(feeds: Sequence[list[Batch]]) -> list[Batch]:
+def backfill(feeds: Sequence[list[Batch]], *, as_news: bool = False) -> list[Batch]:
     """Link a new node to one that has the feeds, and return the order of arrival."""
     disk: dict[FeedId, list[Batch]] = {batches[0].feed: batches for batches in feeds}
     stored = [
@@ -49,7 +51,7 @@ def backfill(feeds: Sequence[list[Batch]]) -> list[Batch]:
     ]
     old = ReplicationHarness(1, feeds=stored)
     new = ReplicationHarness(1, **SMALL_WINDOW)
-    old.receive(1, Digest(new.core.state.inventory.digest()))
+    old.receive(1, Digest(new.core.state.inventory.digest(), wants_history=not as_news))
 
     arrived: list[Batch] = []
     while old.effects or new.effects:
@@ -123,9 +125,22 @@ def test_history_arrives_roughly_by_age_after_the_order_key_has_jumped() -> None
     assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
 
 
-def test_everything_arrives_when_clocks_are_wrong() -> None:
+def test_news_arrives_roughly_by_time_after_the_latest_page_of_each_feed() -> None:
+    paces = (200, 500, 1000, 2000, 5000)
+    feeds = [write(n, range(0, TODAY, pace)) for n, pace in enumerate(paces, 1)]
+
+    arrived = backfill(feeds, as_news=True)
+
+    assert count_until_last_of((batches[-1] for batches in feeds), arrived) <= 20
+    for days in (5, 30, 60):
+        older = [batch for batch in arrived if order_key_of(batch) < days * DAY]
+        assert count_until_last_of(older, arrived) < len(older) + 100
+
+
+@pytest.mark.parametrize("as_news", [False, True])
+def test_everything_arrives_when_clocks_are_wrong(as_news: bool) -> None:
     far_ahead = write(1, range(2**64 - 100, 2**64))
     stopped = write(2, [0] * 100)
     running_backward = write(3, range(TODAY, 0, -DAY))
 
-    assert len(backfill([far_ahead, stopped, running_backward])) == 300
+    assert len(backfill([far_ahead, stopped, running_backward], as_news=as_news)) == 300

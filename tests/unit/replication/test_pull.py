@@ -3,6 +3,8 @@
 from itertools import pairwise
 from typing import Any
 
+from msgspec.structs import replace
+
 from gossipchat.effects import (
     BackfillRequest,
     BatchesNotPersisted,
@@ -69,8 +71,28 @@ def test_missing_range_is_requested_from_one_neighbor_at_a_time() -> None:
     assert take_wants(node) == [(2, want(1, 10))]
 
 
-def test_newest_entries_are_requested_before_older_ones() -> None:
-    node = node_with_offers(100, page_entries=5)
+def node_with_history(last: int, links: int = 2, **settings: Any) -> ReplicationHarness:
+    """Create a new node, to which every neighbor offers a feed as history."""
+    node = ReplicationHarness(*range(1, links + 1), **settings)
+    offer = replace(FeedRanges.of(FEED, ((1, last),)), history=last)
+    for link in range(1, links + 1):
+        node.receive(link, Have((offer,)))
+    return node
+
+
+def test_long_gap_in_the_news_is_filled_forward_after_its_last_page() -> None:
+    node = node_with_offers(100, links=1, page_entries=10)
+    assert take_wants(node) == [(1, want(91, 100, urgent=True)), (1, want(1, 10))]
+
+    node.receive_batches(1, BATCHES[-1], BATCHES[0])
+    assert take_wants(node) == [(1, want(11, 90))]
+
+    node.receive(1, have(1, 101))
+    assert take_wants(node) == [(1, want(101, 101, urgent=True))]
+
+
+def test_newest_history_is_requested_before_older_history() -> None:
+    node = node_with_history(100, page_entries=5)
     assert take_wants(node) == [(1, want(96, 100))]
 
     node.receive_batches(1, BATCHES[-1])
@@ -93,7 +115,9 @@ def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() ->
 def test_waiting_user_gets_the_newest_gaps_urgently_but_not_all_of_them() -> None:
     node = ReplicationHarness(1)
     offers = [
-        FeedRanges.of(feed_of(number), ((1, 1000),), order_key=number)
+        replace(
+            FeedRanges.of(feed_of(number), ((1, 1000),), order_key=number), history=1000
+        )
         for number in range(1, 100)
     ]
     node.receive(1, Have(tuple(offers)))
@@ -122,7 +146,7 @@ def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
 
 
 def test_long_history_is_split_across_a_limited_number_of_neighbors() -> None:
-    node = node_with_offers(100, links=6, page_entries=10, max_wanted_bytes=200_000)
+    node = node_with_history(100, links=6, page_entries=10, max_wanted_bytes=200_000)
     assert [link for link, _want in take_wants(node)] == [1]
 
     node.receive_batches(1, BATCHES[-1])
@@ -149,7 +173,7 @@ def test_more_entries_are_requested_once_half_of_the_request_window_is_free() ->
 
 
 def test_request_window_shrinks_when_entries_are_large() -> None:
-    node = node_with_offers(40, links=1, max_wanted_bytes=20 * ASSUMED_ENTRY_BYTES)
+    node = node_with_history(40, links=1, max_wanted_bytes=20 * ASSUMED_ENTRY_BYTES)
     assert take_wants(node) == [(1, want(21, 40))]
 
     for batch in make_batches(1, 40, size=30_000)[20:]:

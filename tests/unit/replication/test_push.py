@@ -296,7 +296,7 @@ def test_large_announced_range_is_backfilled_without_a_graft() -> None:
 
     node.receive(2, have(1, 5000, fresh=True))
 
-    assert [type(frame) for _link, frame in take_requests(node)] == [Want]
+    assert [type(frame) for _link, frame in take_requests(node)] == [Want, Want]
 
 
 def test_announcer_is_not_grafted_for_entries_that_are_being_backfilled() -> None:

@@ -234,6 +234,7 @@ class Node:
                 | events.JudgeActions()
                 | events.FindUnsharedKeys()
                 | events.OpenMessages()
+                | events.ReleaseNews()
             ):
                 return [self.tables.execute(item)]
             case events.FindRoomKeys():
@@ -249,7 +250,13 @@ class Node:
                 | effects.BatchesNotPersisted()
                 | Salvaged()
             ):
-                return self._replicate(item)
+                # Here, salvaging stands in for the network, so its batches are news.
+                replicated = self._replicate(item)
+                return [
+                    each
+                    for each in replicated
+                    if not isinstance(each, effects.HistoryFound)
+                ]
             case effects.StartTimer():
                 return self._start_timer(item)
             case effects.Notify(effects.HandlingFailed(_, exc)):

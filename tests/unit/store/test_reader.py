@@ -81,7 +81,8 @@ def test_stored_message_round_trips_with_all_of_its_fields(
     (sent,) = stored_batch(batch).messages
     # An action gets its arrival number and time when it has been judged.
     arrival = (2, WALL) if is_action(sent) else (1, WALL + 5)
-    expected = replace(sent, **fields).with_arrival(*arrival)
+    news_number = 0 if is_action(sent) else 1
+    expected = replace(sent, news_number=news_number, **fields).with_arrival(*arrival)
     assert store.messages() == [store.message(sent.id)] == [expected]
 
 

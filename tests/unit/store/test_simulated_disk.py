@@ -82,8 +82,9 @@ def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
     state = store.state
     disk_segments = {feed.id: feed.segments for feed in disk.feeds().values()}
     store_segments = {feed.id: feed.segments for feed in state.feeds.values()}
+    streamed = {message.n: message for message in disk.read_news(first_number=1)}
     return (
-        store.messages() == disk.messages
+        store.messages() == [streamed.get(each.n, each) for each in disk.messages]
         and store_segments == disk_segments
         and {member.name: member for member in state.members} == disk.members
         and state.counters == disk.counters

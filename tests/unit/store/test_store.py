@@ -8,8 +8,9 @@ from queue import SimpleQueue
 from threading import Event
 
 import pytest
+from msgspec.structs import replace
 
-from gossipchat.chat.core.events import Persist, Persisted, Revealed
+from gossipchat.chat.core.events import News, Persist, Persisted, Revealed
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.log.feed import Segment
@@ -52,6 +53,11 @@ def writer_blocked(store: BlockingStore) -> Iterator[None]:
     released.set()
 
 
+def without_news(result: object) -> Persisted:
+    assert isinstance(result, Persisted)
+    return replace(result, news=News())
+
+
 def test_batches_are_numbered_in_arrival_order_and_stored_once(
     store: BlockingStore,
 ) -> None:
@@ -64,7 +70,7 @@ def test_batches_are_numbered_in_arrival_order_and_stored_once(
         store.put(batches[2], batches[0]),
     ]
 
-    assert results == [
+    assert list(map(without_news, results)) == [
         Persisted(number=1, first_n=first_n, already_stored=(1,), late=frozenset(late))
         for first_n, late in ((1, ()), (5, (5, 6, 9, 10)), (11, (11, 12)))
     ]
@@ -150,9 +156,9 @@ def test_invalid_request_does_not_fail_others_in_the_same_transaction(
     store.flush()
 
     first, invalid, second = results
-    assert first == Persisted(number=1, first_n=1)
+    assert without_news(first) == Persisted(number=1, first_n=1)
     assert isinstance(invalid, StoreError)
-    assert second == Persisted(number=1, first_n=2)
+    assert without_news(second) == Persisted(number=1, first_n=2)
     assert store.raw.ok
 
 
@@ -186,7 +192,9 @@ def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
 
     store.raw.close()
 
-    assert results == [Persisted(number=1, first_n=n) for n in range(1, 201)]
+    assert list(map(without_news, results)) == [
+        Persisted(number=1, first_n=n) for n in range(1, 201)
+    ]
     # The final checkpoint has removed the WAL.
     assert not Path(f"{store.path}-wal").exists()
     for late_call in (store.put, store.remember, lambda: store.search("word")):

@@ -70,7 +70,7 @@ class FakeClient:
         self._responses = []
         return [self._decode(response) for response in responses]
 
-    def latest_message_number(self) -> int:
+    def latest_message_number(self, *, unordered: bool = False) -> int:
         return max((message.n for message in self.node.stored_messages), default=0)
 
     def _decode(self, response: JsonObject) -> ApiResponse:

@@ -69,8 +69,8 @@ def test_frame_encodings_match_the_documented_format() -> None:
         FeedRanges.of(feed, (), tip=HASH[:8], signed=3, order_key=6),
     )
     raw_feeds = [
-        [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0],
-        [KEY, 7, 0, [], HASH[:8], 3, 6],
+        [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0, 0],
+        [KEY, 7, 0, [], HASH[:8], 3, 6, 0],
     ]
     wall_ms = 1_800_000_000_000
     cases: list[tuple[Frame, list[object]]] = [
@@ -89,7 +89,7 @@ def test_frame_encodings_match_the_documented_format() -> None:
         (frames.Lack(feeds), [4, raw_feeds]),
         (frames.Graft((KEY,)), [5, [KEY]]),
         (frames.Prune((KEY,)), [6, [KEY]]),
-        (frames.Digest(HASH, wants_reply=True), [7, HASH, True, b""]),
+        (frames.Digest(HASH, wants_reply=True), [7, HASH, True, b"", False]),
         (frames.Close("full"), [8, "full", []]),
         (
             frames.Close("key", (frames.KeyChange(5, is_removal=True, mac=HASH),)),
@@ -109,9 +109,9 @@ def test_unknown_frame_types_and_extra_or_omitted_fields_are_tolerated() -> None
     assert decode_frame(raw_frame(9, "new", {"x": [1]})) == frames.UnknownFrame(9)
     assert decode_frame(raw_frame(77)) == frames.UnknownFrame(77)
 
-    longer_digest = raw_frame(DIGEST, HASH, False, b"", "new", {"x": 1})
+    longer_digest = raw_frame(DIGEST, HASH, False, b"", False, "new", {"x": 1})
     assert decode_frame(longer_digest) == frames.Digest(HASH)
-    longer_have = raw_frame(HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, "new"]])
+    longer_have = raw_frame(HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, 0, "new"]])
     assert decode_frame(longer_have) == have((1, 2))
 
     shorter_hello = raw_frame(HELLO, 1, HASH, ANN)

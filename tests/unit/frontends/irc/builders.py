@@ -14,6 +14,7 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
+from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.message import ChatMessage
@@ -65,7 +66,8 @@ class AsyncNode(FakeNode):
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         def notify(event: T) -> None:
             # A real node reports a kick before the change in presence that it causes.
-            if isinstance(event, ChatMessage) and event.kind is not MessageKind.KICK:
+            is_kick = isinstance(event, ChatMessage) and event.kind is MessageKind.KICK
+            if isinstance(event, ChatMessage | DeliverNews) and not is_kick:
                 self.clock.callLater(0, watcher, event)
             else:
                 watcher(event)

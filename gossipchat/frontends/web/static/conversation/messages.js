@@ -58,11 +58,11 @@ const jumping = new Set();
 
 /** Follow new messages on a new connection. No history may be loaded before this. */
 export async function followMessages() {
-  const [newest] = await list("tail", { last: 1 });
+  const [newest] = await list("tail", { last: 1, unordered: true });
   lastArrival ??= newest?.n ?? 0;
   // A database that was replaced numbers its messages from the start again.
   lastArrival = Math.min(lastArrival, newest?.n ?? 0);
-  follow("tail", { follow: true, since: lastArrival }, (message) => {
+  follow("tail", { follow: true, since: lastArrival, unordered: true }, (message) => {
     lastArrival = message.n;
     for (const { conversationId, timeline } of timelines.values())
       if (conversationId === message.conversation) timeline.receive(message);

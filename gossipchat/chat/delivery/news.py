@@ -1,0 +1,202 @@
+"""
+Pass news to live streams, and decide how long they wait for a missing entry.
+
+The store releases each feed's entries in order (``gossipchat.store.news_queue``). An
+entry that a neighbor can supply is worth waiting for. Any other must not block a
+stream, so it is skipped after a few seconds, and is marked if it arrives after all.
+
+Waits are counted in checks, so time for which the node was paused does not count.
+"""
+
+from collections.abc import Sequence
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.core import events
+from gossipchat.chat.core.events import Effect, WaitingFeed
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.effects import HistoryEnd, HistoryFound
+from gossipchat.log.ranges import span
+from gossipchat.types import FeedId
+
+CHECK_INTERVAL = 0.5
+"""Seconds between checks while anything is waiting."""
+
+WAIT = 5.0
+"""Seconds for which a stream waits for an entry that no neighbor offers, or for a
+message that is stored but not visible."""
+
+CATCH_UP_WAIT = 30.0
+"""The same while other missed entries keep arriving. The neighbors may then be catching
+up too, and a reply's parent is probably on its way."""
+
+OFFERED_WAIT = 300.0
+"""Seconds for which a stream waits for an entry that a neighbor offers. Without a
+limit, a malicious neighbor could block it forever."""
+
+
+class _Wait(Struct):
+    """The time for which something has made no progress."""
+
+    seconds: float = 0.0
+    unavailable_seconds: float = 0.0
+    """The latest part of that time, in which no neighbor had what is missing."""
+
+    def check(self, limit: float, *, is_offered: bool) -> bool:
+        """Count one check, and return whether the wait is over."""
+        self.seconds += CHECK_INTERVAL
+        self.unavailable_seconds += CHECK_INTERVAL
+        if is_offered:
+            self.unavailable_seconds = 0.0
+        return self.unavailable_seconds >= limit or self.seconds >= OFFERED_WAIT
+
+
+class NewsDelivery:
+    """Ask the store to release waiting news, and report what it has released."""
+
+    def __init__(self, state: ChatState, stored: events.StoredChat) -> None:
+        self._state = state
+        self._has_work = stored.has_waiting_news
+        self._request: events.ReleaseNews | None = None
+        self._waits: dict[FeedId, tuple[WaitingFeed, _Wait]] = {}
+        self._skip: dict[FeedId, int] = {}
+
+        self._unsaved_history: list[HistoryEnd] = []
+        self._is_fetching_history = stored.is_fetching_history
+        self._lacking_history = dict(
+            stored.history if self._is_fetching_history else {}
+        )
+        """The last sequence number of the history, for feeds that lack some of it."""
+        self._history_wait = _Wait()
+
+    def start(self) -> list[Effect]:
+        """Resume the work of an earlier run."""
+        return self._next_step()
+
+    def handle_history(self, found: HistoryFound) -> list[Effect]:
+        """Note which entries are history, for the next write to record."""
+        self._unsaved_history += found.ends
+        return []
+
+    @property
+    def unsaved_history(self) -> tuple[HistoryEnd, ...]:
+        """The value for ``Persist.history``."""
+        return tuple(self._unsaved_history)
+
+    def handle_persisted(
+        self, write: events.Persist, news: events.News, shown: Sequence[ChatMessage]
+    ) -> list[Effect]:
+        """Deliver what a write has released. ``shown`` has its visible messages."""
+        if write.history:
+            saved = set(write.history)
+            self._unsaved_history = [
+                end for end in self._unsaved_history if end not in saved
+            ]
+            lacking = self._lacking_history
+            for end in write.history:
+                lacking[end.feed] = max(end.seq, lacking.get(end.feed, 0))
+            self._is_fetching_history = True
+        self._has_work |= news.has_waiting
+        return _deliveries(news, shown) + self._next_step()
+
+    def handle_revealed(self, messages: Sequence[ChatMessage]) -> list[Effect]:
+        """Continue after the store has decided whether some messages are visible."""
+        self._has_work |= bool(messages or self._waits)
+        return self._next_step()
+
+    def handle_released(self, released: events.NewsReleased) -> list[Effect]:
+        """Deliver what a step has released, and start the next one."""
+        request = self._request
+        self._request = None
+        if released.failed or request is None:
+            self._has_work = True
+            return self._state.call_later(CHECK_INTERVAL, self._check)
+        self._has_work |= released.has_more
+        if request.history_ends_at is not None and not released.has_more:
+            self._is_fetching_history = bool(self._lacking_history)
+        self._waits = {each.feed: self._wait_for(each) for each in released.waiting}
+        return _deliveries(released.news, shown=()) + self._next_step()
+
+    def _wait_for(self, waiting: WaitingFeed) -> tuple[WaitingFeed, _Wait]:
+        # Keeping the first report means that newer gaps get a full wait of their own.
+        earlier = self._waits.get(waiting.feed)
+        if earlier is not None and earlier[0].next_seq == waiting.next_seq:
+            return earlier
+        return waiting, _Wait()
+
+    def _next_step(self) -> list[Effect]:
+        effects: list[Effect] = []
+        if self._waits or self._is_fetching_history:
+            effects += self._state.call_later(CHECK_INTERVAL, self._check)
+        ends_history = self._is_fetching_history and not self._lacking_history
+        if self._request is None and (self._has_work or ends_history):
+            self._request = events.ReleaseNews(
+                skip=self._skip,
+                history_ends_at=self._state.clock.value if ends_history else None,
+            )
+            self._skip = {}
+            self._has_work = False
+            effects.append(self._request)
+        return effects
+
+    def _check(self) -> list[Effect]:
+        for waiting, wait in self._waits.values():
+            self._check_feed(waiting, wait)
+        if self._lacking_history:
+            self._check_history()
+        return self._next_step()
+
+    def _check_feed(self, waiting: WaitingFeed, wait: _Wait) -> None:
+        obtainable = self._state.log.obtainable(waiting.feed)
+        expected = waiting.missing.intersection(obtainable)
+        is_offered = expected.covers(waiting.next_seq)
+        is_catching_up = self._is_receiving_backfill and not self._lacking_history
+        if wait.check(CATCH_UP_WAIT if is_catching_up else WAIT, is_offered=is_offered):
+            last = waiting.last_seq
+            if expected and not is_offered:
+                last = expected.lowest - 1
+            self._skip[waiting.feed] = last
+            self._has_work = True
+
+    def _check_history(self) -> None:
+        log = self._state.log
+        if self._is_receiving_backfill:
+            self._history_wait = _Wait()
+        is_offered = False
+        for feed, last in list(self._lacking_history.items()):
+            missing = span(1, last).minus(log.persisted(feed))
+            if not missing:
+                del self._lacking_history[feed]
+                continue
+            # Without a neighbor, the node cannot tell. Waiting then costs little, since
+            # messages never wait for history.
+            is_unsure = not log.is_caught_up(feed, self._state.now)
+            if is_unsure or missing.intersection(log.obtainable(feed)):
+                is_offered = True
+                break
+        if self._history_wait.check(WAIT, is_offered=is_offered):
+            self._lacking_history.clear()
+            self._history_wait = _Wait()
+
+    @property
+    def _is_receiving_backfill(self) -> bool:
+        return self._state.now - self._state.log.last_backfill_at < WAIT
+
+
+def _deliveries(news: events.News, shown: Sequence[ChatMessage]) -> list[Effect]:
+    effects: list[Effect] = []
+    if news.messages:
+        by_arrival = {message.n: message for message in shown}
+        messages = None
+        if all(each.n in by_arrival for each in news.messages):
+            messages = tuple(
+                replace(by_arrival[n], news_number=number, is_overtaken=is_overtaken)
+                for n, number, is_overtaken in news.messages
+            )
+        first = news.messages[0].news_number
+        effects.append(events.DeliverNews(first_number=first, messages=messages))
+    if news.last_broadcast:
+        effects.append(events.DeliverBroadcasts(news.last_broadcast))
+    return effects

@@ -1,0 +1,87 @@
+"""The order of live streams on a simulated disk, decided by the real ``NewsQueue``."""
+
+from collections.abc import Callable, Container, Iterable, Sequence
+
+from gossipchat.chat.core import events
+from gossipchat.store.database import NEWS_SCHEMA
+from gossipchat.store.news_queue import (
+    Item,
+    NewsKind,
+    NewsQueue,
+    ReleasedItem,
+    has_waiting_news,
+    items_in,
+    read_history_ends,
+)
+from gossipchat.types import EntryId, FeedId
+from testbed.databases import CopyableDatabase
+
+
+class SimulatedNews:
+    """
+    A stand-in for ``gossipchat.store.news.NewsTables``.
+
+    Attributes:
+        stream: The released messages. The first has news number 1.
+        history: The messages that were kept out of the stream as history.
+        is_fetching_history: Whether the node is still waiting for some of its history.
+    """
+
+    def __init__(self, is_withheld: Callable[[EntryId, int], bool]) -> None:
+        self.stream: list[ReleasedItem] = []
+        self.history: list[Item] = []
+        self.is_fetching_history = False
+        self._database = CopyableDatabase()
+        self._database.executescript(NEWS_SCHEMA)
+        self._queue = NewsQueue(self._database, is_withheld)
+
+    @property
+    def has_waiting(self) -> bool:
+        """Whether any entry has yet to be released."""
+        return has_waiting_news(self._database)
+
+    def history_ends(self) -> dict[FeedId, int]:
+        """Return the last sequence number of each feed's history."""
+        return read_history_ends(self._database)
+
+    def add(
+        self,
+        request: events.Persist,
+        batches: Sequence[tuple[events.StoredBatch, int]],
+        visible: Container[int],
+    ) -> events.News:
+        """Release or queue new batches, each given with its first arrival number."""
+        self._queue.extend_history(request.history)
+        self.is_fetching_history |= bool(request.history)
+        items = [item for each, n in batches for item in items_in(each, n, visible)]
+        result = self._queue.add((each.batch for each, _ in batches), items)
+        self.history += result.history
+        return self._number(result.released, has_waiting=result.has_waiting)
+
+    def add_revealed(self, items: Iterable[Item]) -> None:
+        """Queue messages that have become visible after their batches were stored."""
+        self.history += self._queue.add_revealed(items)
+
+    def release(self, request: events.ReleaseNews) -> events.NewsReleased:
+        """Release the next few waiting entries."""
+        self._queue.skip(request.skip)
+        released, has_more = self._queue.release()
+        if request.history_ends_at is not None:
+            self._queue.close_history(request.history_ends_at)
+            self.is_fetching_history = False
+        waiting = tuple(self._queue.waiting_feeds())
+        news = self._number(released, has_waiting=bool(waiting))
+        return events.NewsReleased(news=news, waiting=waiting, has_more=has_more)
+
+    def _number(
+        self, released: list[ReleasedItem], *, has_waiting: bool
+    ) -> events.News:
+        messages = [each for each in released if each.item.kind is NewsKind.MESSAGE]
+        numbered = tuple(
+            events.NumberedMessage(item.n, number, is_overtaken)
+            for number, (item, is_overtaken) in enumerate(
+                messages, len(self.stream) + 1
+            )
+        )
+        self.stream += messages
+        return events.News(messages=numbered, has_waiting=has_waiting)

@@ -1,0 +1,64 @@
+"""Test what live streams deliver after a join or an outage."""
+
+import pytest
+
+from gossipchat.replication.config import ReplicationConfig
+from testbed.simulator.cluster import SimulatedNode
+from testbed.simulator.network import NetworkConditions
+from tests.simulation.builders import (
+    delivered_texts,
+    seeds,
+    send_messages,
+    start_cluster,
+)
+
+SMALL_WINDOW = ReplicationConfig(page_entries=4, max_wanted_bytes=20_000)
+
+
+def streamed(node: SimulatedNode, suffix: str = "") -> list[str]:
+    return [each.text for each in node.streamed if each.text.endswith(suffix)]
+
+
+@seeds(3)
+def test_newcomer_streams_what_was_sent_once_it_was_listed_and_no_history(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=3)
+    send_messages(cluster, ["n0", "n1"], count=10)
+    cluster.run(1)
+
+    newcomer = cluster.start("new", seeds=["n0"])
+    assert cluster.run_until(cluster.membership_converged, 10)
+    cluster.say("n0", "welcome")
+    cluster.run(3)
+
+    assert len(delivered_texts(newcomer)) == 21
+    assert streamed(newcomer) == ["welcome"]
+
+
+@pytest.mark.promise("replies")
+@seeds(2)
+def test_slow_catch_up_keeps_the_order_and_shows_a_fresh_alert_meanwhile(
+    seed: int,
+) -> None:
+    """The catch-up takes longer than a stream waits for an entry that nobody offers."""
+    conditions = NetworkConditions(latency=0.2)
+    cluster = start_cluster(
+        seed, size=4, conditions=conditions, replication_config=SMALL_WINDOW
+    )
+    cluster.run(5)
+    cluster.partition(["n0", "n1"], ["n2", "n3"])
+    cluster.run(60)
+    send_messages(cluster, ["n0", "n1"], count=150, interval=0.2)
+    cluster.heal()
+    reader = cluster.nodes["n3"]
+    assert cluster.run_until(lambda: bool(streamed(reader)), 60)
+
+    cluster.say("n0", "alert of n0")
+    assert cluster.run_until(lambda: "alert of n0" in delivered_texts(reader), 2)
+    cluster.run(6)
+    assert len(streamed(reader)) < 300
+
+    assert cluster.run_until(lambda: len(streamed(reader)) == 301, 120)
+    for sender in ("n0", "n1"):
+        assert streamed(reader, sender) == streamed(cluster.nodes[sender], sender)

@@ -1,0 +1,256 @@
+"""Tests for the order of live streams, with chat, replication and a real database."""
+
+import sqlite3
+from collections.abc import Iterable
+from contextlib import closing
+from random import Random
+
+import pytest
+
+from gossipchat.chat.core.events import BroadcastRequest
+from gossipchat.chat.delivery.news import CHECK_INTERVAL, WAIT
+from gossipchat.chat.model.bodies import Say
+from gossipchat.effects import HistoryEnd, HistoryFound
+from gossipchat.errors import PositionError
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ
+from gossipchat.store.broadcasts import FIRST_NEWS, read_broadcasts
+from gossipchat.types import Reference
+from tests.unit.chat.builders import catch_up, chat_node, say
+from tests.unit.store.room_nodes import Node, play
+
+
+def streamed(node: Node) -> list[str]:
+    """Return the texts in a node's live stream, with ``*`` after an overtaken one."""
+    return [
+        message.text + "*" * message.is_overtaken
+        for message in node.reader.news(None, None, 10_000)
+        if message.news_number > 0 and isinstance(message.body, Say)
+    ]
+
+
+def write(node: Node, *bodies: str | Say) -> list[Batch]:
+    for body in bodies:
+        node.advance(1)
+        node.feed(say(body, sender=node.owner))
+    return node.batches()[-len(bodies) :]
+
+
+def reply(node: Node, text: str) -> Say:
+    parent = node.delivered[-1]
+    return Say(text=text, reply_to=Reference(parent.id, parent.order_key))
+
+
+def broadcast(node: Node, payloads: Iterable[str]) -> None:
+    for payload in payloads:
+        node.advance(1)
+        request = BroadcastRequest(
+            request_id=payload, topic="", payload=payload.encode()
+        )
+        node.feed(request)
+
+
+def payloads(node: Node, after: int = 0) -> str:
+    page = read_broadcasts(node.reader, after)
+    return "".join(each.broadcast.payload.decode() for each in page)
+
+
+def last_position(node: Node) -> int:
+    return read_broadcasts(node.reader, 0)[-1].position
+
+
+def offer_history(source: Node, newcomer: Node) -> None:
+    last = source.batches()[-1]
+    end = HistoryEnd(last.feed, last.last, last.entries()[-1].order_key)
+    newcomer.feed(HistoryFound((end,)))
+
+
+def acquaintances() -> list[Node]:
+    nodes = [chat_node(name) for name in ("ann", "bob", "carl")]
+    for node in nodes:
+        catch_up(node, *nodes)
+    return nodes
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_stream_keeps_the_order_of_a_conversation_however_it_arrives(seed: int) -> None:
+    ann, bob, carl = acquaintances()
+    batches = write(ann, "1", "2")
+    catch_up(bob, ann)
+    batches += write(bob, reply(bob, "3"), "4")
+    catch_up(ann, bob)
+    batches += write(ann, reply(ann, "5"), "6")
+    Random(seed).shuffle(batches)
+
+    carl.receive(batches[:3])
+    carl.start()
+    carl.receive(batches[3:])
+    carl.advance(1)
+
+    assert streamed(carl) == list("123456")
+
+
+def test_gap_delays_only_its_own_feed_and_only_in_streams() -> None:
+    ann, bob, carl = acquaintances()
+    _, second = write(ann, "first", "second")
+
+    carl.receive([second, *write(bob, "other")])
+
+    assert carl.delivered_texts() == ["second", "other"]
+    assert streamed(carl) == ["other"]
+
+
+def test_unavailable_entries_are_skipped_together_and_marked_if_they_arrive() -> None:
+    ann, bob, _ = acquaintances()
+    batches = write(ann, *"1234")
+    bob.receive_together(*batches[1::2])
+
+    bob.advance(WAIT - 1)
+    assert streamed(bob) == []
+    bob.advance(1)
+    bob.receive(batches[::2])
+    assert streamed(bob) == ["2", "4", "1*", "3*"]
+
+
+def test_held_reply_does_not_block_the_later_messages_of_its_sender() -> None:
+    ann, bob, _ = acquaintances()
+    carl = chat_node("carl", reply_wait=60)
+    catch_up(carl, ann, bob)
+    question = write(ann, "question")
+    catch_up(bob, ann)
+    carl.receive(write(bob, reply(bob, "answer"), "later"))
+
+    carl.advance(WAIT)
+    carl.receive(question)
+
+    assert streamed(carl) == ["later", "question", "answer*"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_private_messages_keep_their_order_if_they_arrive_before_their_key(
+    seed: int,
+) -> None:
+    ann = Node("ann")
+    bob = Node("bob")
+    play("sync; ann found; ann invite bob; sync; bob join; sync", ann, bob)
+    known = len(ann.batches())
+    ann.start()
+    play("; ".join(f"ann say {number}" for number in "12345"), ann)
+    missed = ann.batches()[known:]
+    Random(seed).shuffle(missed)
+
+    bob.receive(missed)
+
+    assert streamed(bob) == list("12345")
+
+
+def test_history_is_readable_in_order_but_neither_joins_nor_delays_the_stream() -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    write(ann, "old", "recent")
+    history = ann.batches()
+    offer_history(ann, bob)
+
+    bob.receive(write(ann, "new"))
+    assert streamed(bob) == ["new"]
+    bob.start()
+    bob.receive(reversed(history))
+
+    assert streamed(bob) == ["new"]
+    latest = bob.reader.news(None, None, 3)
+    assert [each.text for each in latest] == ["old", "recent", "new"]
+
+
+def test_false_claim_of_history_does_not_silence_a_sender_for_good() -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    bob.feed(HistoryFound((HistoryEnd(ann.author.feed, MAX_SEQ, MAX_ORDER_KEY),)))
+    catch_up(bob, ann)
+    bob.advance(400)
+    ann.advance(400)
+
+    first, second, third = write(ann, *"123")
+    bob.receive([first, third, second])
+
+    assert streamed(bob) == list("123")
+
+
+def test_stream_resumes_after_a_message_whose_arrival_number_is_out_of_order() -> None:
+    ann, bob, _ = acquaintances()
+    bob.receive(reversed(write(ann, *"123")))
+    first, *others = bob.reader.news(None, None, 3)
+
+    assert bob.reader.news(None, bob.reader.stream_position(first.n), 10) == others
+
+
+# --- Broadcasts -----------------------------------------------------------------------
+
+
+def test_only_a_program_that_asks_for_history_waits_for_it() -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    broadcast(ann, "abc")
+    offer_history(ann, bob)
+    broadcast(ann, "d")
+    batches = ann.batches()
+
+    bob.receive(batches[-2:])
+    bob.start()
+    bob.advance(2 * WAIT)
+    assert payloads(bob, after=FIRST_NEWS) == "d"
+    assert payloads(bob) == ""
+
+    bob.receive(reversed(batches))
+    bob.advance(CHECK_INTERVAL)
+    assert payloads(bob) == "abcd"
+
+
+def test_program_that_saved_a_position_before_joining_still_gets_the_history() -> None:
+    ann = chat_node()
+    bob = chat_node("bob")
+    broadcast(bob, "x")
+    saved = last_position(bob)
+    broadcast(ann, "abc")
+    offer_history(ann, bob)
+    broadcast(ann, "d")
+
+    bob.receive(reversed(ann.batches()))
+    bob.advance(CHECK_INTERVAL)
+
+    assert payloads(bob, after=saved) == "abcd"
+
+
+def test_retention_invalidates_a_position_only_if_it_deletes_later_broadcasts() -> None:
+    ann = chat_node()
+    broadcast(ann, "a")
+    behind = last_position(ann)
+    broadcast(ann, "b")
+    current = last_position(ann)
+
+    ann.trim()
+    broadcast(ann, "c")
+
+    assert payloads(ann, after=current) == payloads(ann) == "c"
+    with pytest.raises(PositionError, match="retention"):
+        payloads(ann, after=behind)
+
+
+def test_restored_snapshot_refuses_the_positions_that_were_given_out_after_it() -> None:
+    ann, bob, _ = acquaintances()
+    broadcast(ann, "a")
+    catch_up(bob, ann)
+    before = last_position(bob)
+    with closing(sqlite3.connect(":memory:")) as snapshot:
+        bob.database.backup(snapshot)
+        broadcast(ann, "b")
+        catch_up(bob, ann)
+        after = last_position(bob)
+        snapshot.backup(bob.database)
+
+    bob.tables.clear_caches()
+    bob.start()
+    catch_up(bob, ann)
+
+    assert payloads(bob, after=before) == "b"
+    with pytest.raises(PositionError, match="restored"):
+        payloads(bob, after=after)
