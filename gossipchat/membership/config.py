@@ -83,8 +83,8 @@ class MembershipConfig:
     """Number of random members that receive a packet in each round of gossip."""
 
     gossip_to_the_dead: float = 30.0
-    """Seconds for which a dead member still receives gossip, so that it can refute its
-    death."""
+    """Seconds for which a dead member stays in the SWIM table. Without ``heal``, it
+    also receives gossip for that long, so that it can refute its death."""
 
     retransmit_mult: int = field(default=4, metadata={"least": 1})
     """Multiplier for retransmissions. In a cluster of n members, each update is sent
@@ -102,8 +102,9 @@ class MembershipConfig:
     from the member list."""
 
     reconnect_pings: float = 1.25
-    """Number of pings that the whole cluster sends to dead members per probe interval.
-    These pings detect the end of a partition."""
+    """Number of pings per probe interval that the whole cluster sends to the members
+    that it lost last, and also to the other dead members. These pings detect the end of
+    a partition."""
 
     heal: bool = True
     """After a partition, bring back all affected members at the same time, instead of

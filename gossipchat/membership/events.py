@@ -15,6 +15,7 @@ from gossipchat.effects import RosterChanged
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame, ShortClaim
 from gossipchat.wire.memberlist import (
+    NO_NAME,
     OUR_VSN,
     Alive,
     Dead,
@@ -110,6 +111,8 @@ class JoinClusterRequest(Struct, frozen=True):
     """Join a cluster by starting a push/pull with the node at the given address."""
 
     address: Address
+    expected: NodeName = NO_NAME
+    """The member that had the address, unless the address is a seed's."""
 
 
 class ForgetMemberRequest(Struct, frozen=True):
@@ -286,6 +289,9 @@ class OpenStream(Struct, frozen=True):
     to: Address
     message: Message
     timeout: float
+    expected: NodeName = NO_NAME
+    """The member that had the address, if a stranger may have the address by now.
+    Routing then checks who answers there first."""
 
 
 class RespondOnStream(Struct, frozen=True):

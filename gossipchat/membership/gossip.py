@@ -31,12 +31,14 @@ def _tick(state: MembershipState, now: float) -> list[Effect]:
 def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
     """Send one round of gossip, and schedule another if messages remain queued."""
     effects: list[Effect] = []
-    for member in _choose_recipients(state, state.config.gossip_nodes, now):
-        parts = state.broadcasts.fill()
-        if parts:
+    recipients = _choose_recipients(state, state.config.gossip_nodes, now)
+    for member in recipients:
+        guard = state.address_guard(member, now)
+        parts = state.broadcasts.fill(*guard)
+        if len(parts) > len(guard):
             crc = member.supports_checksums
             effects.append(SendPacket(to=member.address, parts=parts, crc=crc))
-    if effects and state.broadcasts:
+    if recipients and state.broadcasts:
         state.gossip_scheduled = True
         interval = state.config.gossip_interval * state.pace.slowdown(now)
         effects.append(after(interval, _tick))
@@ -46,12 +48,17 @@ def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
 def _choose_recipients(
     state: MembershipState, count: int, now: float
 ) -> list[MemberRecord]:
-    """Choose gossip recipients among the live members and recently dead members."""
+    """
+    Choose gossip recipients among the live members.
+
+    memberlist includes recently dead members, so that they can refute. Their addresses
+    may have been reused, however, and ``heal`` finds those members by name instead.
+    """
     cutoff = now - state.config.gossip_to_the_dead
 
     def is_recipient(member: MemberRecord) -> bool:
-        if member.is_live:
-            return True
+        if member.is_live or state.config.heal:
+            return member.is_live
         return member.state is State.DEAD and member.changed_at >= cutoff
 
     return state.members.choose(count, is_recipient)

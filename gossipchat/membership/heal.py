@@ -40,10 +40,13 @@ from gossipchat.membership.refutation import raise_incarnation
 from gossipchat.membership.state import GROUP_SIZE, MembershipState, after, on_ack
 from gossipchat.membership.updates import apply_alive
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import NO_NAME, NodeState, Ping, PushPull, State, encode
+from gossipchat.wire.memberlist import NodeState, PushPull, State, encode
 
 RECENTLY_DEAD_COUNT = 16
 """Number of most recently dead members that share half of the pings to dead members."""
+
+LOSS_WINDOW = 5.0
+"""Seconds within which members must die to count as lost together."""
 
 RETRY_INTERVAL = 1.0
 """Minimum seconds between repeats of a step: contacting the same member, comparing
@@ -52,10 +55,6 @@ attempt has finished by then."""
 
 HEAL_DURATION = 3.0
 """Seconds within which the steps of one heal take place."""
-
-STALE_LIST_PERIOD = 30.0
-"""Seconds after a long stall during which this node vouches for nobody, because members
-may have died without its knowledge."""
 
 MAX_SWEEP_PINGS = 20
 """Maximum number of members that one node pings during a sweep."""
@@ -91,6 +90,7 @@ class _DeadMember(NamedTuple):
     died_at: float
     name: NodeName
     address: Address
+    has_crashed: bool = False
 
 
 # --- Step 1: contact ------------------------------------------------------------------
@@ -98,11 +98,14 @@ class _DeadMember(NamedTuple):
 
 def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
     """
-    Ping one dead member if it is this node's turn. Call this once per probe period.
+    Ping dead members if it is this node's turn. Call this once per probe period.
 
     The live members share the work, so that the cluster as a whole sends about
     ``reconnect_pings`` pings per period. Targets are chosen round-robin, because a
     random choice would occasionally leave a member waiting for a long time.
+
+    The members that were lost last are the most likely to be behind a partition. They
+    have pings of their own, so that earlier failures cannot delay a heal.
     """
     healing = state.healing
     our_share = min(1.0, state.config.reconnect_pings / state.members.live_count)
@@ -112,12 +115,12 @@ def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
         return []
 
     candidates = _ping_candidates(state)
-    if not candidates:
-        return []
-    target = _choose_ping_target(candidates, turn)
-    # Most dead members never return, so omit the name to keep the packet small.
-    ping = _ping_dead_member(state, target.name, target.address, include_name=False)
-    return [ping, *_dial_team_device(state, state.members.get(target.name), now)]
+    effects: list[Effect] = []
+    for group in filter(None, _split_off_latest_loss(candidates)):
+        target = _choose_ping_target(group, turn)
+        effects.append(_ping_dead_member(state, target.name, target.address))
+        effects += _dial_team_device(state, state.members.get(target.name), now)
+    return effects
 
 
 def ping_departed_device(state: MembershipState, now: float) -> list[Effect]:
@@ -137,7 +140,7 @@ def ping_departed_device(state: MembershipState, now: float) -> list[Effect]:
     if not departed:
         return [timer]
     target = state.rng.choice(departed)
-    ping = _ping_dead_member(state, target.name, target.address, include_name=True)
+    ping = _ping_dead_member(state, target.name, target.address)
     return [ping, *_dial_team_device(state, target, now), timer]
 
 
@@ -186,7 +189,10 @@ def reconnect(state: MembershipState, now: float) -> list[Effect]:
     if state.rng.random() > probability:
         return [timer]
     target = state.rng.choice(dead_members)
-    return [start_push_pull(state, target.address, Purpose.RECONNECT, now), timer]
+    attempt = start_push_pull(
+        state, target.address, Purpose.RECONNECT, now, expected=target.name
+    )
+    return [attempt, timer]
 
 
 def handle_ping(
@@ -267,7 +273,7 @@ def _ping_if_still_dead(
     member = state.members.get(name)
     if member is None or not _is_sought(state, member, now):
         return []
-    return [_ping_dead_member(state, name, member.address, include_name=True)]
+    return [_ping_dead_member(state, name, member.address)]
 
 
 def _dead_members(state: MembershipState) -> list[MemberRecord]:
@@ -282,7 +288,12 @@ def _dead_members(state: MembershipState) -> list[MemberRecord]:
 def _ping_candidates(state: MembershipState) -> list[_DeadMember]:
     """Return the dead members, including those that are no longer in the list."""
     candidates = [
-        _DeadMember(died_at=member.changed_at, name=member.name, address=member.address)
+        _DeadMember(
+            died_at=member.changed_at,
+            name=member.name,
+            address=member.address,
+            has_crashed=member.crash_confirmed,
+        )
         for member in _dead_members(state)
     ]
     for name, (address, died_at) in state.last_addresses.items():
@@ -290,6 +301,22 @@ def _ping_candidates(state: MembershipState) -> list[_DeadMember]:
         if not is_listed and address != state.local.address:
             candidates.append(_DeadMember(died_at=died_at, name=name, address=address))
     return candidates
+
+
+def _split_off_latest_loss(
+    candidates: list[_DeadMember],
+) -> tuple[list[_DeadMember], list[_DeadMember]]:
+    """Return the members that last fell silent together, and then all the others."""
+    times = (each.died_at for each in candidates if not each.has_crashed)
+    cutoff = max(times, default=0.0) - LOSS_WINDOW
+    latest = []
+    others = []
+    for each in candidates:
+        if each.died_at >= cutoff and not each.has_crashed:
+            latest.append(each)
+        else:
+            others.append(each)
+    return latest, others
 
 
 def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember:
@@ -308,31 +335,14 @@ def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember
 
 
 def _ping_dead_member(
-    state: MembershipState, name: NodeName, address: Address, *, include_name: bool
+    state: MembershipState, name: NodeName, address: Address
 ) -> SendPacket:
-    if include_name:
-        ping = state.ping(name, on_ack(_handle_named_ack, name, address))
-    else:
-        seq_no = state.ping(name, on_ack(_handle_anonymous_ack, name, address)).seq_no
-        ping = Ping(seq_no=seq_no, node=NO_NAME)
+    """Ping a member by name, so that a stranger at its address does not respond."""
+    ping = state.ping(name, on_ack(_handle_ack, name, address))
     return SendPacket(to=address, parts=(encode(ping),))
 
 
-def _handle_anonymous_ack(
-    state: MembershipState, name: NodeName, address: Address, now: float
-) -> list[Effect]:
-    """
-    Ping a dead member by name after a ping without a name was acked.
-
-    Any node at the address could have acked the first ping. The second ping is needed
-    even if the member has been marked alive in the meantime, because the member may
-    still consider us dead, and only a named ping tells it who we are (see
-    ``handle_ping``).
-    """
-    return [_ping_dead_member(state, name, address, include_name=True)]
-
-
-def _handle_named_ack(
+def _handle_ack(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     member = state.members.get(name)
@@ -396,7 +406,8 @@ def _make_contact(
 
     effects: list[Effect] = [Count("heals.contacts"), *_start_heal(state, now)]
     member = state.members.get(name)
-    is_group = len(_dead_members(state)) >= GROUP_SIZE
+    lost, _ = _split_off_latest_loss(_ping_candidates(state))
+    is_group = len(lost) >= GROUP_SIZE
     if member is not None and member.key is not None and is_group:
         # Separate refutations would only hold up the claims that bring back everyone.
         delay = RETRY_INTERVAL * state.pace.slowdown(now)
@@ -462,7 +473,7 @@ def _start_heal(state: MembershipState, now: float) -> list[Effect]:
     state.healing.started_at = now
     state.broadcasts.claims.drop_suspicions()
     # In a large cluster, the heal's claims take longer to arrive.
-    is_small = state.members.count <= SMALL_CLUSTER_SIZE
+    is_small = state.members.live_count <= SMALL_CLUSTER_SIZE
     delay = SWEEP_DELAY if is_small else RETRY_INTERVAL
     return [after(delay * state.pace.slowdown(now), _sweep)]
 
@@ -486,7 +497,7 @@ def _sweep(state: MembershipState, now: float) -> list[Effect]:
     return [
         ping_suspect(state, member)
         if member.is_live
-        else _ping_dead_member(state, member.name, member.address, include_name=True)
+        else _ping_dead_member(state, member.name, member.address)
         for member in targets[:MAX_SWEEP_PINGS]
     ]
 
@@ -538,7 +549,7 @@ def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
 
     Call this before merging the list, which removes the signs of the partition.
     """
-    if not state.config.heal or now < state.healing.slept_at + STALE_LIST_PERIOD:
+    if not state.config.heal or state.has_stale_list(now):
         return []
     far_side = sum(_is_on_far_side(state, node, now) for node in remote.nodes)
     if not far_side:

@@ -51,7 +51,7 @@ from gossipchat.membership.state import (
 from gossipchat.memory import MemoryUsage
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames, memberlist
-from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
+from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
 
 if TYPE_CHECKING:
     from gossipchat.identity.roster.evaluation import TeamRoster
@@ -268,12 +268,19 @@ class Membership:
     # --- Packets ----------------------------------------------------------------------
 
     def _handle_packet(self, packet: events.PacketReceived, now: float) -> list[Effect]:
+        if any(map(self._is_misdirected, packet.messages)):
+            # The sender may belong to another cluster, so its gossip is dropped too.
+            return [Count("dropped.misdirected_ping")]
         effects = diagnosis.record_valid_packet(self.state, packet.source)
         # Handle pings last, so that their acks can carry any refutation that the other
         # messages in the packet provoke.
         for message in sorted(packet.messages, key=_is_ping):
             effects += self._handle_message(message, packet.source, now)
         return effects
+
+    def _is_misdirected(self, message: Message) -> bool:
+        """Return whether a message is a ping for a previous owner of our address."""
+        return type(message) is Ping and message.node not in (NO_NAME, self.name)
 
     def _handle_message(
         self, message: Message, source: Address, now: float
@@ -300,8 +307,6 @@ class Membership:
 
     def _handle_ping(self, ping: Ping, source: Address, now: float) -> list[Effect]:
         state = self.state
-        if ping.node and ping.node != state.local.name:
-            return [Count("dropped.misdirected_ping")]
         digest = push_pull.digest_for(state, ping.source_node, now)
         ack = probe.ack_ping(state, ping, source, digest, now)
         return [ack, *heal.handle_ping(state, ping.source_node, ack.to, now)]
@@ -329,7 +334,9 @@ class Membership:
         self, event: events.StreamReceived, now: float
     ) -> list[Effect]:
         match event.message:
-            case Ping(seq_no, target) if not target or target == self.name:
+            case Ping() if self._is_misdirected(event.message):
+                return [Count("dropped.misdirected_ping")]
+            case Ping(seq_no):
                 return [events.RespondOnStream(event.stream, Ack(seq_no))]
             case PushPull() as remote:
                 # Vouch first, so that the response carries the new incarnations.
@@ -338,7 +345,7 @@ class Membership:
                 return effects + push_pull.handle_request(
                     state, event.stream, remote, now
                 )
-            case Ping() | memberlist.UserMessage():
+            case memberlist.UserMessage():
                 return self._handle_message(event.message, event.source, now)
         return []
 

@@ -345,7 +345,9 @@ def _send_indirect_pings(
         if supports_nack and _can_nack_in_time(state, probe, helper, remaining):
             probe.nacks_expected += 1
         request = _indirect_ping(state, probe, probe.seq_no, nack=supports_nack)
-        effects.append(_with_gossip(state, helper.address, request))
+        guard = state.address_guard(helper, now)
+        parts = state.broadcasts.fill(*guard, encode(request))
+        effects.append(SendPacket(to=helper.address, parts=parts))
 
     target = state.members.get(probe.name)
     if target and config.tcp_pings and target.max_protocol >= TCP_PING_PROTOCOL:

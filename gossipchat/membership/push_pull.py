@@ -36,7 +36,14 @@ from gossipchat.membership.updates import (
 from gossipchat.memory import text_size
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
-from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, State
+from gossipchat.wire.memberlist import (
+    NO_NAME,
+    Alive,
+    Message,
+    NodeState,
+    PushPull,
+    State,
+)
 
 SCALE_THRESHOLD = 32
 """Cluster size above which the push/pull interval is scaled up, as in memberlist."""
@@ -110,8 +117,13 @@ def start_push_pull(
     now: float,
     *,
     alive_only: bool = False,
+    expected: NodeName = NO_NAME,
 ) -> Effect:
-    """Return an effect that starts a push/pull with the node at an address."""
+    """
+    Return an effect that starts a push/pull with the node at an address.
+
+    Pass a member's name as ``expected`` unless the member has just answered there.
+    """
     join = purpose in (Purpose.JOIN, Purpose.RECONNECT)
     request = _snapshot(state, now, join=join, alive_only=alive_only)
     return events.OpenStream(
@@ -119,6 +131,7 @@ def start_push_pull(
         to=address,
         message=request,
         timeout=state.config.tcp_timeout,
+        expected=expected,
     )
 
 
@@ -456,7 +469,9 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
 
     state.push_pull.skipped = 0
     effects = [
-        start_push_pull(state, partner.address, Purpose.ROUTINE, now)
+        start_push_pull(
+            state, partner.address, Purpose.ROUTINE, now, expected=partner.name
+        )
         for partner in partners
     ]
     return [*effects, timer]
@@ -513,7 +528,9 @@ def catch_up_after_stall(
     if not state.config.catch_up:
         return []
     return [
-        start_push_pull(state, partner.address, Purpose.ROUTINE, now)
+        start_push_pull(
+            state, partner.address, Purpose.ROUTINE, now, expected=partner.name
+        )
         for partner in state.members.choose_alive(PARTNERS_AFTER_STALL)
     ]
 

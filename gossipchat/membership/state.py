@@ -32,7 +32,16 @@ from gossipchat.types import (
     NodeName,
 )
 from gossipchat.wire.frames import ShortClaim
-from gossipchat.wire.memberlist import NO_NAME, Alive, Dead, Ping, Suspect, UserMessage
+from gossipchat.wire.memberlist import (
+    NO_NAME,
+    Alive,
+    Dead,
+    Ping,
+    State,
+    Suspect,
+    UserMessage,
+    encode,
+)
 
 Args = TypeVarTuple("Args")
 Handler = Callable[["MembershipState", *Args, float], list[Effect]]
@@ -52,6 +61,9 @@ GROUP_SIZE = 5
 partition. The group corroborates each suspicion, so only the accuser verifies it, and
 with fewer indirect pings."""
 
+STALE_LIST_PERIOD = 30.0
+"""Seconds after a long stall during which this node distrusts its own member list."""
+
 MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
 
@@ -65,8 +77,12 @@ MAX_PENDING_PINGS = 4096
 MAX_COOLDOWNS = 4096
 """Maximum number of rate-limited actions whose last occurrence is remembered."""
 
-MAX_SEQ_NO = 0xFFFFFFFF
-"""Largest sequence number of a ping. The wire format allows 32 bits."""
+GUARD_SEQ_NO = 0xFFFFFFFF
+"""The sequence number of a ping that only names its packet's recipient, and whose ack
+is ignored. It is the largest that the wire format allows."""
+
+MAX_SEQ_NO = GUARD_SEQ_NO - 1
+"""Largest sequence number of any other ping."""
 
 RECENT_ACK_COUNT = 12
 """Number of recent acks whose senders and round-trip times are remembered."""
@@ -461,6 +477,25 @@ class MembershipState:
     def is_group_failure(self) -> bool:
         """Whether so many members are suspect that they probably failed together."""
         return len(self.members.suspects) >= GROUP_SIZE
+
+    def has_stale_list(self, now: float) -> bool:
+        """Return whether members may have died unnoticed while this node was asleep."""
+        return now < self.healing.slept_at + STALE_LIST_PERIOD
+
+    def address_guard(self, member: MemberRecord, now: float) -> tuple[bytes, ...]:
+        """
+        Return the messages with which a packet of gossip for a member must begin.
+
+        If a stranger may have the member's address by now, that is a ping with the
+        member's name, which makes any other gossipchat node drop the packet.
+        """
+        if member.state is State.ALIVE and not self.has_stale_list(now):
+            return ()
+        return (
+            (encode(Ping(seq_no=GUARD_SEQ_NO, node=member.name)),)
+            if self.config.heal
+            else ()
+        )
 
     def probe_period(self, now: float) -> float:
         """Return the seconds between probes, which grow while this node runs late."""

@@ -9,7 +9,7 @@ relay.
 """
 
 from gossipchat.membership.events import JoinClusterRequest, Status
-from gossipchat.routing import reachability
+from gossipchat.routing import remembered
 from gossipchat.routing.events import Effect
 from gossipchat.routing.state import RoutingState, after
 
@@ -46,5 +46,6 @@ def _try_one(state: RoutingState, moved_at: float, now: float) -> list[Effect]:
     has_live_node = any(member.is_live for member in state.members)
     if state.is_relayed or has_live_node or state.members.live_agents:
         return effects
-    request = JoinClusterRequest(state.rng.choice(departed).address)
-    return effects + reachability.handle_join_request(state, request, now)
+    member = state.rng.choice(departed)
+    request = JoinClusterRequest(member.address, expected=member.name)
+    return [*effects, remembered.check(request)]

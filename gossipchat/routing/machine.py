@@ -10,6 +10,7 @@ This module dispatches them to the parts of the package:
 - ``streams`` substitutes for the TCP connections that NAT prevents.
 - ``identities`` substitutes for the handshakes that verify new addresses.
 - ``departed`` looks for members that have left, after this host has moved.
+- ``remembered`` checks that an old address still belongs to a member.
 - ``udp`` notices a firewall that blocks only UDP.
 - ``serf`` hides relayed members from Serf agents, and carries events between them.
 """
@@ -34,6 +35,7 @@ from gossipchat.routing import (
     paths,
     reachability,
     relays,
+    remembered,
     serf,
     streams,
     udp,
@@ -206,7 +208,7 @@ class Routing:
             case membership.SendPacket():
                 return self._send_packet(effect, now)
             case membership.OpenStream():
-                return self._open_stream(effect, now)
+                return [*map(_check_address_first, self._open_stream(effect, now))]
             case membership.RespondOnStream(message=PushPull() as response):
                 return [replace(effect, message=self._filter_response(response))]
             case membership.CheckIdentity():
@@ -278,6 +280,8 @@ class Routing:
                 return self._handle_stream_request(event, now)
             case membership.StreamResponseReceived() | membership.StreamFailed():
                 return self._handle_stream_result(event, now)
+            case membership.JoinClusterRequest() if event.expected:
+                return [remembered.check(event)]
             case membership.JoinClusterRequest():
                 return reachability.handle_join_request(state, event, now)
             case membership.AddressChanged(address):
@@ -310,6 +314,10 @@ class Routing:
         if isinstance(stream, DialBackStream):
             self.state.dial_backs -= 1
             return []
+        if isinstance(stream, remembered.AddressCheck):
+            if isinstance(event, membership.StreamFailed):
+                return remembered.handle_failure(stream, event.reason)
+            return remembered.handle_response(self.state, stream, event.message, now)
         if not isinstance(stream, ReachabilityTest):
             return [PassUp(event)]
         if isinstance(event, membership.StreamFailed):
@@ -439,3 +447,9 @@ class Routing:
             *relays.schedule_review(state, now),
             *reachability.suspect_move(state, now),
         ]
+
+
+def _check_address_first(effect: Effect) -> Effect:
+    if isinstance(effect, membership.OpenStream) and effect.expected:
+        return remembered.check(effect)
+    return effect

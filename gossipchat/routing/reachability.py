@@ -212,7 +212,7 @@ def handle_response(
 
     If the member says that it will connect to this node, wait for that connection.
     """
-    reply = _decode_reply(response)
+    reply = decode_reply(response)
     if reply is None or reply.key == state.key:
         # The tester is a Serf agent, or this node itself.
         return _join_untested(state, test, is_serf_agent=reply is None)
@@ -280,7 +280,8 @@ def _start(
     ]
 
 
-def _decode_reply(response: Message) -> ReplyFromTester | None:
+def decode_reply(response: Message) -> ReplyFromTester | None:
+    """Return the reply in a tester's ack, or None if the response has none."""
     if not isinstance(response, Ack) or not response.payload:
         return None
     try:

@@ -289,13 +289,15 @@ class SimulatedCluster:
             self._attach(node, site)
         self._nodes_by_address[node.site, node.address] = node
         node.start(silent=silent)
-        seed_addresses = [self.nodes[seed].address for seed in seeds]
-        stored_addresses = [
-            member.address
+        through_seeds = [
+            membership.JoinClusterRequest(self.nodes[seed].address) for seed in seeds
+        ]
+        through_stored = [
+            membership.JoinClusterRequest(member.address, expected=member.name)
             for member in node.disk.members.values()
             if not member.address.is_relayed
         ]
-        _join(node, seed_addresses, stored_addresses, INITIAL_JOIN_RETRY_DELAY)
+        _join(node, through_seeds, through_stored, INITIAL_JOIN_RETRY_DELAY)
         return node
 
     def add_node(self, name: str, hostname: str, secret: str = "") -> SimulatedNode:
@@ -1421,7 +1423,10 @@ def _nth_router(number: int) -> str:
 
 
 def _join(
-    node: SimulatedNode, seeds: list[Address], stored: list[Address], retry_delay: float
+    node: SimulatedNode,
+    seeds: list[membership.JoinClusterRequest],
+    stored: list[membership.JoinClusterRequest],
+    retry_delay: float,
 ) -> None:
     """
     Try to join a cluster, and retry with backoff, as ``node.runtime.seeds`` does.
@@ -1435,9 +1440,9 @@ def _join(
     # A node behind NAT is listed under its relayed address instead.
     alive.add(node.address)
     candidates = seeds + stored if is_alone else seeds
-    for address in candidates:
-        if address not in alive:
-            node.handle(membership.JoinClusterRequest(address))
+    for request in candidates:
+        if request.address not in alive:
+            node.handle(request)
     if candidates:
         limit = MAX_JOIN_RETRY_DELAY_WHEN_ALONE if is_alone else MAX_JOIN_RETRY_DELAY
         next_delay = min(limit, 2 * retry_delay)

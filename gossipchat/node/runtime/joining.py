@@ -24,8 +24,9 @@ from gossipchat.node.runtime.local_address import LocalAddress
 from gossipchat.node.runtime.resources import Resources
 from gossipchat.node.runtime.seeds import Seeds, watch_bound_address
 from gossipchat.peer import Peer
-from gossipchat.types import Address, split_host_port
+from gossipchat.types import Address, NodeName, split_host_port
 from gossipchat.wire.keyring import OTHER_KEY, KeyRing
+from gossipchat.wire.memberlist import NO_NAME
 
 if TYPE_CHECKING:
     from gossipchat.node.runtime.team_device import TeamDevice
@@ -99,14 +100,15 @@ class Joining:
         """Keep trying the seeds, and the members that earlier runs have known."""
         for host, port in self._settings.seeds:
             self._resources.add_job(self.seeds.keep_trying, host, port)
-        remembered = [
-            member.address
-            for member in known
-            if member.name != self._peer.membership.name
-            and not member.address.is_relayed
-        ]
+        remembered: dict[Address, NodeName] = {}
+        for member in known:
+            is_other = member.name != self._peer.membership.name
+            if is_other and not member.address.is_relayed:
+                remembered.setdefault(member.address, member.name)
         if self._settings.data_dir is not None:
-            remembered += read_first_contacts(self._settings.data_dir)
+            # Only a team has first contacts, and its roster keeps strangers out.
+            for address in read_first_contacts(self._settings.data_dir):
+                remembered.setdefault(address, NO_NAME)
         self._resources.add_job(self.seeds.try_remembered, remembered)
 
     def schedule_discovery(
@@ -254,9 +256,9 @@ class Joining:
             self._transport.proxy.record_name(host, addresses)
         return addresses
 
-    def _request_join(self, address: Address) -> None:
-        self._advertised.before_join(address.host)
-        self._driver.feed(events.JoinClusterRequest(address))
+    def _request_join(self, request: events.JoinClusterRequest) -> None:
+        self._advertised.before_join(request.address.host)
+        self._driver.feed(request)
 
     def _respond_to_beacon(self, team: TeamDevice, address: Address) -> None:
         self._advertised.before_join(address.host)

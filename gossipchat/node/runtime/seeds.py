@@ -6,7 +6,7 @@ resolved again for every attempt. A node therefore finds its cluster whenever th
 cluster comes up, and two sides of a partition that share a seed find each other again.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import cycle, islice
@@ -20,10 +20,12 @@ from twisted.logger import Logger
 
 from gossipchat.effects import WarningCleared, WarningRaised
 from gossipchat.errors import GossipChatError, UsageError
+from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.net.addresses import is_local_address
 from gossipchat.node.async_utils import Signal
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.types import Address, NodeName
+from gossipchat.wire.memberlist import NO_NAME
 
 log = Logger("gossipchat")
 
@@ -56,7 +58,7 @@ class Seeds(Struct):
 
     reactor: IReactorTime
     resolve: Callable[[str, int], Awaitable[Sequence[Address]]]
-    request_join: Callable[[Address], None]
+    request_join: Callable[[JoinClusterRequest], None]
     """Starts a join. The result must be reported by calling ``join_finished``."""
     is_live_at: Callable[[Address], bool]
     """Returns whether a live member, including this node, has the given address."""
@@ -81,9 +83,16 @@ class Seeds(Struct):
         """Whether a join is in progress."""
         return bool(self._pending)
 
-    def join(self, address: Address) -> Deferred[str | None]:
+    def join(
+        self, address: Address, expected: NodeName = NO_NAME
+    ) -> Deferred[str | None]:
         """
         Make one attempt to join through an address.
+
+        Args:
+            address: The address to contact.
+            expected: The member that had the address, if it is only remembered. The
+                join then fails if a stranger answers.
 
         Returns:
             A Deferred that fires with None on success, or with the reason for failure.
@@ -91,7 +100,7 @@ class Seeds(Struct):
         if self._is_stopped:
             return succeed(STOPPED_REASON)
         result = self._pending.setdefault(address, Signal()).wait()
-        self.request_join(address)
+        self.request_join(JoinClusterRequest(address, expected=expected))
         return result
 
     def join_finished(self, address: Address, error: str | None) -> None:
@@ -142,7 +151,7 @@ class Seeds(Struct):
                             self.join(address)
             await deferLater(self.reactor, delay)
 
-    async def try_remembered(self, addresses: Sequence[Address]) -> None:
+    async def try_remembered(self, names: Mapping[Address, NodeName]) -> None:
         """
         Try the addresses of members from the previous run until a join succeeds.
 
@@ -152,14 +161,14 @@ class Seeds(Struct):
         outage.
         """
         delays = self._retry_delays()
-        distinct = list(dict.fromkeys(addresses))
-        per_attempt = min(REMEMBERED_PER_ATTEMPT, len(distinct))
-        candidates = cycle(distinct)
-        untried = len(distinct)
-        while distinct and not self._has_joined:
+        per_attempt = min(REMEMBERED_PER_ATTEMPT, len(names))
+        candidates = cycle(names)
+        untried = len(names)
+        while names and not self._has_joined:
             for address in islice(candidates, per_attempt):
+                is_seed = any(address in each for each in self._resolved.values())
                 if not self.is_live_at(address):
-                    self.join(address)
+                    self.join(address, NO_NAME if is_seed else names[address])
             untried -= per_attempt
             delay = MIN_RETRY_DELAY if untried > 0 else next(delays)
             await deferLater(self.reactor, delay)

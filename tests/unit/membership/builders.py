@@ -27,6 +27,7 @@ from gossipchat.membership.events import OpenStream, Status
 from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
+from gossipchat.membership.state import GUARD_SEQ_NO
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.frames import ClaimKind, Claims, MembershipFrame, ShortClaim
@@ -221,11 +222,18 @@ class Effects(list[events.Effect]):
         return [address for address, _ in self.all_sent()]
 
     def sent(self, kind: type[T], to: str | None = None) -> list[T]:
-        """Return the UDP messages of a type, optionally only those to one member."""
+        """
+        Return the UDP messages of a type, optionally only those to one member.
+
+        Pings that only name the recipient of gossip are left out.
+        """
         return [
             message
             for address, message in self.all_sent()
             if isinstance(message, kind) and (to is None or address == address_of(to))
+            if not (
+                isinstance(message, memberlist.Ping) and message.seq_no == GUARD_SEQ_NO
+            )
         ]
 
     def serf_sent(self, kind: type[T]) -> list[T]:

@@ -77,14 +77,31 @@ def test_live_members_share_the_work_of_pinging_a_dead_member(
 ) -> None:
     """
     A lone node pings once per period. With 15 live members, each sends 1.25 / 15 pings
-    per period, or about 50 in 600 seconds. The pings omit the name to stay small.
+    per period, or about 50 in 600 seconds.
     """
     node = node_with_bob_dead(*b.numbered_names(other_members))
 
     pings = node.advance(600).sent(Ping, to=BOB)
 
     assert min_pings <= len(pings) <= max_pings
-    assert max(len(encode(ping)) for ping in pings) <= 20
+    assert {ping.node for ping in pings} == {BOB}
+
+
+@pytest.mark.promise("partitions")
+@pytest.mark.parametrize("kind", [ClaimKind.DEAD, ClaimKind.CRASHED])
+def test_earlier_failures_take_no_pings_from_the_member_that_was_lost_last(
+    kind: ClaimKind,
+) -> None:
+    pods = b.numbered_names(30)
+    node = Harness(HEAL_CONFIG, auto_ack=True).start().add_nodes(BOB, *pods)
+    node.unresponsive.update(map(b.address_of, pods))
+    node.receive_frame(PEER, b.short_claims(kind, *pods))
+    node.advance(10)
+
+    node.unresponsive.add(b.address_of(BOB))
+    node.receive(dead(BOB))
+
+    assert len(node.advance(20).sent(Ping, to=BOB)) == 20
 
 
 @pytest.mark.parametrize("forgotten_locally", [True, False])
@@ -133,10 +150,7 @@ def test_dead_member_that_acks_must_prove_its_key_before_it_is_asked_to_refute()
     node = node_with_bob_dead()
 
     for _ in range(2):
-        anonymous_ping = node.advance(2).sent(Ping)[-1]
-        assert anonymous_ping.node == ""
-
-        (named_ping,) = node.receive(Ack(anonymous_ping.seq_no)).sent(Ping)
+        named_ping = node.advance(2).sent(Ping)[-1]
         assert named_ping.node == BOB
 
         greeting = node.receive(Ack(named_ping.seq_no)).sent(object, to=BOB)
@@ -146,9 +160,8 @@ def test_dead_member_that_acks_must_prove_its_key_before_it_is_asked_to_refute()
 
     # Bob is marked alive while a ping is in flight. He may still consider us dead, so
     # he gets a ping that identifies us, but he no longer needs a greeting.
-    anonymous_ping = node.advance(2).sent(Ping)[-1]
+    named_ping = node.advance(2).sent(Ping)[-1]
     node.receive(signed_alive(BOB, incarnation=2))
-    (named_ping,) = node.receive(Ack(anonymous_ping.seq_no)).sent(Ping)
     assert named_ping.source_node == ME
     assert node.receive(Ack(named_ping.seq_no)) == []
 

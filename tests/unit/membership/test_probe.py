@@ -260,8 +260,10 @@ def test_node_does_not_ack_pings_that_are_addressed_to_other_members() -> None:
     """
     node = Harness(b.quiet_config()).start()
 
+    assert not node.receive(Ping(seq_no=5, node=EVE), b.alive("stranger")).sent(Ack)
+    assert node.status("stranger") is None
+
     effects = node.receive(
-        Ping(seq_no=5, node=EVE),
         Ping(seq_no=6, node=NodeName("")),
         Ping(seq_no=7, node=ME, source=b.address_of(EVE), source_node=BOB),
     )

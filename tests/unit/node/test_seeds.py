@@ -18,7 +18,7 @@ from gossipchat.node.runtime.seeds import (
     AdvertisedAddress,
     Seeds,
 )
-from gossipchat.types import Address
+from gossipchat.types import Address, NodeName
 from tests.unit.node.builders import outcome
 
 A = Address("127.0.0.1", 1)
@@ -48,13 +48,14 @@ class Harness(Clock):
         self.seeds = Seeds(
             reactor=self,
             resolve=self._resolve,
-            request_join=self.attempts.append,
+            request_join=lambda request: self.attempts.append(request.address),
             is_live_at=lambda address: address in self.live,
             warnings={},
             has_peers=lambda: bool(self.live),
         )
         Deferred.fromCoroutine(self.seeds.keep_trying("db1", 1))
-        Deferred.fromCoroutine(self.seeds.try_remembered(remembered))
+        names = dict.fromkeys(remembered, NodeName("member"))
+        Deferred.fromCoroutine(self.seeds.try_remembered(names))
 
     @property
     def warnings(self) -> list[str]:

@@ -6,10 +6,13 @@ from gossipchat.membership.events import (
     AddressChanged,
     JoinClusterRequest,
     Member,
+    OpenStream,
     Status,
+    StreamResponseReceived,
 )
 from gossipchat.routing.events import Reachable
 from gossipchat.types import Address
+from gossipchat.wire.memberlist import Ack
 from tests.unit.routing.builders import RoutingHarness, reachable, serf_agent
 
 DEPARTED = reachable("server", Status.LEFT)
@@ -31,5 +34,8 @@ def test_node_with_a_new_address_joins_through_a_departed_member_only_when_alone
 
     node.handle(AddressChanged(Address("10.1.2.3", 7946)))
 
-    joins = node.advance(10).of(JoinClusterRequest)
-    assert {join.address for join in joins} == expected
+    checks = node.advance(10).of(OpenStream)
+    assert {check.to for check in checks} == expected
+    for check in checks:
+        output = node.handle(StreamResponseReceived(check.stream, Ack(0)))
+        assert output.of(JoinClusterRequest) == [JoinClusterRequest(DEPARTED.address)]

@@ -204,6 +204,7 @@ def test_live_member_learns_of_the_leave_even_if_all_gossip_goes_to_dead_members
 ) -> None:
     config = b.quiet_config(MembershipConfig.local())
     node = Harness(config, auto_ack=True, seed=seed).start(BOB, EVE)
+    node.unresponsive.add(b.address_of(EVE))
     node.receive(dead(EVE, by=BOB))
 
     leave(node)
