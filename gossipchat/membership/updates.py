@@ -605,6 +605,13 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
     return [*effects, after(config.reap_interval, reap)]
 
 
+def persist_live_members(state: MembershipState, now: float) -> list[Effect]:
+    """Record which members are running, so that the next start tries them first."""
+    return [
+        _persist(member, now) for member in state.members.others() if member.is_live
+    ]
+
+
 def is_long_gone(state: MembershipState, member: MemberRecord, now: float) -> bool:
     """Return whether a dead or departed member no longer belongs in the member list."""
     if state.devices is not None:
@@ -641,12 +648,22 @@ def _forget(state: MembershipState, name: NodeName) -> list[Effect]:
     return [Notify(MemberForgotten(name))]
 
 
+def _is_expected_after_restart(member: MemberRecord) -> bool:
+    """Return whether our next run should list a member as dead until it responds."""
+    # A restart forgets which members are guests. A guest that has gone would then count
+    # as dead for a day, and be pinged forever.
+    if member.status is Status.LEFT or _is_guest(member):
+        return False
+    # Of two members that are stopped together, one misses the end of the other's leave.
+    return member.serf_status is not SerfStatus.LEAVING
+
+
 def _persist(member: MemberRecord, now: float) -> Effect:
     member.persisted_at = now
     return events.PersistMember(
         name=member.name,
         address=member.address,
         key=member.key,
-        left=member.status is Status.LEFT,
+        left=not _is_expected_after_restart(member),
         route=member.tags.get(ROUTE_TAG, ""),
     )

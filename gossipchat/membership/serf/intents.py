@@ -16,7 +16,7 @@ from gossipchat.membership.events import Effect, ForgetMember, LeaveDone, Spread
 from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.refutation import announce_leave
 from gossipchat.membership.state import LeavePhase, MembershipState, after
-from gossipchat.membership.updates import mark_left, remove_member
+from gossipchat.membership.updates import mark_left, persist_live_members, remove_member
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import UserMessage
 from gossipchat.wire.serf import (
@@ -236,7 +236,7 @@ def _finish_phase(
         timeout = state.config.leave_linger
     else:
         state.leave_phase = LeavePhase.GONE
-        return [Notify(LeaveDone())]
+        return [*persist_live_members(state, now), Notify(LeaveDone())]
 
     state.leave_phase = LeavePhase(phase + 1)
     effects.append(after(timeout, _finish_phase, state.leave_phase))

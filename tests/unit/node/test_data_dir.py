@@ -18,7 +18,7 @@ from gossipchat.membership.events import (
     PersistCounter,
     PersistMember,
 )
-from gossipchat.membership.remembered import MAX_MEMBERS
+from gossipchat.membership.remembered import MAX_DEPARTED, MAX_MEMBERS
 from gossipchat.node.datadir.data_dir import (
     WRITE_DELAY,
     KeyringManager,
@@ -357,7 +357,7 @@ def test_member_file_saves_members_after_a_delay_and_counters_immediately(
     file.remember([BEN, CLEO])
     assert saved_members() == ()
     clock.advance(WRITE_DELAY)
-    assert saved_members() == (CLEO, BEN)
+    assert saved_members() == (BEN, CLEO)
 
     file.remember([PersistCounter("clock", 7), ForgetMember(BEN.name)])
     _, counters = MemberFile(clock, tmp_path).open()
@@ -410,3 +410,21 @@ def test_identity_is_not_replaced_when_its_file_cannot_be_examined(
         read_identity(tmp_path)
 
     assert path.is_symlink()
+
+
+def test_members_that_have_left_neither_displace_nor_precede_the_others(
+    tmp_path: Path,
+) -> None:
+    clock = Clock()
+    file = MemberFile(clock, tmp_path)
+    server = PersistMember(NodeName("server"), BEN.address, wall_ms=1)
+    departed = [
+        PersistMember(NodeName(f"m{n}"), BEN.address, wall_ms=2, left=True)
+        for n in range(MAX_MEMBERS)
+    ]
+
+    file.remember([server, *departed])
+    clock.advance(WRITE_DELAY)
+
+    members, _ = MemberFile(clock, tmp_path).open()
+    assert members == (server, *departed[:MAX_DEPARTED])

@@ -5,7 +5,7 @@ import pytest
 from gossipchat.effects import LeaveRequest
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import LeaveDone, Status
+from gossipchat.membership.events import LeaveDone, PersistMember, Status
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Ack, Alive, Message, Ping, UserMessage
 from gossipchat.wire.serf import JoinIntent, LeaveIntent
@@ -212,6 +212,19 @@ def test_live_member_learns_of_the_leave_even_if_all_gossip_goes_to_dead_members
     sent_to_bob = node.effects.sent(object, to=BOB)
     assert b.serf(LeaveIntent(1, ME)) in sent_to_bob
     assert dead(ME, by=ME) in sent_to_bob
+
+
+@pytest.mark.parametrize("is_leaving_too", [False, True])
+def test_leaving_node_persists_which_members_are_staying(is_leaving_too: bool) -> None:
+    node = b.idle_node(BOB)
+    if is_leaving_too:
+        node.receive(b.serf(LeaveIntent(5, BOB)))
+    node.effects.clear()
+
+    leave(node)
+
+    (saved,) = [each for each in node.effects if isinstance(each, PersistMember)]
+    assert (saved.name, saved.left) == (BOB, is_leaving_too)
 
 
 def test_leaving_node_keeps_acking_pings() -> None:
