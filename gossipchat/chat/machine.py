@@ -115,7 +115,9 @@ class Chat:
     ``random_bytes`` returns the given number of cryptographically random bytes, for
     keys and nonces. ``encryption_key`` is this device's private encryption key, and
     ``seal`` encrypts to other devices' keys. ``hosted`` has the keys of the devices
-    that this node hosts. The other arguments are described in ``ChatState``.
+    that this node hosts. Without ``has_person``, the node announces no owner, so that a
+    program does not stay in everyone's list of people. The other arguments are
+    described in ``ChatState``.
     """
 
     EVENTS = events.Event
@@ -135,6 +137,7 @@ class Chat:
         person: PersonId | None = None,
         seal: Seal = seal,
         hosted: Iterable[HostedKeys] = (),
+        has_person: bool = True,
     ) -> None:
         state = ChatState(
             author,
@@ -149,6 +152,7 @@ class Chat:
         )
         self._state = state
         self._log = log
+        self._has_person = has_person
         self.people = state.people
         self.discarded = state.discarded
         self.presence = PresenceTable(state)
@@ -292,7 +296,7 @@ class Chat:
             self._reply_wait.extend(BACKFILL_WAIT)
         return [
             # The names come first, so that they are signed with the introduction.
-            *self._names.start(),
+            *(self._names.start() if self._has_person else ()),
             *self._flush_people(),
             *self._sign(),
             *self._discarding.start(),

@@ -31,7 +31,7 @@ class BroadcastLog:
     """
 
     def __init__(self, settings: NodeSettings) -> None:
-        self.storage = ChatStorage(settings)
+        self.storage = ChatStorage(settings, has_person=False)
         self.last_position: int | None = None
         self.changes: Watchers[None] = Watchers()
         self._unchecked_positions: list[int] = []

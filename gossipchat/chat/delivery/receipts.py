@@ -288,6 +288,19 @@ class Receipts:
         timer = self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
         return [self._notify(tally), *timer]
 
+    @property
+    def is_awaiting_receipts(self) -> bool:
+        """Whether a reachable member has yet to confirm a recent local entry."""
+        return any(map(self._unresponsive, self.tallies.values()))
+
+    @property
+    def may_have_only_copy(self) -> bool:
+        """Whether a recent local entry awaits receipts, and has had none."""
+        return any(
+            len(tally.has) == 1 and self._unresponsive(tally)
+            for tally in self.tallies.values()
+        )
+
     def _update_tallies(
         self, sender: AuthorKey, receipt: ReceiptDatagram
     ) -> list[Effect]:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, execute
+from twisted.internet.defer import Deferred, DeferredList, execute
 from twisted.logger import Logger
 
 from gossipchat import __version__
@@ -62,11 +62,15 @@ if TYPE_CHECKING:
 log = Logger()
 
 LEAVE_TIMEOUT = 4.0
-"""Maximum seconds spent announcing a leave, so that shutdown takes at most 5 s."""
+"""Maximum seconds that a leave takes, so that shutdown takes at most 5 s."""
 
 JOIN_GRACE = 0.5
 """Seconds that a leave waits for joins in progress. Otherwise a seed that is just
 adding this node would miss the leave, and later declare the node dead."""
+
+DELIVERY_GRACE = 2.5
+"""Seconds of ``LEAVE_TIMEOUT`` that a leave may wait for receipts. A job that joins,
+broadcasts and exits may not have a link yet, and its disk may disappear with it."""
 
 MAX_EVENTS = 128
 """Number of recent user events that are retained. Each fits in one packet."""
@@ -247,7 +251,8 @@ class RunningMember:
             call_later = self.transport.call_later
             joins_finished = self.joining.seeds.stop(JOIN_GRACE)
             call_later(LEAVE_TIMEOUT, self.left.fire, None)
-            joins_finished.addBoth(
+            delivered = self._storage.wait_for_delivery(DELIVERY_GRACE)
+            DeferredList([joins_finished, delivered], consumeErrors=True).addCallback(
                 lambda _: call_later(0, self.driver.feed, LeaveRequest())
             )
         return self.left.wait()

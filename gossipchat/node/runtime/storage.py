@@ -81,6 +81,9 @@ class MemberStorage(Protocol):
     def report(self) -> Deferred[StorageReport]:
         """Return the log's part of the member's status."""
 
+    def wait_for_delivery(self, max_wait: float) -> Deferred[None]:
+        """Wait until the reachable members have this member's recent messages."""
+
     def close(self) -> Deferred[None] | None:
         """Finish writing."""
 
@@ -122,6 +125,10 @@ class MemberFileStorage:
     def report(self) -> Deferred[StorageReport]:
         """Return an empty report."""
         return succeed(StorageReport())
+
+    def wait_for_delivery(self, max_wait: float) -> Deferred[None]:
+        """Return at once, because this member sends no messages."""
+        return succeed(None)
 
     def close(self) -> None:
         """Write any pending changes."""

@@ -68,6 +68,14 @@ T = TypeVar("T")
 FEEDS_PER_TURN = 256
 """Number of feeds that ``status`` examines per reactor turn, at most 4 ms of work."""
 
+RECEIPT_POLL_INTERVAL = 0.05
+"""Seconds between checks for delivery receipts before a leave."""
+
+UNDELIVERED_WARNING = (
+    "leaving before any member has confirmed this node's latest messages; keep its data"
+    " directory and start it again to deliver them"
+)
+
 RELAY_WITHOUT_CHAT_WARNING = (
     "this node's relays run with --no-chat, so its messages and files do not leave its"
     " own LAN; run a reachable member with chat"
@@ -80,6 +88,11 @@ class ChatStorage:
 
     Pass it to a ``RunningMember``, and call ``connect`` once that member is open.
 
+    Args:
+        settings: The member's settings.
+        has_person: Whether anyone chats through the member. A team's device always
+            belongs to someone, so this is ignored there.
+
     Attributes:
         store: The database.
         stored: The state that the database had when it was opened.
@@ -90,10 +103,11 @@ class ChatStorage:
 
     has_log = True
 
-    def __init__(self, settings: NodeSettings) -> None:
+    def __init__(self, settings: NodeSettings, *, has_person: bool = True) -> None:
         self.file_usage: Callable[[], FileUsage] = FileUsage
         self.on_trimmed: Callable[[], None] = lambda: None
         self._settings = settings
+        self._has_person = has_person
         self._on_crash: Callable[[], None] = lambda: None
 
     # --- The MemberStorage protocol ---------------------------------------------------
@@ -137,6 +151,7 @@ class ChatStorage:
             history=stored.history,
         )
         introduction = AuthorIntroduction(name=name, program=__version__)
+        has_person = self._has_person or team is not None
         chat = Chat(
             author,
             introduction,
@@ -148,8 +163,10 @@ class ChatStorage:
             roster=roster,
             person=team.person if team else None,
             hosted=read_hosted_keys(settings.data, roster),
+            has_person=has_person,
         )
-        _name_owner(chat.people, settings, name, transport.key)
+        if has_person:
+            _name_owner(chat.people, settings, name, transport.key)
         files = FileTransfers(TransferRoutes(routing.state), secrets.token_bytes(32))
         return LogMachines(replication=replication, chat=chat, files=files)
 
@@ -187,6 +204,18 @@ class ChatStorage:
             ),
             refusals=tuple(self._refusals()),
         )
+
+    @deferred
+    async def wait_for_delivery(self, max_wait: float) -> None:
+        """Wait until the reachable members have this member's recent messages."""
+        receipts = self._peer.chat.receipts
+        deadline = self._reactor.seconds() + max_wait
+        while receipts.is_awaiting_receipts and self._reactor.seconds() < deadline:
+            if self._transport.is_stopped:
+                return
+            await deferLater(self._reactor, RECEIPT_POLL_INTERVAL)
+        if receipts.may_have_only_copy:
+            log.warn(UNDELIVERED_WARNING)
 
     def close(self) -> Deferred[None]:
         """Finish the pending writes, and close the database."""
