@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         Status,
         TwistedCluster,
         UserEvent,
+        leave_on_sigterm,
         owner_of,
     )
     from gossipchat.cluster.service import ClusterService
@@ -40,6 +41,7 @@ __all__ = [
     "Status",
     "TwistedCluster",
     "UserEvent",
+    "leave_on_sigterm",
     "owner_of",
 ]
 

@@ -60,8 +60,6 @@ async def run(reactor: Any, options: argparse.Namespace) -> None:
         tags=dict(offer.split("=", 1) for offer in options.offer),
     )
     await cluster.start(reactor)
-    # SIGINT and SIGTERM stop the reactor. Leave the cluster gracefully first.
-    reactor.addSystemEventTrigger("before", "shutdown", cluster.leave)
     print(f"{cluster.name} at {cluster.address}", flush=True)
 
     if options.find:

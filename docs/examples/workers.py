@@ -12,7 +12,7 @@ during a network partition every job has an owner on each side.
 import asyncio
 import sys
 
-from gossipchat import Cluster
+from gossipchat import Cluster, leave_on_sigterm
 
 JOBS = [f"job-{number}" for number in range(100)]
 
@@ -29,4 +29,5 @@ async def work(name: str, listen: str, *seeds: str) -> None:
             await anext(changes)
 
 
+leave_on_sigterm()
 asyncio.run(work(*sys.argv[1:]))

@@ -10,6 +10,7 @@ logs through ``twisted.logger``. See docs/reference/library.md.
 from gossipchat.cluster.broadcast_message import BroadcastMessage
 from gossipchat.cluster.hashing import owner_of
 from gossipchat.cluster.queries import IncomingQuery
+from gossipchat.cluster.termination import leave_on_sigterm
 from gossipchat.cluster.threaded_cluster import Cluster
 from gossipchat.cluster.twisted_cluster import TwistedCluster
 from gossipchat.membership.events import Member, Status
@@ -27,5 +28,6 @@ __all__ = [
     "Status",
     "TwistedCluster",
     "UserEvent",
+    "leave_on_sigterm",
     "owner_of",
 ]

@@ -234,6 +234,15 @@ def check_may_block() -> None:
         )
 
 
+def request_leave_of_all() -> list[MemberThread]:
+    """Make every member of this process begin to leave, and return their threads."""
+    with _registry.lock:
+        threads = list(_registry.threads)
+    for thread in threads:
+        thread.request_leave()
+    return threads
+
+
 class PrivateReactor(BaseReactor):
     """
     A reactor that its owner runs one turn at a time.
@@ -340,11 +349,7 @@ class _Registry:
                 thread.release_inherited_files()
 
     def leave_all(self) -> None:
-        with self.lock:
-            threads = list(self.threads)
-        for thread in threads:
-            thread.request_leave()
-        for thread in threads:
+        for thread in request_leave_of_all():
             thread.join(EXIT_TIMEOUT)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Self, TypeVar
 
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.cluster.base import BaseCluster
@@ -26,8 +27,9 @@ class TwistedCluster(BaseCluster):
     It has the same arguments and operations as ``Cluster`` (see ``BaseCluster``). Its
     methods must be called in the reactor thread, and return Deferreds. Callbacks and
     query handlers run there too. Used as an async context manager, the member starts on
-    entry and leaves on exit. If the program blocks the reactor for several seconds, the
-    other members declare this one dead.
+    entry and leaves on exit. It also leaves when the reactor stops, as it does on
+    SIGTERM. If the program blocks the reactor for several seconds, the other members
+    declare this one dead.
 
     Raises:
         UsageError: An argument is invalid.
@@ -52,6 +54,7 @@ class TwistedCluster(BaseCluster):
                 f"start: reactor is {short_repr(reactor)}, but must be a reactor"
             )
         await self._start_on(reactor)
+        self._leave_when_reactor_stops()
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -59,6 +62,22 @@ class TwistedCluster(BaseCluster):
 
     async def __aexit__(self, *exc_info: object) -> None:
         await self.leave()
+
+    def _leave_when_reactor_stops(self) -> None:
+        has_fired = False
+
+        def leave() -> Deferred[None]:
+            nonlocal has_fired
+            has_fired = True
+            return self._shut_down(graceful=True)
+
+        def remove_trigger(_: object) -> None:
+            # The trigger would keep a stopped member in memory.
+            if not has_fired:
+                self._reactor.removeSystemEventTrigger(trigger)
+
+        trigger = self._reactor.addSystemEventTrigger("before", "shutdown", leave)
+        self._gone.wait().addCallback(remove_trigger)
 
     def _perform(
         self,

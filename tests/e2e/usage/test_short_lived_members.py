@@ -1,0 +1,142 @@
+"""Test that library members leave on SIGTERM, and what they leave behind."""
+
+import signal
+import sys
+
+import pytest
+
+from gossipchat import BroadcastMessage, Cluster, Status
+from testbed.lab import Lab
+from testbed.lab.lab_process import Program
+
+pytestmark = pytest.mark.processes
+
+PRELUDE = """
+import asyncio, signal, sys, threading, time
+from gossipchat import Cluster, TwistedCluster, leave_on_sigterm
+options = dict(seeds=[sys.argv[1]], name="worker")
+
+def work():
+    print("working")
+    while True:
+        time.sleep(0.1)
+"""
+
+SYNCHRONOUS = """
+leave_on_sigterm()
+Cluster(**options).start().joined()
+try:
+    work()
+finally:
+    print("cleaned up")
+"""
+
+ASYNCIO = """
+async def main():
+    async with Cluster(**options) as cluster:
+        await cluster.joined()
+        try:
+            print("working")
+            while True:
+                await asyncio.sleep(0.1)
+        except asyncio.CancelledError:
+            print("cleaned up")
+            raise
+
+leave_on_sigterm()
+asyncio.run(main())
+"""
+
+TWISTED = """
+from twisted.internet.task import react
+
+async def main(reactor):
+    async with TwistedCluster(**options) as cluster:
+        await cluster.joined()
+        print("working")
+        await cluster.gone()
+    print("cleaned up")
+
+react(main)
+"""
+
+WITH_OWN_HANDLER = """
+def handle(number, frame):
+    sys.exit("cleaned up")
+
+signal.signal(signal.SIGTERM, handle)
+leave_on_sigterm()
+Cluster(**options).start().joined()
+work()
+"""
+
+WITH_THREAD_THAT_DELAYS_THE_EXIT = """
+leave_on_sigterm()
+cluster = Cluster(**options).start()
+cluster.joined()
+threading.Thread(target=lambda: (cluster.gone(), print("cleaned up"))).start()
+work()
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "exit_status"),
+    [
+        pytest.param(SYNCHRONOUS, 128 + signal.SIGTERM, id="synchronous"),
+        pytest.param(ASYNCIO, 128 + signal.SIGTERM, id="asyncio"),
+        pytest.param(TWISTED, 0, id="twisted"),
+        pytest.param(WITH_OWN_HANDLER, 1, id="own-handler"),
+        pytest.param(
+            WITH_THREAD_THAT_DELAYS_THE_EXIT, 128 + signal.SIGTERM, id="thread"
+        ),
+    ],
+)
+def test_program_leaves_and_cleans_up_on_sigterm(
+    lab: Lab, source: str, exit_status: int
+) -> None:
+    with Cluster(name="seed") as seed:
+        command = (sys.executable, "-uc", PRELUDE + source, str(seed.address))
+        worker = Program(lab, "worker", command)
+        worker.launch()
+        lab.wait_for(lambda: "working\n" in worker.output())
+
+        assert worker.stop() == exit_status
+
+        assert worker.output() == "working\ncleaned up\n"
+        lab.wait_for(lambda: seed.members()[1].status is Status.LEFT)
+
+
+def test_broadcast_of_a_job_that_leaves_at_once_is_delivered(lab: Lab) -> None:
+    """The first link opens later than a leave that did not wait would finish."""
+    overrides = {"membership": {"gossip_interval": 0.01}}
+    received: list[BroadcastMessage] = []
+    with Cluster(chat=True, data=lab.home / "seed") as seed:
+        seed.subscribe_broadcasts(received.append)
+        with Cluster(
+            seeds=[str(seed.address)],
+            chat=True,
+            data=lab.home / "job",
+            overrides=overrides,
+        ) as job:
+            job.joined()
+            job.broadcast(b"done")
+
+        lab.wait_for(lambda: b"done" in [message.payload for message in received])
+
+
+def test_library_member_is_not_listed_as_a_person(lab: Lab) -> None:
+    anna = lab.start("anna")
+    entries = lab.wait_for(lambda: anna.run_json("status")[0]["entries"])
+    with Cluster(seeds=[anna.address], chat=True, data=lab.home / "job") as job:
+        job.broadcast(b"done")
+        lab.wait_for(lambda: anna.run_json("status")[0]["entries"] > entries)
+
+    assert [row["nick"] for row in anna.stream("people")] == ["anna"]
+
+
+def test_unnamed_worker_that_left_while_a_member_was_down_is_not_dead(lab: Lab) -> None:
+    with Cluster() as worker, Cluster(data=lab.home / "server") as server:
+        server.join(str(worker.address))
+
+    with Cluster(data=lab.home / "server") as server:
+        assert server.status().result().healthy
