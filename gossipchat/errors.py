@@ -196,7 +196,7 @@ class UnreachableError(PeerError):
 
 
 class StoreError(GossipChatError):
-    """The disk is full or failing, or the database is locked or too new to read."""
+    """The disk is full or failing, or the database is locked or unsupported."""
 
 
 class NotPersistedError(StoreError, RefusedError):
@@ -207,13 +207,22 @@ class StoreCorruptError(StoreError):
     """The database is corrupt."""
 
 
-def unsupported_data_error(path: str) -> StoreError:
-    """Return the error for a file whose format is too old to be upgraded."""
-    return StoreError(
-        f"{path} was written by gossipchat 1.0.0rc1 or earlier, whose data this version"
-        " cannot read, and has been left unchanged: start again in another data"
-        " directory. To save the messages, run `gossipchat export` with the version"
-        " that wrote them",
+def check_data_format(path: str, version: int, *, oldest: int, newest: int) -> None:
+    """Raise ``StoreError`` unless this release can read a file's format version."""
+    if oldest <= version <= newest:
+        return
+    if version > newest:
+        writer = "a newer"
+        advice = "upgrade gossipchat, or restore an earlier backup"
+    else:
+        writer = "an older"
+        advice = (
+            "start again in another data directory. To save the messages, run"
+            " `gossipchat export` with the release that wrote them"
+        )
+    raise StoreError(
+        f"{path} has format {version} from {writer} gossipchat release, which this"
+        f" release (format {newest}) cannot read. It has been left unchanged: {advice}",
         option="data",
     )
 

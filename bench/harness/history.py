@@ -1,22 +1,17 @@
 """Fill a data directory with a generated history, for any version of gossipchat."""
 
-import os
 import shutil
 import subprocess
 import time
 from argparse import ArgumentParser
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from bench.harness.systems import REPOSITORY_ROOT, System
+from bench.harness.systems import System
 
 WRITE_HISTORY_SCRIPT = """
 import pathlib, sys
-try:
-    from testbed.lab.history import write_history
-except ModuleNotFoundError:  # 1.0.0rc1
-    from tests.e2e.harness.history import write_history
+from testbed.lab.history import write_history
 write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 """
 """Runs in each version's checkout, so that each writes a database in its own format."""
@@ -24,12 +19,8 @@ write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 WRITE_TEAM_SCRIPT = """
 import pathlib, sys
 from gossipchat.log.feed import Author
-if pathlib.Path("testbed").is_dir():
-    from testbed.lab.history import Device, write_typed_history
-    from testbed.team_builder import TeamBuilder
-else:  # 1.0.0rc1
-    from rc1_history import Device, write_typed_history
-    from tests.teams import TeamBuilder
+from testbed.lab.history import Device, write_typed_history
+from testbed.team_builder import TeamBuilder
 
 member_dir, newcomer_dir = map(pathlib.Path, sys.argv[1:3])
 people, messages, per_day, end_ms = map(int, sys.argv[3:])
@@ -50,9 +41,6 @@ write_typed_history(
     member_dir, devices, messages, per_day=per_day, rooms=rooms, end_ms=end_ms
 )
 """
-
-RC1_GENERATOR = "211644df:tests/e2e/harness/history.py"
-"""The Git object of a generator for the formats of 1.0.0rc1, which has none."""
 
 
 class TeamSize(NamedTuple):
@@ -121,12 +109,5 @@ def _generate(
     end_ms = int(time.time() * 1000)
     command = [version.executable("python"), "-c", WRITE_TEAM_SCRIPT]
     command += map(str, (member_dir, newcomer_dir, *size, end_ms))
-    with TemporaryDirectory() as modules:
-        if version.checkout and not (version.checkout / "testbed").is_dir():
-            generator = subprocess.check_output(
-                ["git", "show", RC1_GENERATOR], cwd=REPOSITORY_ROOT
-            )
-            Path(modules, "rc1_history.py").write_bytes(generator)
-        environment = {**os.environ, "PYTHONPATH": modules}
-        subprocess.run(command, cwd=version.checkout, env=environment, check=True)
+    subprocess.run(command, cwd=version.checkout, check=True)
     return end_ms

@@ -81,12 +81,11 @@ from gossipchat.wire.frames import (
     take_frame,
 )
 
-LINK_VERSION = 4
+LINK_VERSION = 5
 """The version of the link protocol, which is sent in the hello frame."""
 
-MIN_LINK_VERSION = 4
-"""The first version with the current format of logs. Logs are exchanged with a peer
-that has this version or any later one."""
+MIN_LINK_VERSION = 5
+"""The oldest supported version. Logs are not exchanged with an older peer."""
 
 HANDSHAKE_CHUNK_BYTES = 2048
 """Size of the chunks in which data is passed to TLS until the peer is authenticated."""
@@ -629,7 +628,7 @@ class Link(TcpConnection):
         self.settle(None)
         self.transport.registerProducer(self, streaming=True)
         self._manager.add(self)
-        # Versions up to 1.0.0rc1 have another format for batches. The link still
+        # A peer with an unsupported version exchanges no logs. The link still
         # carries membership's frames, and the node tells its user to upgrade the peer.
         is_older = hello.version < MIN_LINK_VERSION
         opened = events.LinkOpened(

@@ -17,7 +17,7 @@ from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,
     StoreError,
-    unsupported_data_error,
+    check_data_format,
 )
 from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
@@ -791,7 +791,10 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     if application_id == APPLICATION_ID:
         # This comes before any query. SQLite reports a schema that it cannot parse as
         # corrupt, and a newer release's database must not be repaired.
-        _check_schema_version(fetch_value(database, "PRAGMA user_version"), path)
+        version = fetch_value(database, "PRAGMA user_version")
+        check_data_format(
+            str(path), version, oldest=FIRST_VERSION, newest=SCHEMA_VERSION
+        )
     has_tables = fetch_value(database, "SELECT count(*) FROM sqlite_schema") > 0
     is_blank = not application_id and not has_tables
     if application_id != APPLICATION_ID and not is_blank:
@@ -830,17 +833,6 @@ def upgrade(database: sqlite3.Connection, path: Path) -> None:
             f"cannot upgrade {path} to schema version {SCHEMA_VERSION}, so it is"
             f" unchanged and the previous release can still open it: {reason}"
         ) from exc
-
-
-def _check_schema_version(version: int, path: Path) -> None:
-    if version < FIRST_VERSION:
-        raise unsupported_data_error(str(path))
-    if version > SCHEMA_VERSION:
-        raise StoreError(
-            f"{path} was written by a newer gossipchat release (schema version"
-            f" {version}; this release uses {SCHEMA_VERSION}) and has been left"
-            " unchanged: upgrade gossipchat, or restore an earlier backup"
-        )
 
 
 def check_sqlite_version(version: tuple[int, ...]) -> None:

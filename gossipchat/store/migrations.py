@@ -14,9 +14,8 @@ Migration = Callable[[sqlite3.Connection], None]
 """Converts a database from one schema version to the next. It runs inside a
 transaction, so it must not commit, and must not call ``executescript``, which does."""
 
-FIRST_VERSION = 28
-"""The oldest schema version that can be upgraded. Version 1.0.0rc1, which was never
-published, wrote lower ones."""
+FIRST_VERSION = 29
+"""The oldest schema version that this release can open."""
 
 MIGRATIONS: Sequence[Migration] = ()
 """The migrations in order. The first one upgrades a database from ``FIRST_VERSION``."""

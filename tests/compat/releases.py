@@ -38,26 +38,21 @@ class Release:
 
     def unpack(self, node: str, parent: Path) -> Path:
         """Copy a node's data directory into ``parent``, and return the copy's path."""
-        return unpack(self.archive_path, node, parent)
+        # The filters of ``extractall`` are missing in early releases of Python 3.11.
+        with tarfile.open(self.archive_path) as archive:
+            for member in archive:
+                if member.name.split("/")[0] != node:
+                    continue
+                path = parent / member.name
+                if content := archive.extractfile(member):
+                    path.write_bytes(content.read())
+                else:
+                    path.mkdir()
+                path.chmod(member.mode)
+        return parent / node
 
 
 RELEASES = [Release(path) for path in sorted(FIXTURES.iterdir()) if path.is_dir()]
-
-
-def unpack(archive_path: Path, node: str, parent: Path) -> Path:
-    """Extract one node's data directory into ``parent``, and return its path."""
-    # The filters of ``extractall`` are missing in early releases of Python 3.11.
-    with tarfile.open(archive_path) as archive:
-        for member in archive:
-            if member.name.split("/")[0] != node:
-                continue
-            path = parent / member.name
-            if content := archive.extractfile(member):
-                path.write_bytes(content.read())
-            else:
-                path.mkdir()
-            path.chmod(member.mode)
-    return parent / node
 
 
 def project(actual: Any, recorded: Any) -> Any:

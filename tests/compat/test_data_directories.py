@@ -10,9 +10,10 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.store.database import connect
+from gossipchat.node.datadir.team_files import FORMAT_VERSION
+from gossipchat.store.database import SCHEMA_VERSION, connect
 from gossipchat.store.local_feed import renew_marker
-from gossipchat.store.migrations import MIGRATIONS, migrate
+from gossipchat.store.migrations import FIRST_VERSION
 from gossipchat.team.join_code import JoinCode
 from gossipchat.types import Address
 from testbed.lab import Lab, NodeProcess
@@ -22,9 +23,8 @@ from testbed.lab.irc import Irc, sasl
 from testbed.lab.processes import skewed_clock_prefix
 from testbed.lab.servers import start_server
 from testbed.lab.webhooks import post
-from tests.compat import later_features
 from tests.compat.contents import read_contents, read_files, read_messages
-from tests.compat.releases import FIXTURES, RELEASES, Release, project, unpack
+from tests.compat.releases import RELEASES, Release, project
 from tests.compat.scenario import FRONTENDS, SERVER_OPTIONS
 from tests.compat.versions import build_later_version, use_version
 from tests.unit.frontends.web.clients import WebSocketClient
@@ -176,44 +176,30 @@ def test_shared_key_cluster_can_read_stored_release_fixtures_twenty_years_later(
 
 
 @pytest.mark.parametrize(
-    ("name", "message"),
+    ("name", "version", "writer"),
     [
-        ("gossipchat.db", "was written by a newer gossipchat release"),
-        ("team/state.msgpack", "has format 99"),
+        ("gossipchat.db", FIRST_VERSION - 1, "an older"),
+        ("gossipchat.db", SCHEMA_VERSION + 1, "a newer"),
+        ("team/state.msgpack", FORMAT_VERSION - 1, "an older"),
+        ("team/state.msgpack", FORMAT_VERSION + 1, "a newer"),
     ],
 )
-def test_data_directory_of_a_newer_release_is_refused_and_left_unchanged(
-    lab: Lab, name: str, message: str
+def test_data_directory_with_an_unsupported_format_is_refused_and_left_unchanged(
+    lab: Lab, name: str, version: int, writer: str
 ) -> None:
     data_dir = RELEASES[-1].unpack("anna", lab.home)
     path = data_dir / name
     if path.suffix == ".db":
         with closing(connect(path)) as database:
-            migrate(database, (*MIGRATIONS, *later_features.MIGRATIONS))
+            database.execute(f"PRAGMA user_version = {version}")
     else:
-        path.write_bytes(msgpack.encode({"version": 99}))
+        path.write_bytes(msgpack.encode({"version": version}))
     before = read_all_files(data_dir)
 
     node = lab.launch("anna")
 
     assert node.wait_for_exit() != 0
-    assert f"{path} {message}" in node.output()
-    assert read_all_files(data_dir) == before
-
-
-@pytest.mark.parametrize(
-    ("name", "file"), [("anna", "team/state.msgpack"), ("sam", "gossipchat.db")]
-)
-def test_data_directory_of_the_first_release_candidate_is_refused_and_left_unchanged(
-    lab: Lab, name: str, file: str
-) -> None:
-    data_dir = unpack(FIXTURES / "1.0.0rc1.tar.gz", name, lab.home)
-    before = read_all_files(data_dir)
-
-    node = lab.launch(name)
-
-    assert node.wait_for_exit() != 0
-    assert f"{data_dir / file} was written by gossipchat 1.0.0rc1" in node.output()
+    assert f"{path} has format {version} from {writer} gossipchat" in node.output()
     assert read_all_files(data_dir) == before
 
 

@@ -591,9 +591,8 @@ def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
         raise _unusable_directory_error(data_dir, exc) from None
     except (ValueError, KeyError, TypeError):
         raise StoreError(
-            f"{path} is not a valid identity file, or is from an earlier version;"
-            " restore it from a backup, or move it aside to start this node with a"
-            " new identity"
+            f"{path} is not a valid identity file; restore it from a backup, or move"
+            " it aside to start this node with a new identity"
         ) from None
     return key
 

@@ -15,7 +15,7 @@ from threading import Lock
 import msgspec
 from msgspec import Struct, msgpack
 
-from gossipchat.errors import StoreError, unsupported_data_error
+from gossipchat.errors import StoreError, check_data_format
 from gossipchat.node.config.settings import TEAM_DIRECTORY, is_in_team
 from gossipchat.node.datadir.data_dir import replace_file
 from gossipchat.system.platforms import move_file, sync_directory
@@ -91,13 +91,9 @@ def read_team(data: Path) -> StoredTeam | None:
     try:
         content = path.read_bytes()
         version = msgpack.decode(content, type=_Header).version
-        if version < FORMAT_VERSION:
-            raise unsupported_data_error(str(path))
-        if version > FORMAT_VERSION:
-            raise StoreError(
-                f"{path} has format {version}, but this version of gossipchat reads"
-                f" format {FORMAT_VERSION}; run the version that wrote it"
-            )
+        check_data_format(
+            str(path), version, oldest=FORMAT_VERSION, newest=FORMAT_VERSION
+        )
         state = msgpack.decode(content, type=_State)
     except OSError as exc:
         raise StoreError(f"cannot read {path}: {exc.strerror}") from None

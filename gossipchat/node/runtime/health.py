@@ -46,8 +46,8 @@ NO_RELAY_WARNING = (
 )
 
 OLDER_VERSION_WARNING = (
-    "is running gossipchat 1.0.0rc1 or earlier, whose log format is incompatible, so no"
-    " messages are exchanged with it; upgrade it and give it a new data directory"
+    "is running an older gossipchat release with an unsupported format, so no messages"
+    " are exchanged with it; upgrade it"
 )
 
 

@@ -164,12 +164,12 @@ def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> 
     assert store.restart().salvage_from is None
 
 
-def test_database_of_an_unpublished_version_is_refused_and_left_unchanged(
+def test_database_of_an_unsupported_version_is_refused_and_left_unchanged(
     store: BlockingStore,
 ) -> None:
     store.write("1")
 
-    with pytest.raises(StoreError, match=r"1.0.0rc1 or earlier.*left unchanged"):
+    with pytest.raises(StoreError, match=r"older gossipchat.*left unchanged"):
         store.restart(f"PRAGMA user_version = {FIRST_VERSION - 1}")
 
     assert not list(store.path.parent.glob("chat.db.damaged-*"))
