@@ -19,10 +19,11 @@ Examples:
     bench/message_path.py --workloads latency --with ../other-checkout
 """
 
+import sqlite3
 import time
 from argparse import Namespace
 from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, dataclass, field
 
 if not __package__:
@@ -32,7 +33,6 @@ if not __package__:
 
 from bench.harness import options
 from bench.harness.cluster import ProcessCluster
-from bench.harness.connections import request_from_node
 from bench.harness.history import write_history
 from bench.harness.labs import open_lab
 from bench.harness.members import Member
@@ -166,16 +166,21 @@ def _wait_for_arrival(node: Member, minimum: int) -> int:
 
     Return the latest arrival number. A node numbers messages as they arrive.
     """
+    uri = f"{(node.data_dir / 'gossipchat.db').as_uri()}?mode=ro"
 
-    def latest_news() -> int | None:
-        with suppress(OSError):  # The node may still be starting.
-            for response in request_from_node(node.data_dir, do="tail", last=1):
-                if "item" in response and response["item"]["n"] >= minimum:
-                    return int(response["item"]["n"])
+    def latest_arrival() -> int | None:
+        # The node may still be starting.
+        with (
+            suppress(sqlite3.Error),
+            closing(sqlite3.connect(uri, uri=True)) as database,
+        ):
+            (latest,) = database.execute("SELECT max(n) FROM entries").fetchone()
+            if latest is not None and latest >= minimum:
+                return int(latest)
         return None
 
     description = f"{node.name} has {minimum} messages"
-    return wait_until(latest_news, description, TIMEOUT, interval=POLL_INTERVAL)
+    return wait_until(latest_arrival, description, TIMEOUT, interval=POLL_INTERVAL)
 
 
 def _format_latencies(results: dict[str, Latencies]) -> str:

@@ -48,6 +48,9 @@ IDLE_CPU_SHARE = 0.05
 
 MAX_START_SECONDS = 600.0
 
+MEETING_SECONDS = 5.0
+"""Ample time for two nodes to open a link and exchange their first entries."""
+
 
 @dataclass
 class Result:
@@ -92,6 +95,8 @@ def measure(version: System, args: Namespace) -> Result:
             ),
             cache=args.histories,
         )
+        if args.returning:
+            _meet_without_history(sender, newcomer)
         sender.launch()
         sender.wait_for_api(MAX_START_SECONDS)
         _wait_until_idle(sender)
@@ -104,6 +109,22 @@ def measure(version: System, args: Namespace) -> Result:
         result.sender_cpu_s = sender.usage().since(sender_before).cpu_s
         result.newcomer_cpu_s = newcomer.usage().since(newcomer_before).cpu_s
     return result
+
+
+def _meet_without_history(sender: Member, newcomer: Member) -> None:
+    """Let the newcomer join while the sender has no messages, so that all are news."""
+    database = sender.data_dir / "gossipchat.db"
+    hidden = database.rename(database.with_name("hidden.db"))
+    sender.launch()
+    sender.wait_for_api(MAX_START_SECONDS)
+    newcomer.launch(sender.address)
+    newcomer.wait_for_api(MAX_START_SECONDS)
+    time.sleep(MEETING_SECONDS)
+    for node in (newcomer, sender):
+        node.kill()
+    for path in sender.data_dir.glob("gossipchat.db*"):
+        path.unlink()
+    hidden.rename(database)
 
 
 def _watch(newcomer: Member, args: Namespace, last_day_ms: int) -> Result:
@@ -211,6 +232,11 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         default=120.0,
         metavar="SECONDS",
         help="how long to wait for each newcomer (default: %(default)g)",
+    )
+    parser.add_argument(
+        "--returning",
+        action="store_true",
+        help="measure a member who was offline, for whom the messages are news",
     )
     add_histories_option(parser)
     options.add_systems(parser, [])

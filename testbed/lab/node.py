@@ -193,7 +193,7 @@ class NodeProcess(MemberProcess):
 
     def messages_by_arrival(self, room: str | None = None) -> list[Row]:
         """Return messages in the order in which they arrived at this node."""
-        return self.stream("tail", room=room, since=0)
+        return self.stream("tail", room=room, since=0, unordered=True)
 
     def members(self) -> dict[str, str]:
         return {row["name"]: row["status"] for row in self.stream("members")}

@@ -199,9 +199,6 @@ def test_flood_of_line_breaks_does_not_disconnect_clients_in_or_joining_the_room
     present.send("JOIN #lobby")
 
     with second.connect() as client:
-        # Messages that are sent before the nodes have a link would arrive newest first.
-        client.request("say", room="lobby", text="linked")
-        present.wait_for("linked")
         for number in range(60):
             text = f"number {number}\n" + "a\n" * 4000
             client.request("say", room="lobby", text=text, nick="z" * 32)
