@@ -152,9 +152,8 @@ class NewsQueue:
 
         is_queue_empty = not has_waiting_news(self._database)
         ready_up_to = {
-            id: feed.complete_up_to
+            id: feed.complete_up_to if is_queue_empty else self._last_ready(feed)
             for id, feed in feeds.items()
-            if is_queue_empty or not self._has_waiting("feed", feed.row)
         }
         released = []
         waiting = []
@@ -162,8 +161,7 @@ class NewsQueue:
         for item in sorted(news, key=lambda item: item.order_key):
             parent = item.parent_key
             is_parent_waiting = parent is not None and (
-                parent in waiting_keys
-                or self._has_waiting("order_key", to_signed(parent))
+                parent in waiting_keys or self._is_waiting(parent)
             )
             is_ready = item.seq <= ready_up_to.get(item.feed, 0)
             if not is_ready or is_parent_waiting or self._keeps_place(item):
@@ -245,9 +243,17 @@ class NewsQueue:
             return False
         return self._is_withheld(item.feed.entry(item.seq), item.n)
 
-    def _has_waiting(self, column: str, value: int) -> bool:
-        query = f"SELECT 1 FROM waiting_news WHERE {column} = ? LIMIT 1"
-        return bool(fetch_value(self._database, query, value))
+    def _last_ready(self, feed: _Feed) -> int:
+        """Return the sequence number up to which nothing is missing or waiting."""
+        query = "SELECT min(seq) FROM waiting_news WHERE feed = ?"
+        first_waiting: int | None = fetch_value(self._database, query, feed.row)
+        if first_waiting is None:
+            return feed.complete_up_to
+        return min(feed.complete_up_to, first_waiting - 1)
+
+    def _is_waiting(self, order_key: int) -> bool:
+        query = "SELECT 1 FROM waiting_news WHERE order_key = ? LIMIT 1"
+        return bool(fetch_value(self._database, query, to_signed(order_key)))
 
     # These two pass rows as JSON. Handling a row at a time would release the GIL for
     # each, and reacquiring it takes milliseconds when the reactor is busy.
