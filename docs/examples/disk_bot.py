@@ -13,12 +13,14 @@ position_file = Path(sys.argv[2])
 
 # A connection handles one request at a time, so the answers need their own.
 with connect(data_dir) as listener, connect(data_dir) as speaker:
-    after = position_file.read_text() if position_file.exists() else None
-    since = None if after else listener.latest_message_number()
+    position = position_file.read_text() if position_file.exists() else None
+    since = None if position else listener.latest_message_number()
     print("Listening.", flush=True)
-    tail = schema.TailRequest(room="#alerts", after=after, since=since, follow=True)
+    # Following every room keeps the position current while #alerts is quiet.
+    tail = schema.TailRequest(position=position, since=since, follow=True)
     for message in listener.stream(tail):
-        if message.kind is schema.MessageKind.SAY and message.text == "!disk":
+        is_command = message.kind is schema.MessageKind.SAY and message.text == "!disk"
+        if is_command and message.room == "#alerts":
             gigabytes = shutil.disk_usage(data_dir).free / 1e9
             text = f"{socket.gethostname()} has {gigabytes:.1f} GB free"
             speaker.request(
@@ -26,5 +28,5 @@ with connect(data_dir) as listener, connect(data_dir) as speaker:
             )
         # Replace the file in one step, so that a crash cannot leave it empty.
         unfinished = position_file.with_suffix(".new")
-        unfinished.write_text(message.id)
+        unfinished.write_text(message.position)
         unfinished.replace(position_file)

@@ -3,21 +3,26 @@ Tell history from news.
 
 *History* is what the first neighbors of a new database had before the node joined. It
 is fetched newest first, and is kept out of live streams. Everything else is *news*,
-however late it arrives. No clock takes part in the decision, and a node that cannot
+however late it arrives. No timestamp takes part in the decision, and a node that cannot
 tell treats an entry as news.
 
-A new node asks for history in the first digest on each link, until a neighbor has
-answered. The ``Have`` frames that answer the digest say where each feed's history ends.
+A new node asks for history in the first digest on each of its first links.
+The ``Have`` frames that answer the digest say where each feed's history ends.
 """
 
 from collections import deque
 from collections.abc import Iterable, Mapping
+from math import inf
 
 from gossipchat.effects import HistoryEnd, HistoryFound
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Feed
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.frames import FeedRanges
+
+ASKING_TIME = 3.0
+"""Seconds after the first answer for which new neighbors are asked too. When several
+nodes join together, the first neighbor may be just as new."""
 
 MAX_RECENT_EVENTS = 1024
 """Number of joins and live batches whose order is remembered. This has to cover the
@@ -30,27 +35,30 @@ class History:
 
     Args:
         ends: The last sequence number of each feed's history, from earlier runs.
-        is_wanted: Whether the database is new.
+        is_new: Whether the database is new.
         max_feeds: The most feeds that this node stores.
-
-    Attributes:
-        is_wanted: Whether to ask new neighbors which entries are history.
     """
 
     def __init__(
-        self, ends: Mapping[FeedId, int], *, is_wanted: bool, max_feeds: int
+        self, ends: Mapping[FeedId, int], *, is_new: bool, max_feeds: int
     ) -> None:
-        self.is_wanted = is_wanted
+        self._asks_until = inf if is_new else -inf
         self._ends = dict(ends)
         self._max_feeds = max_feeds
+
+    def is_wanted(self, now: float) -> bool:
+        """Return whether to ask a new neighbor which entries are history."""
+        return now < self._asks_until
 
     def end_of(self, feed: FeedId) -> int:
         """Return the last sequence number of a feed's history, or 0 if it has none."""
         return self._ends.get(feed, 0)
 
-    def add_offers(self, offers: Iterable[FeedRanges]) -> list[HistoryFound]:
+    def add_offers(
+        self, offers: Iterable[FeedRanges], now: float
+    ) -> list[HistoryFound]:
         """Record a neighbor's answer. For each feed, the first answer counts."""
-        self.is_wanted = False
+        self._asks_until = min(self._asks_until, now + ASKING_TIME)
         found = []
         for offer in offers:
             is_first = offer.history and offer.feed not in self._ends

@@ -144,7 +144,7 @@ class Replication:
             inventory=self._inventory,
             history=History(
                 history or {},
-                is_wanted=all(feed.author == local_key for feed in feeds),
+                is_new=all(feed.author == local_key for feed in feeds),
                 max_feeds=config.max_feeds,
             ),
             link_memory=MemoryCap("link_state", link_state_bytes),
@@ -613,7 +613,7 @@ class Replication:
     ) -> list[Effect]:
         effects: list[Effect] = []
         if sender.was_asked_for_history and not have.fresh:
-            effects += self.state.history.add_offers(have.feeds)
+            effects += self.state.history.add_offers(have.feeds, now)
         for item in have.feeds:
             has_wanted_entries = pull.receive_have(self.state, sender, item)
             if has_wanted_entries and have.fresh:
@@ -631,6 +631,7 @@ class Replication:
         for feed in differing:
             sender.advertise(feed)
         if digest.wants_history:
+            sender.has_asked_for_history = True
             member = sender.peer if self._overlay.is_live(sender.peer) else None
             feeds = (self._inventory[feed] for feed in differing)
             sender.history_ends = self.state.recent_joins.history_for(member, feeds)
@@ -792,7 +793,7 @@ class Replication:
         ]
         if neighbor.digests.is_due:
             digest = neighbor.digests.take_digest()
-            if self.state.history.is_wanted and not neighbor.was_asked_for_history:
+            if self.state.history.is_wanted(now) and not neighbor.was_asked_for_history:
                 neighbor.was_asked_for_history = True
                 digest = replace(digest, wants_history=True)
             outgoing.append(digest)

@@ -78,6 +78,9 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
             break
         fresh = neighbor.haves.pop(feed_id)
         history_end = neighbor.history_ends.pop(feed_id, 0)
+        if neighbor.has_asked_for_history:
+            # This node may be new too, and have learned of the feed only since.
+            history_end = max(history_end, state.history.end_of(feed_id))
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
         for waiting in (neighbor.unannounced, neighbor.deferred):
             if feed_id in waiting:

@@ -252,6 +252,7 @@ class Neighbor(Struct, eq=False):
     one's entries as live traffic instead of history."""
     history_ends: dict[FeedId, int] = {}
     """For the feeds in ``haves``, where their history ends if the peer has asked."""
+    has_asked_for_history: bool = False
     was_asked_for_history: bool = False
 
     # State for ``push``.

@@ -17,9 +17,8 @@ from typing import NamedTuple
 
 from gossipchat.chat.core.decoding import decode_broadcast
 from gossipchat.chat.core.events import Broadcast
-from gossipchat.errors import PositionError
+from gossipchat.errors import PositionError, StoreError
 from gossipchat.store.database import (
-    corruption_error,
     fetch_value,
     get_mark,
     set_mark,
@@ -201,7 +200,12 @@ def _read_page(reader: Reader, after: int) -> list[StoredBroadcast]:
             entry = batch.entries()[seq - batch.first]
             broadcast = decode_broadcast(feed.entry(seq), entry)
         if broadcast is None:
-            raise corruption_error(reader.path, "a broadcast is unreadable")
+            if page:
+                break
+            raise StoreError(
+                "the next broadcast is corrupt on disk, and has been requested from the"
+                " other members: subscribe again in a moment"
+            )
         page.append(
             StoredBroadcast(
                 broadcast=broadcast,

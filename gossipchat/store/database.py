@@ -707,6 +707,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``news``: the highest news number that may have been used.
     - ``history``: set while history is being fetched. See ``broadcasts``.
     - ``expired``: the highest position of a broadcast that retention has deleted.
+    - ``expired_news``: likewise, the highest news number of a message.
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``boot``: the kernel's boot ID while the store is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.

@@ -7,7 +7,7 @@ after the earlier entries of its feed, and after the message that it refers to. 
 entries are released by the write that stores them, and the others wait in a table.
 ``gossipchat.chat.delivery.news`` decides when to stop waiting for what is missing.
 
-A feed is identified by the ID that it was signed with, so a fork changes nothing here.
+A feed is identified by the ID that it was signed with, which a fork does not change.
 The queue reads no tables but its own, which lets the simulator run it too.
 """
 
@@ -148,6 +148,8 @@ class NewsQueue:
         for batch in batches:
             feed = feeds[batch.signed]
             feed.settled = feed.settled.union(span(batch.first, batch.last))
+            if batch.feed != batch.signed:
+                self._wait_for_branch(batch.signed, feeds)
         history, news = _split_history(items, feeds)
 
         is_queue_empty = not has_waiting_news(self._database)
@@ -238,10 +240,20 @@ class NewsQueue:
                 missing=span(complete_up_to + 1, last).minus(_decode_ranges(settled)),
             )
 
+    def _wait_for_branch(self, id: FeedId, feeds: "_FeedRows") -> None:
+        """
+        Hold a forked feed's entries until the wait times out.
+
+        A branch is found from its end, and reuses numbers, so its gaps do not show.
+        """
+        n = -feeds[id].row
+        self._insert([Item(NewsKind.WITHHELD, n, id, seq=0, order_key=0)], feeds)
+
     def _keeps_place(self, item: Item) -> bool:
         if item.kind is not NewsKind.WITHHELD:
             return False
-        return self._is_withheld(item.feed.entry(item.seq), item.n)
+        is_for_branch = item.n < 0
+        return is_for_branch or self._is_withheld(item.feed.entry(item.seq), item.n)
 
     def _last_ready(self, feed: _Feed) -> int:
         """Return the sequence number up to which nothing is missing or waiting."""

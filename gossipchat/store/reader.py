@@ -10,6 +10,7 @@ updates references to entries whose IDs have changed in a fork.
 from __future__ import annotations
 
 import json
+import re
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache
@@ -46,7 +47,7 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.effects import Gap
-from gossipchat.errors import DecodeError, UsageError
+from gossipchat.errors import DecodeError, PositionError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
@@ -335,6 +336,22 @@ class Reader:
             return StreamPosition(own, n)
         query = "SELECT min(news_number) FROM entries WHERE n > ? AND news_number != 0"
         return StreamPosition(fetch_value(database, query, n) or next_number, 0)
+
+    def resume_position(self, token: str) -> StreamPosition:
+        """Resolve a ``ChatMessage.resume_token``, or raise ``PositionError``."""
+        match = re.fullmatch(r"([1-9][0-9]{0,17})-([0-9]{1,18})", token)
+        if match is None:
+            raise PositionError("position must be the position field of a message")
+        number, arrived_ms = map(int, match.groups())
+        query = "SELECT arrived FROM entries WHERE news_number = ? AND news_number != 0"
+        is_stored = fetch_value(self.database, query, number) == arrived_ms
+        expired = get_mark(self.database, "expired_news")
+        if number == expired or (number > expired and is_stored):
+            return StreamPosition(news_number=number + 1, n=0)
+        raise PositionError(
+            f"cannot resume after position {token}, because messages have been deleted"
+            " or this node's data was restored or replaced: start again without it"
+        )
 
     def history(
         self,

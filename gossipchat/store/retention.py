@@ -30,7 +30,7 @@ from gossipchat.replication.events import FloorRaised
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import to_signed, to_unsigned
+from gossipchat.store.database import get_mark, set_mark, to_signed, to_unsigned
 from gossipchat.store.retention_clock import RetentionClock
 from gossipchat.types import AuthorKey, FeedId
 
@@ -189,11 +189,13 @@ class Retention:
         execute = self._database.execute
         parameters = {"feed": feed_row, "last": newest.last, "tip": newest.tip}
         below_floor = "WHERE feed = :feed AND seq <= :last"
-        (conversations,) = execute(
-            "SELECT json_group_array(DISTINCT conversation)"
+        conversations, last_news = execute(
+            "SELECT json_group_array(DISTINCT conversation), max(news_number)"
             f" FROM entries {below_floor}",
             parameters,
         ).fetchone()
+        if last_news and last_news > get_mark(self._database, "expired_news"):
+            set_mark(self._database, "expired_news", last_news)
         # Entries are counted by their batches, because only messages have rows.
         batches = execute(
             "DELETE FROM runs WHERE feed = :feed AND first <= :last"

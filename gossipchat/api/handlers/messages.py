@@ -23,7 +23,7 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.search_query import mark_matches, parse_query
-from gossipchat.errors import PositionError, UsageError
+from gossipchat.errors import UsageError
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.store.reader import Thread
@@ -194,9 +194,11 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     if last is None:
         last = 0 if request.follow else DEFAULT_TAIL_LENGTH
     renderer = renderer_for(caller, is_following=request.follow)
-    if request.after is not None and (request.since is not None or request.unordered):
-        raise UsageError("after cannot be combined with since or unordered")
-    resumes = request.since is not None or request.after is not None
+    if request.position is not None and (
+        request.since is not None or request.unordered
+    ):
+        raise UsageError("position cannot be combined with since or unordered")
+    resumes = request.since is not None or request.position is not None
     stream_type = ArrivalTail if request.unordered else Tail
     return stream_type(
         view,
@@ -213,15 +215,9 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
 async def _find_start(view: PersonView, request: schema.TailRequest) -> StreamPosition:
     if request.unordered:
         return StreamPosition(news_number=0, n=request.since or 0)
-    if request.after is None:
-        return await view.stream_position(request.since or 0)
-    message = await view.message(EntryId.parse(request.after))
-    if message is None or message.news_number <= 0:
-        raise PositionError(
-            f"cannot resume after message {request.after}, which has expired or is from"
-            " before this node's data was restored or replaced: start again without it"
-        )
-    return message.stream_position
+    if request.position is not None:
+        return await view.resume_position(request.position)
+    return await view.stream_position(request.since or 0)
 
 
 @HANDLERS.register

@@ -167,6 +167,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     claimed_time: str | None = None
     """The time on the sender's clock, if that is implausible. ``time`` is then the time
     of arrival."""
+    position: str = ""
+    """In ``tail`` with ``follow``, the value to save in order to resume after this
+    message. It is valid only on this node."""
     late: bool = False
     """Whether the message sorts before one that was already shown."""
     overtaken: bool = False
@@ -352,9 +355,9 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
     since: Number | None = None
     """Start after the message with this arrival number. To resume, pass the ``n`` of
     the last message received, which need not be the highest."""
-    after: MessageId | None = None
-    """Resume after a message that a stream with ``follow`` has delivered. Unlike
-    ``since``, this fails if retention or a restore has removed that message."""
+    position: str | None = None
+    """Resume after the message that had this ``position``. Unlike ``since``, this fails
+    if retention or a restore may have removed later messages, in any room."""
     unordered: bool = False
     """Send every message as soon as it arrives, including history. This is for clients
     that sort messages by ``sort_key``."""

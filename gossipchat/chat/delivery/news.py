@@ -29,8 +29,8 @@ WAIT = 5.0
 message that is stored but not visible."""
 
 CATCH_UP_WAIT = 30.0
-"""The same while other missed entries keep arriving. The neighbors may then be catching
-up too, and a reply's parent is probably on its way."""
+"""The same during a catch-up, or after one was interrupted. The neighbors may be
+catching up too, a reply's parent may be on its way, and a link may soon be back."""
 
 OFFERED_WAIT = 300.0
 """Seconds for which a stream waits for an entry that a neighbor offers. Without a
@@ -43,6 +43,7 @@ class _Wait(Struct):
     seconds: float = 0.0
     unavailable_seconds: float = 0.0
     """The latest part of that time, in which no neighbor had what is missing."""
+    is_in_catch_up: bool = False
 
     def check(self, limit: float, *, is_offered: bool) -> bool:
         """Count one check, and return whether the wait is over."""
@@ -59,6 +60,7 @@ class NewsDelivery:
     def __init__(self, state: ChatState, stored: events.StoredChat) -> None:
         self._state = state
         self._has_work = stored.has_waiting_news
+        self._is_resuming = stored.has_waiting_news
         self._request: events.ReleaseNews | None = None
         self._waits: dict[FeedId, tuple[WaitingFeed, _Wait]] = {}
         self._skip: dict[FeedId, int] = {}
@@ -117,6 +119,7 @@ class NewsDelivery:
         if request.history_ends_at is not None and not released.has_more:
             self._is_fetching_history = bool(self._lacking_history)
         self._waits = {each.feed: self._wait_for(each) for each in released.waiting}
+        self._is_resuming = False
         return _deliveries(released.news, shown=()) + self._next_step()
 
     def _wait_for(self, waiting: WaitingFeed) -> tuple[WaitingFeed, _Wait]:
@@ -124,7 +127,7 @@ class NewsDelivery:
         earlier = self._waits.get(waiting.feed)
         if earlier is not None and earlier[0].next_seq == waiting.next_seq:
             return earlier
-        return waiting, _Wait()
+        return waiting, _Wait(is_in_catch_up=self._is_resuming)
 
     def _next_step(self) -> list[Effect]:
         effects: list[Effect] = []
@@ -152,8 +155,9 @@ class NewsDelivery:
         obtainable = self._state.log.obtainable(waiting.feed)
         expected = waiting.missing.intersection(obtainable)
         is_offered = expected.covers(waiting.next_seq)
-        is_catching_up = self._is_receiving_backfill and not self._lacking_history
-        if wait.check(CATCH_UP_WAIT if is_catching_up else WAIT, is_offered=is_offered):
+        wait.is_in_catch_up |= self._is_receiving_backfill and not self._lacking_history
+        limit = CATCH_UP_WAIT if wait.is_in_catch_up else WAIT
+        if wait.check(limit, is_offered=is_offered):
             last = waiting.last_seq
             if expected and not is_offered:
                 last = expected.lowest - 1

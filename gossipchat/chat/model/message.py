@@ -197,6 +197,15 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return StreamPosition(self.news_number, self.n)
 
     @property
+    def resume_token(self) -> str:
+        """
+        The ``position`` that a client saves, or an empty string unless this is news.
+
+        A restored database can reuse the number, but not with the same arrival time.
+        """
+        return f"{self.news_number}-{self.arrived_ms}" if self.news_number > 0 else ""
+
+    @property
     def people(self) -> set[PersonId]:
         """The sender, and everyone else whose name is shown with the message."""
         people = {self.sender}

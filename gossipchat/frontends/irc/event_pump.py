@@ -10,11 +10,13 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from gossipchat.api.message_streams import MessageTotals, Tail
 from gossipchat.api.pacing import Pacer
 from gossipchat.chat.core.events import DeliverNews, MessagesDiscarded
+from gossipchat.chat.model.bodies import ModeChanges, Topic
 from gossipchat.chat.model.conversation import (
     Conversation,
 )
@@ -77,6 +79,7 @@ class EventPump:
         relay: Receives each message.
         pacer: The frontend's pacer.
         handle_user: Receives each person whose presence or name has changed.
+        clock: The reactor.
     """
 
     def __init__(
@@ -85,7 +88,9 @@ class EventPump:
         relay: MessageRelay,
         pacer: Pacer,
         handle_user: Callable[[User], None],
+        clock: IReactorTime,
     ) -> None:
+        self._clock = clock
         self._directory = directory
         self._node = directory.node
         self._relay = relay
@@ -95,7 +100,7 @@ class EventPump:
         self._users: OrderedDict[PersonId, Presence | None] = OrderedDict()
         """The waiting updates. None means that only the person's name has changed."""
         self._awaited: dict[int, ChatMessage] = {}
-        """The undelivered messages of local IRC clients, by arrival number."""
+        """Undelivered messages that may overtake the tail, by arrival number."""
         self._delivered_early = BoundedDict[int, None](MAX_EXPECTED_MESSAGES)
         self._discarded: deque[ChatMessage] = deque(maxlen=MAX_WAITING_REDACTIONS)
         """The messages that the removal of a device has discarded."""
@@ -179,8 +184,16 @@ class EventPump:
             # ignored.
             self._delivered_early.put(message.n, None)
             self._relay.handle_message(message)
-        elif self._relay.expects(message.id):
+        elif self._relay.expects(message.id) or self._is_room_state(message):
             self._awaited[message.n] = message
+            # The tail wakes nobody for history, or for news that has to wait.
+            self._clock.callLater(0, self._wake)
+
+    def _is_room_state(self, message: ChatMessage) -> bool:
+        """Return whether clients need a message even if it is history."""
+        has_room = len(self._awaited) < MAX_MESSAGES_AHEAD
+        is_watched = bool(self._directory.local_users)
+        return has_room and is_watched and isinstance(message.body, Topic | ModeChanges)
 
     def _wake(self) -> None:
         self._has_more = True

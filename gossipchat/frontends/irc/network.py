@@ -83,7 +83,7 @@ class Network:
             self.directory, self._presence, self.private_rooms, reactor
         )
         self._pump = EventPump(
-            self.directory, self.relay, self.pacer, self._handle_user
+            self.directory, self.relay, self.pacer, self._handle_user, reactor
         )
 
     def start(self) -> None:

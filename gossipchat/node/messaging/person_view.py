@@ -647,6 +647,10 @@ class PersonView:
         """Return where a stream resumes after the message with an arrival number."""
         return await self._read(lambda reader: reader.stream_position(n))
 
+    async def resume_position(self, token: str) -> StreamPosition:
+        """Return where a stream resumes after a saved ``ChatMessage.resume_token``."""
+        return await self._read(lambda reader: reader.resume_position(token))
+
     def _scopes(self, conversation: Conversation | None) -> list[Scope]:
         """Return the query scopes for a conversation and its duplicates, or for all."""
         if conversation is None:

@@ -149,8 +149,10 @@ def test_all_frontends_show_the_same_state_after_two_clusters_merge(lab: Lab) ->
         first_node.run_json("join", second_node.address)
         browser.say("from the page")
         terminal.type("from the terminal")
+        # What the first neighbor already had is history, which IRC does not relay.
+        anna.wait_for("from the page")
+        anna.wait_for("from the terminal")
         for text in ("from there", "from the page", "from the terminal"):
-            anna.wait_for(text)
             terminal.wait_for(f"> {text}")
             browser.wait_for(lambda: text in browser.messages, "the message is shown")  # noqa: B023
 

@@ -11,6 +11,7 @@ from tests.simulation.builders import (
     send_messages,
     start_cluster,
 )
+from tests.simulation.cluster.test_forks import fork_feed
 
 SMALL_WINDOW = ReplicationConfig(page_entries=4, max_wanted_bytes=20_000)
 
@@ -62,3 +63,53 @@ def test_slow_catch_up_keeps_the_order_and_shows_a_fresh_alert_meanwhile(
     assert cluster.run_until(lambda: len(streamed(reader)) == 301, 120)
     for sender in ("n0", "n1"):
         assert streamed(reader, sender) == streamed(cluster.nodes[sender], sender)
+
+
+@seeds(3)
+def test_newcomers_that_start_together_stream_no_history(seed: int) -> None:
+    cluster = start_cluster(seed, size=3)
+    send_messages(cluster, ["n0", "n1"], count=10)
+    cluster.run(5)
+
+    newcomers = [cluster.start(f"new{number}", seeds=["n0"]) for number in range(4)]
+    cluster.run(15)
+
+    for node in newcomers:
+        assert len(delivered_texts(node)) == 20
+        assert streamed(node) == []
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_briefly_interrupted_catch_up_keeps_the_order(restarts: bool) -> None:
+    conditions = NetworkConditions(latency=0.2)
+    cluster = start_cluster(
+        0, size=2, conditions=conditions, replication_config=SMALL_WINDOW
+    )
+    cluster.run(5)
+    cluster.partition(["n0"], ["n1"])
+    cluster.run(60)
+    send_messages(cluster, ["n0"], count=60, interval=0.2)
+    cluster.heal()
+    reader = cluster.nodes["n1"]
+    assert cluster.run_until(lambda: len(streamed(reader)) > 5, 60)
+
+    cluster.partition(["n0"], ["n1"])
+    if restarts:
+        cluster.crash("n1")
+        cluster.start("n1")
+    cluster.run(15)
+    cluster.heal()
+    cluster.run(60)
+
+    assert streamed(reader) == streamed(cluster.nodes["n0"])
+
+
+def test_each_branch_of_a_forked_feed_is_streamed_in_order() -> None:
+    cluster = start_cluster(0, size=4)
+    fork_feed(cluster, trunk=3, left=8, right=6)
+    cluster.run(40)
+
+    for name in ("n1", "n2"):
+        for side, count in (("left", 8), ("right", 6)):
+            texts = [text for text in streamed(cluster.nodes[name]) if side in text]
+            assert texts == [f"{side} {number}" for number in range(count)]

@@ -515,7 +515,9 @@ MUTANTS = {
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
     "streams-newest-first": Mutant(Components(chat=StreamsNewestFirst)),
-    "streams-in-order-of-arrival": Mutant(Components(chat=StreamsInOrderOfArrival)),
+    "streams-in-order-of-arrival": Mutant(
+        Components(chat=StreamsInOrderOfArrival), known_seed=6
+    ),
     "sends-receipts-before-persisting": Mutant(
         Components(chat=SendsReceiptsBeforePersisting)
     ),

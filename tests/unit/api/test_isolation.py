@@ -102,7 +102,6 @@ PROBES: dict[str, list[JsonObject]] = {
     "tail": [
         {"since": 0},
         {"since": 0, "unordered": True},
-        {"after": MESSAGE},
         {"last": 1000, "follow": True},
         {"room": ROOM, "since": 0},
         {"room": ROOM, "follow": True},

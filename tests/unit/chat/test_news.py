@@ -183,6 +183,23 @@ def test_stream_resumes_after_a_message_whose_arrival_number_is_out_of_order() -
     assert bob.reader.news(None, bob.reader.stream_position(first.n), 10) == others
 
 
+def test_bot_cannot_resume_from_another_database_or_before_expired_messages() -> None:
+    ann, bob, _ = acquaintances()
+    bob.receive(write(ann, *"12"))
+    behind, current = (each.resume_token for each in bob.reader.news(None, None, 2))
+    (second,) = bob.reader.news(None, bob.reader.resume_position(behind), 10)
+    assert second.text == "2"
+
+    bob.trim()
+    bob.receive(write(ann, "3"))
+
+    (third,) = bob.reader.news(None, bob.reader.resume_position(current), 10)
+    assert third.text == "3"
+    for node in (ann, bob):
+        with pytest.raises(PositionError, match="start again"):
+            node.reader.resume_position(behind)
+
+
 # --- Broadcasts -----------------------------------------------------------------------
 
 
