@@ -23,6 +23,7 @@ LOCAL_MESSAGE_FIELDS = (
     "late",
     "is_delayed",
     "gap",
+    "overtaken",
     "is_own",
     "is_mention",
 )

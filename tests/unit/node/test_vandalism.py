@@ -46,7 +46,7 @@ KICKED_ROOM = "&carls"
 
 LOCAL_FIELDS = {
     # These depend on when, and in which order, entries reached a node.
-    *("n", "arrived", "time", "claimed_time", "late", "is_delayed", "gap"),
+    *("n", "arrived", "time", "claimed_time", "late", "is_delayed", "gap", "overtaken"),
     *("as_quote", "updated"),
     *("read", "newest", "last", "revision", "since"),
     # A node that has seen a fork has other IDs for the entries in it.
