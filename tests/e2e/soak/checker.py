@@ -11,6 +11,7 @@ from tests.e2e.soak.history import (
     DeviceKind,
     Event,
     Fault,
+    ShownLive,
     Write,
 )
 from tests.e2e.soak.rules import RECOVERY_RULES, SAFETY_RULES
@@ -74,6 +75,8 @@ def count_events(events: Sequence[Event]) -> Counter[str]:
             case Write():
                 kind = "thread reply" if event.thread else event.kind
                 counts[f"{kind}, {event.outcome}"] += 1
+            case ShownLive() if event.is_overtaken or event.is_flagged:
+                counts["ShownLive, marked as out of order"] += 1
             case Fault():
                 counts[f"fault: {event.kind}"] += 1
             case DeviceAdded() if event.kind is not DeviceKind.COMPUTER:

@@ -34,6 +34,7 @@ from tests.e2e.soak.history import (
     Row,
     RunStarted,
     Shown,
+    ShownLive,
     Snapshot,
     Write,
     WriteKind,
@@ -102,7 +103,7 @@ class Facts:
     def rows(self) -> list[tuple[str, Row, float]]:
         """Each row that a device has streamed or listed, and when it first did."""
         first_seen: dict[tuple[str, Row], float] = {}
-        for shown in self.all(Shown):
+        for shown in (*self.all(Shown), *self.all(ShownLive)):
             first_seen.setdefault((shown.device, shown.row), shown.at)
         for checkpoint in self.all(Checkpoint):
             for snapshot in checkpoint.snapshots:
@@ -271,6 +272,12 @@ class Facts:
         if person in write.room_members or self.is_settled(invitation, write.started):
             return True
         return invitation.with_history and self.is_settled(write, invitation.started)
+
+    def may_be_history(self, device: str, write: Write) -> bool:
+        """Return whether a message may predate the first link of a device's node."""
+        node = self.node_of(device)
+        is_local = self.node_of(write.device) == node
+        return not is_local and not self.is_settled(self.devices[node], write.started)
 
     def may_skip_in_tail(self, device: str, write: Write) -> bool:
         """

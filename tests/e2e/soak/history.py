@@ -238,12 +238,19 @@ class Write(Event, frozen=True, kw_only=True):
 
 
 class Shown(Event, frozen=True, kw_only=True):
-    """A message has appeared in a device's ``tail``, which resumes after restarts."""
+    """A message has appeared in an unordered ``tail``, as on a screen that sorts."""
 
     device: str
     row: Row
     is_flagged: bool = False
     """Whether the node said that the message's context may be missing."""
+
+
+class ShownLive(Shown, frozen=True, kw_only=True):
+    """A message has appeared in a live stream. Both tails resume after restarts."""
+
+    is_overtaken: bool = False
+    """Whether the node said that it had sent a later message of the sender first."""
 
 
 class Downloaded(Event, frozen=True, kw_only=True):
@@ -331,6 +338,7 @@ AnyEvent = (
     | MarkedRead
     | Write
     | Shown
+    | ShownLive
     | Downloaded
     | ReceiptChecked
     | MembersListed

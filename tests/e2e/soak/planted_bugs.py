@@ -58,10 +58,19 @@ PLANTED_BUGS = {
     "repeats_a_message_after_a_restart": PlantedBug(
         SourceEdit(
             "api/message_streams.py",
-            "self._cursor = since or 0",
-            "self._cursor = since - 1 if since else 0",
+            "self._cursor = await self._find_start()",
+            "start = await self._find_start()\n"
+            "            self._cursor = start._replace(n=max(start.n - 1, 0))",
         ),
         caught_by=("messages_appear_once",),
+    ),
+    "streams_missed_messages_newest_first": PlantedBug(
+        SourceEdit(
+            "store/news.py",
+            "enumerate(messages, first)",
+            "enumerate(reversed(messages), first)",
+        ),
+        caught_by=("live_streams_are_in_order",),
     ),
     "ignores_received_removals": PlantedBug(
         SourceEdit(

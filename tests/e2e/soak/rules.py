@@ -26,6 +26,7 @@ from tests.e2e.soak.history import (
     Row,
     SessionTried,
     Shown,
+    ShownLive,
     Snapshot,
     Write,
     WriteKind,
@@ -108,10 +109,11 @@ def messages_are_authentic(facts: Facts) -> Violations:
 
 def messages_appear_once(facts: Facts) -> Violations:
     """A message is shown once, even by a stream that is resumed (guarantee 4)."""
-    streamed = Counter((shown.device, shown.row.id) for shown in facts.all(Shown))
-    for (device, message_id), count in streamed.items():
-        if count > 1:
-            yield f"the tail of {device} showed {message_id} {count} times"
+    for kind, stream in ((Shown, "tail"), (ShownLive, "live stream")):
+        streamed = Counter((shown.device, shown.row.id) for shown in facts.all(kind))
+        for (device, message_id), count in streamed.items():
+            if count > 1:
+                yield f"the {stream} of {device} showed {message_id} {count} times"
     for _, snapshot in _all_snapshots(facts):
         for message_id, count in Counter(row.id for row in snapshot.rows).items():
             if count > 1:
@@ -164,6 +166,30 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
             continue
         if facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at:
             yield f"{shown.device} streamed {row.id} before its parent, without a flag"
+
+
+def live_streams_are_in_order(facts: Facts) -> Violations:
+    """
+    A live stream keeps each sender's order and delivers a reply after its parent,
+    except for messages that it marks (guarantee 4).
+    """
+    latest: dict[tuple[str, str], Row] = {}
+    answered: set[tuple[str, str | None]] = set()
+    for shown in facts.all(ShownLive):
+        device = shown.device
+        row = shown.row
+        if not shown.is_flagged:
+            answered.add((device, row.reply_to or row.thread))
+        write = facts.write_of(row)
+        if write is None or shown.is_overtaken:
+            continue
+        if (device, row.id) in answered:
+            yield f"{device} streamed {row.id} after a reply to it, without a mark"
+        previous = latest.get((device, write.device), row)
+        if row.sort_key < previous.sort_key:
+            yield f"{device} streamed {row.id} after {previous.id}, without a mark"
+        else:
+            latest[device, write.device] = row
 
 
 def private_text_stays_private(facts: Facts) -> Violations:
@@ -401,7 +427,7 @@ def no_message_is_lost(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def streams_have_no_gaps(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    A ``tail`` stream misses no message, even when it resumes after restarts
+    An unordered ``tail`` misses no message, even when it resumes after restarts
     (guarantees 3 and 4).
     """
     for snapshot in facts.current(checkpoint):
@@ -412,6 +438,23 @@ def streams_have_no_gaps(facts: Facts, checkpoint: Checkpoint) -> Violations:
             write = facts.write_of(row)
             if not (write and facts.may_skip_in_tail(snapshot.device, write)):
                 yield f"the tail of {snapshot.device} never showed {row.id}"
+
+
+def live_streams_have_all_news(facts: Facts, checkpoint: Checkpoint) -> Violations:
+    """
+    A live stream delivers every message that was sent after its node joined, even when
+    it resumes after restarts (guarantees 3 and 4).
+    """
+    streamed = {(shown.device, shown.row.id) for shown in facts.all(ShownLive)}
+    for snapshot in facts.current(checkpoint):
+        device = snapshot.device
+        for row in snapshot.rows:
+            write = facts.write_of(row)
+            if (device, row.id) in streamed or row.is_deleted or write is None:
+                continue
+            is_news = not facts.may_be_history(device, write)
+            if is_news and not facts.may_skip_in_tail(device, write):
+                yield f"the live stream of {device} never showed {_describe(write)}"
 
 
 def threads_are_complete(facts: Facts, checkpoint: Checkpoint) -> Violations:
@@ -645,6 +688,7 @@ SAFETY_RULES: tuple[Callable[[Facts], Violations], ...] = (
     messages_have_one_id,
     order_is_the_same_everywhere,
     replies_follow_their_parents,
+    live_streams_are_in_order,
     private_text_stays_private,
     notifications_are_discreet,
     revocations_hold,
@@ -662,6 +706,7 @@ RECOVERY_RULES: tuple[Callable[[Facts, Checkpoint], Violations], ...] = (
     members_agree,
     no_message_is_lost,
     streams_have_no_gaps,
+    live_streams_have_all_news,
     threads_are_complete,
     unseen_messages_stay_unread,
     notifications_arrive,

@@ -36,7 +36,7 @@ from tests.e2e.soak.users import Outbox, User
 
 HISTORY_NAME = "history.jsonl"
 
-MAX_THREADS = 64
+MAX_THREADS = 96
 
 ROUNDS_PER_LOSS = 5
 """A node is destroyed before the second round, and then at this interval."""
@@ -173,7 +173,8 @@ class _Run:
     def _add_user(self, device: Device) -> None:
         user = User(self._team, device, self._outbox, self._rng(device.name))
         self._users[device] = user
-        self._threads.submit(user.follow, self._run_over)
+        self._threads.submit(user.follow, self._run_over, unordered=True)
+        self._threads.submit(user.follow, self._run_over, unordered=False)
         self._workers.append(self._threads.submit(user.work, self._round_over))
 
     def _play_round(self, number: int, seconds: float) -> None:

@@ -89,12 +89,20 @@ class Story:
         return write
 
     def deliver(self, device: str, write: h.Write, **fields: Any) -> None:
-        """Add a message to a device's tail and history."""
+        """Add a message to a device's tail, live stream and history."""
         row = replace(row_for(write), **fields)
         self.events.append(h.Shown(at=self.tick(), device=device, row=row))
+        self.events.append(h.ShownLive(at=self.now, device=device, row=row))
         self.alter(device, rows=(*self.snapshots[device].rows, row))
         if row.conversation.startswith("@"):
             self.alter(device, unread=(*self.snapshots[device].unread, row.id))
+
+    def take_from_live_stream(self, device: str, write: h.Write) -> h.ShownLive:
+        """Remove a message from a device's live stream, and return its event."""
+        live = (event for event in self.events if isinstance(event, h.ShownLive))
+        (shown,) = (e for e in live if e.device == device and e.row.id == write.id)
+        self.events.remove(shown)
+        return shown
 
     def alter(self, *devices: str, **fields: Any) -> None:
         for device in devices:
@@ -371,7 +379,10 @@ def test_checker_reports_a_reply_that_sorts_before_its_parent(story: Story) -> N
     for device in PAIR:
         story.deliver(device, reply, sort_key="a")
 
-    assert story.violated_rules() == {"replies_follow_their_parents"}
+    assert story.violated_rules() == {
+        "replies_follow_their_parents",
+        "live_streams_are_in_order",
+    }
 
 
 @pytest.mark.parametrize("is_flagged", [False, True])
@@ -406,6 +417,49 @@ def test_checker_reports_a_reply_that_is_backfilled_before_its_parent(
     assert "replies_follow_their_parents" in story.violated_rules()
 
 
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_live_stream_may_break_a_senders_order_only_with_a_marked_message(
+    story: Story, is_overtaken: bool
+) -> None:
+    shown = story.take_from_live_stream("bert", story.file)
+    story.events.append(replace(shown, is_overtaken=is_overtaken))
+
+    expected = set() if is_overtaken else {"live_streams_are_in_order"}
+    assert story.violated_rules() == expected
+
+
+def test_live_stream_may_interleave_senders_in_any_order(story: Story) -> None:
+    story.events.append(story.take_from_live_stream("carl", story.reply))
+
+    assert not story.violated_rules()
+
+
+@pytest.mark.parametrize("is_flagged", [False, True])
+def test_live_stream_may_put_a_reply_before_its_parent_only_if_it_is_marked(
+    story: Story, is_flagged: bool
+) -> None:
+    shown = story.take_from_live_stream("carl", story.reply)
+    story.events.insert(0, replace(shown, is_flagged=is_flagged))
+
+    expected = set() if is_flagged else {"live_streams_are_in_order"}
+    assert story.violated_rules() == expected
+
+
+def test_checker_reports_a_message_that_a_live_stream_repeats(story: Story) -> None:
+    shown = story.take_from_live_stream("carl", story.file)
+    story.events += [shown, shown]
+
+    assert story.violated_rules() == {"messages_appear_once"}
+
+
+def test_live_stream_may_leave_out_history_but_no_news(story: Story) -> None:
+    story.take_from_live_stream("carl", story.file)
+    assert story.violated_rules() == {"live_streams_have_all_news"}
+
+    story.events.append(h.DeviceAdded(at=story.tick(), device="carl", person="carl"))
+    assert not story.violated_rules()
+
+
 @pytest.mark.parametrize("name", ["public", "private", "direct"])
 @pytest.mark.parametrize("devices", [("bert",), EVERYONE])
 def test_checker_reports_a_lost_message(
@@ -428,7 +482,10 @@ def test_checker_reports_a_message_that_is_never_streamed(story: Story) -> None:
     write = story.send("anna", "#lobby", to=PAIR)
     story.alter("carl", rows=(*story.snapshots["carl"].rows, row_for(write)))
 
-    assert story.violated_rules() == {"streams_have_no_gaps"}
+    assert story.violated_rules() == {
+        "streams_have_no_gaps",
+        "live_streams_have_all_news",
+    }
 
 
 def test_every_node_must_show_the_latest_edit_that_a_device_made(story: Story) -> None:
@@ -948,7 +1005,10 @@ def test_phone_may_skip_a_private_message_in_its_tail_only_just_after_an_invitat
     assert not hosted.violated_rules()
 
     list_without_streaming()
-    assert hosted.violated_rules() == {"streams_have_no_gaps"}
+    assert hosted.violated_rules() == {
+        "streams_have_no_gaps",
+        "live_streams_have_all_news",
+    }
 
 
 def test_phone_must_be_notified_of_each_direct_message_or_get_a_later_summary(

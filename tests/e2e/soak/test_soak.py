@@ -54,7 +54,12 @@ def test_team_violates_no_guarantee_during_a_short_round_of_faults(
 
     assert not violations
     counts = count_events(events)
-    for name in ("say, acknowledged", "alert, acknowledged", "SessionTried"):
+    for name in (
+        "say, acknowledged",
+        "alert, acknowledged",
+        "SessionTried",
+        "ShownLive",
+    ):
         assert counts[name], f"the run has no {name}"
 
 

@@ -27,6 +27,7 @@ from tests.e2e.soak.history import (
     ReceiptChecked,
     Row,
     Shown,
+    ShownLive,
     Write,
     WriteKind,
     format_marker,
@@ -89,16 +90,17 @@ class User:
         self._recent: deque[Row] = deque(maxlen=RECENT_COUNT)
         self._round_over = threading.Event()
 
-    def follow(self, run_over: threading.Event) -> None:
+    def follow(self, run_over: threading.Event, *, unordered: bool) -> None:
         """Record the device's ``tail`` until the run ends or the device is retired."""
+        record = self._record_shown if unordered else self._record_shown_live
         last_n = 0
         while self._device in self._team.devices and not run_over.wait(RETRY_INTERVAL):
-            request = schema.TailRequest(since=last_n, follow=True)
+            request = schema.TailRequest(since=last_n, follow=True, unordered=unordered)
             with suppress(GossipChatError), self._device.connect() as client:
                 for message in client.stream(request):
                     last_n = message.n
                     if message.kind in SHOWN_KINDS:
-                        self._record_shown(message)
+                        record(message)
 
     def work(self, round_over: threading.Event) -> None:
         """Perform random chat actions until the soak test's current round ends."""
@@ -139,6 +141,17 @@ class User:
             )
         )
         self._recent.append(row)
+
+    def _record_shown_live(self, message: schema.Message) -> None:
+        self._recorder.record(
+            ShownLive(
+                at=self._recorder.now(),
+                device=self._device.name,
+                row=row_of(message),
+                is_flagged=message.gap,
+                is_overtaken=message.overtaken,
+            )
+        )
 
     # --- Writing ----------------------------------------------------------------------
 
