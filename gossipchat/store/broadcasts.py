@@ -188,7 +188,7 @@ def _read_page(reader: Reader, after: int) -> list[StoredBroadcast]:
         """,
         (after, MAX_PAGE_LENGTH),
     ).fetchall()
-    page = []
+    page: list[StoredBroadcast] = []
     size = 0
     batch = None
     for position, is_history, is_late, author, epoch, seq in rows:
