@@ -21,6 +21,23 @@ groups:
           summary: "{{ $labels.instance }} sees only {{ $value }} live members, but more nodes are running"
           description: "The network is partitioned, or a node has different seeds or a different cluster key."
 
+      - alert: GossipchatDeliveryStopped
+        expr: gossipchat_delivery_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} sees live members, but its messages are not getting through"
+          description: "Run `gossipchat status` for the likely cause, such as a firewall that drops TCP or a wrong MTU."
+
+      # Whatever cuts a node off may also keep Prometheus from scraping it, so its neighbors report it too.
+      - alert: GossipchatLinksFailing
+        expr: gossipchat_links_failing > 0 and gossipchat_delivery_up == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot exchange messages directly with {{ $value }} live members"
+          description: "Run `gossipchat status` for their names and the likely cause."
+
       # This uses the median because a single scrape can catch entries that are in transit or being retried.
       - alert: GossipchatEntriesMissing
         expr: quantile_over_time(0.5, gossipchat_entries_missing[3m]) > 0

@@ -98,8 +98,14 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     """Whether the node is leaving the cluster."""
     healthy: bool = False
     """True if the store works, the node is ``reachable`` and has a relay if it needs
-    one, the device is not removed, and ``unreachable``, ``behind``, ``refusals`` and
-    ``silent_seeds`` are empty."""
+    one, the device is not removed, and ``unreachable``, ``behind``, ``refusals``,
+    ``silent_seeds`` and ``delivery_problem`` are empty."""
+    delivery_problem: str | None = None
+    """The text of the warning, with the likely cause, if members with chat are alive
+    but none of this node's links has worked for 30 seconds."""
+    failing_links: tuple[str, ...] = ()
+    """The live members to which this node's links have been failing for 30 seconds.
+    Messages may still reach them through other members."""
     unreachable: tuple[str, ...] = ()
     """The members that this node considers dead."""
     reachable: bool = True
@@ -152,6 +158,7 @@ class NodeStatus(Result, frozen=True, kw_only=True):
         )
         problems = (
             refusals,
+            self.delivery_problem,
             self.unreachable,
             self.behind,
             self.silent_seeds,
@@ -168,3 +175,21 @@ class NodeStatus(Result, frozen=True, kw_only=True):
         """Return the status without the owner-only warnings, unless ``is_owner``."""
         shown = [each for each in self.warnings if is_owner or not each.is_for_owner]
         return replace(self, warnings=tuple(shown))
+
+
+class DeliveryNotices:
+    """Tell a client that can only append when messages stop arriving, and resume."""
+
+    def __init__(self) -> None:
+        self._shown: list[str] = []
+
+    def update(self, status: NodeStatus) -> list[str]:
+        """Return the lines to show for a new status. They are not escaped."""
+        previous = self._shown
+        self._shown = list(filter(None, [status.delivery_problem, *status.refusals]))
+        if self._shown or not previous:
+            return [f"Warning: {text}" for text in self._shown if text not in previous]
+        # The warning also ends when the members that it was about go offline.
+        if not status.links or status.members["alive"] <= 1:
+            return ["The warning has ended, but no other member is connected."]
+        return ["Messages are getting through again."]

@@ -238,6 +238,7 @@ class FakeMember(InlineMember):
             frontends=dict(self.frontends),
             members={status.value: len(self._names_with(status)) for status in Status},
             unreachable=self._names_with(Status.DEAD),
+            delivery_problem=self._node.delivery_problem,
             linked=tuple(name for name in alive if name != self.name),
             entries=self._node.stored_messages[-1].n
             if self._node.stored_messages
@@ -329,6 +330,7 @@ class FakeNode(InlineNode):
         """The replies that every query receives."""
         self.member_listings = 0
         self.warnings: tuple[StatusWarning, ...] = ()
+        self.delivery_problem: str | None = None
 
         # Attributes that tests inspect.
         self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_STORED)

@@ -36,6 +36,7 @@ from gossipchat.replication.events import (
     FrameReceived,
     Link,
     LinkEnded,
+    LinkFault,
     LinkOpened,
     SeedNotReached,
     SeedReached,
@@ -298,10 +299,11 @@ class LinkAdmission:
 
     def _refuse(self, applicant: _Applicant, reason: str) -> list[Effect]:
         problem = _OUR_REFUSALS.get(reason, "it broke the admission protocol")
+        fault = _fault_for(reason)
         return [
             EndLink(applicant.opened.link, reason),
             Count("links.refused.admission"),
-            *self._abandon(applicant, problem),
+            *self._abandon(applicant, problem, fault),
         ]
 
     def _handle_link_ended(self, event: LinkEnded) -> list[Effect]:
@@ -309,9 +311,11 @@ class LinkAdmission:
         if applicant is None:
             return [Release(event)]
         problem = _THEIR_REFUSALS.get(event.reason or "", "it closed the connection")
-        return self._abandon(applicant, problem)
+        return self._abandon(applicant, problem, _fault_for(event.reason))
 
-    def _abandon(self, applicant: _Applicant, problem: str) -> list[Effect]:
+    def _abandon(
+        self, applicant: _Applicant, problem: str, fault: LinkFault
+    ) -> list[Effect]:
         """
         Forget a link that closed before admission, and report the failed dial or join.
         """
@@ -323,7 +327,7 @@ class LinkAdmission:
             reason = f"cannot link to {applicant.seed}: {problem}"
             return self._fail_join(applicant.seed, reason)
         if opened.dialed:
-            return [Release(DialFailed(peer=opened.peer, reason=problem))]
+            return [Release(DialFailed(peer=opened.peer, reason=problem, fault=fault))]
         return []
 
     # --- Joining ----------------------------------------------------------------------
@@ -382,3 +386,8 @@ class LinkAdmission:
 
 def _send(applicant: _Applicant, frame: Verdict | Evidence) -> SendFrames:
     return SendFrames(link=applicant.opened.link, frames=(frame,))
+
+
+def _fault_for(close_reason: str | None) -> LinkFault:
+    is_stalled = close_reason in (None, "timeout")
+    return LinkFault.STALLED if is_stalled else LinkFault.REJECTED

@@ -41,6 +41,7 @@ class NodeSession(Struct, frozen=True):
         request: schema.StreamRequest[Item],
         format_item: Callable[[Item], str | None],
         include: Callable[[Item], bool] | None = None,
+        on_status: Callable[[schema.NodeStatus], None] | None = None,
     ) -> None:
         """
         Send a streaming request, and print each item as it arrives.
@@ -52,10 +53,11 @@ class NodeSession(Struct, frozen=True):
             request: The request.
             format_item: Converts an item to text, or returns None to hide it.
             include: Selects the items to print. The default is all of them.
+            on_status: Called with the node's status and each change to it.
         """
         while True:
             try:
-                for item in filter(include, self.client.stream(request)):
+                for item in filter(include, self.client.stream(request, on_status)):
                     self.print_result(item, format_item(item))
                     if isinstance(item, schema.Message) and _is_following(request):
                         # Resume from here after a restart.

@@ -22,7 +22,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -211,20 +211,30 @@ class Client:
         return result
 
     def stream(
-        self, request: schema.StreamRequest[ResultT]
+        self,
+        request: schema.StreamRequest[ResultT],
+        on_status: Callable[[schema.NodeStatus], None] | None = None,
     ) -> Generator[ResultT, None, None]:
         """
         Send a request and yield its items as they arrive.
 
         Closing the iterator early stops the stream on the node.
 
+        Args:
+            request: The request.
+            on_status: Called with the node's status and each change to it, for as long
+                as the stream lasts. It tells a quiet room from a node that is cut off.
+
         Raises:
             GossipChatError: The node ended the stream with an error.
         """
         request_id = self.send(request)
+        status_id = self.send(schema.WatchStatusRequest()) if on_status else None
         try:
             while True:
                 response = self.next_response()
+                if on_status and response.request_id == status_id and response.result:
+                    on_status(response.result)
                 if response.request_id != request_id:
                     continue
                 item = response.unwrap()
@@ -232,10 +242,16 @@ class Client:
                     return
                 yield item
         except GeneratorExit:
-            if self._socket.fileno() >= 0:
-                with contextlib.suppress(GossipChatError):
-                    self.send(schema.StopRequest(stream=request_id))
+            self._stop_stream(request_id)
             raise
+        finally:
+            if status_id is not None:
+                self._stop_stream(status_id)
+
+    def _stop_stream(self, request_id: int) -> None:
+        if self._socket.fileno() >= 0:
+            with contextlib.suppress(GossipChatError, BrokenPipeError):
+                self.send(schema.StopRequest(stream=request_id))
 
     def latest_message_number(self, *, unordered: bool = False) -> int:
         """Return the ``since`` with which a ``TailRequest`` starts from now on."""

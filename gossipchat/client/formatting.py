@@ -667,6 +667,8 @@ def format_health_problems(status: schema.NodeStatus) -> str:
     problems = []
     if status.team is not None and status.team.removed:
         problems.append("this device has been removed from the team")
+    if status.delivery_problem:
+        problems.append(status.delivery_problem)
     if not status.reachable:
         problems.append("other members are not reaching this node")
     if status.relayed and not status.relays:

@@ -382,9 +382,10 @@ class LinkManager:
         self._awaiting_acks[link] = None
 
     def _dial_finished(self, failure: Failure | None, peer: AuthorKey) -> None:
-        del self._dials[peer]
+        link = self._dials.pop(peer)
         if failure is not None:
-            self.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
+            reason = str(failure.value)
+            self.emit(events.DialFailed(peer=peer, reason=reason, fault=link.fault))
 
     def _check_deliveries(self) -> None:
         """
@@ -424,6 +425,8 @@ class Link(TcpConnection):
     """The peer's identity, which is set when the TLS handshake completes."""
     cluster_key: bytes | None = None
     """The cluster key that the peer authenticated with, or None until it has."""
+    fault = events.LinkFault.NO_CONNECTION
+    """What a failure of the handshake means, given how far it has come."""
 
     def __init__(
         self,
@@ -482,6 +485,7 @@ class Link(TcpConnection):
 
     def buildProtocol(self, addr: object = None) -> Any:
         """Return a TLS protocol that wraps this link."""
+        self.fault = events.LinkFault.STALLED
         # Start the timeout again. On a slow path, connecting may have used most of it.
         self.set_timer(self.net.config.handshake_timeout, self._handshake_timed_out)
         factory = TLSMemoryBIOFactory(
@@ -593,6 +597,7 @@ class Link(TcpConnection):
                 f" (it uses link protocol version {hello.version}, and this node uses"
                 f" version {LINK_VERSION})"
             )
+        self.fault = events.LinkFault.REJECTED
         self.settle(Failure(PeerError(f"{self.address} {problem}")))
         reason = _mismatch(is_team=is_team, is_peer_team=hello.is_team)
         removals = tuple(each for each in self._key_changes() if each.is_removal)
@@ -662,9 +667,10 @@ class Link(TcpConnection):
     def _handshake_timed_out(self) -> None:
         step = "respond" if self.transport is None else "complete the handshake"
         timeout = self.net.config.handshake_timeout
-        self._fail_handshake(f"did not {step} within {timeout:g} s")
+        self.abort(PeerError(f"{self.address} did not {step} within {timeout:g} s"))
 
     def _fail_handshake(self, problem: str) -> None:
+        self.fault = events.LinkFault.REJECTED
         self.abort(PeerError(f"{self.address} {problem}"))
 
     # --- Writing ----------------------------------------------------------------------

@@ -4,6 +4,8 @@ The events that replication handles and the effects that it returns.
 The messages that it exchanges with membership and chat are in ``gossipchat.effects``.
 """
 
+from enum import Enum, auto
+
 from msgspec import Struct
 
 from gossipchat import effects as shared
@@ -80,11 +82,26 @@ class LinkEnded(Struct, frozen=True):
     """The reason in the ``Close`` frame, or None if the connection broke."""
 
 
+class LinkFault(Enum):
+    """The way in which a link, or an attempt to open one, has failed."""
+
+    NO_CONNECTION = auto()
+    """No TCP connection could be made."""
+    NO_ROUTE = auto()
+    """Like ``NO_CONNECTION``, but this node is relayed. Its network or proxy may only
+    ever let it reach some of the members."""
+    STALLED = auto()
+    """The connection was made, but its data did not arrive."""
+    REJECTED = auto()
+    """One side did not accept the other."""
+
+
 class DialFailed(Struct, frozen=True):
     """The link that a ``Dial`` effect requested could not be opened."""
 
     peer: AuthorKey
     reason: str
+    fault: LinkFault = LinkFault.NO_CONNECTION
 
 
 class FrameReceived(Struct, frozen=True):
@@ -265,6 +282,13 @@ _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 
 # --- Notifications, which are wrapped in Notify ---------------------------------------
+
+
+class DeliveryChanged(Struct, frozen=True):
+    """A notification that no messages get through, or that this no longer applies."""
+
+    problem: str | None
+    """A description with the likely cause, or None if the problem has ended."""
 
 
 class ForkSeen(Struct, frozen=True):

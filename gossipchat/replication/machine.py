@@ -10,6 +10,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``push`` broadcasts live batches.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
+- ``health`` detects that the links do not carry messages.
 - ``removals`` replicates the valid history of a team's former devices.
 
 The design is explained in docs/explanation/replication.md.
@@ -38,6 +39,7 @@ from gossipchat.replication import events, intake, pull, push
 from gossipchat.replication.allowance import RefusedAuthor
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
+from gossipchat.replication.health import CHECK_INTERVAL, LinkHealth
 from gossipchat.replication.history import History, salvaged_history
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
@@ -93,6 +95,7 @@ class Replication:
     Attributes:
         local_key: This node's identity.
         state: The protocol state. Other components must treat it as read-only.
+        health: Whether messages get through. It is read-only too.
     """
 
     def __init__(
@@ -150,6 +153,7 @@ class Replication:
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
+        self.health = LinkHealth(self.state)
         self._removals = (
             None if restricted is None else Removals(self.state, restricted)
         )
@@ -452,10 +456,12 @@ class Replication:
             case events.LinkOpened():
                 return self._overlay.link_opened(event, now)
             case events.LinkSilent(link) if link in links:
+                self.health.link_silent(links[link], now)
                 return self._overlay.link_silent(links[link], now)
             case events.LinkEnded(link, reason) if link in links:
                 return self._overlay.link_ended(links[link], reason, now)
             case events.DialFailed(peer):
+                self.health.dial_failed(event)
                 return [Count("dials.failed"), *self._overlay.dial_failed(peer)]
         return []
 
@@ -499,6 +505,7 @@ class Replication:
         # connected overlay of their own. A node without logs can dial any member.
         is_suitable = member.has_log or not self.state.has_log
         self._overlay.classify(member)
+        self.health.member_changed(member)
         if member.reachable and is_suitable:
             if not self._overlay.is_live(member.key):
                 self.state.recent_joins.add_member(member.key)
@@ -514,12 +521,16 @@ class Replication:
         self, event: events.DriverEvent, now: float
     ) -> list[Effect]:
         match event:
+            case shared.TimerFired(TimerKey.HEALTH):
+                return self.health.check(now) + self._schedule_health_check()
             case shared.TimerFired(key):
                 return self._handle_timer(key, now)
             case shared.Started():
-                return self._schedule(TimerKey.DIGEST) + self._schedule(
-                    TimerKey.ANTI_ENTROPY
-                )
+                return [
+                    *self._schedule(TimerKey.DIGEST),
+                    *self._schedule(TimerKey.ANTI_ENTROPY),
+                    *self._schedule_health_check(),
+                ]
             case shared.Stalled():
                 for neighbor in self.state.neighbors:
                     neighbor.restart_timeouts(now)
@@ -547,6 +558,8 @@ class Replication:
                 if self.state.has_log:
                     return self._overlay.receive_digest(sender, digest, now)
             case DatagramMessage(sender, DialBack() as request):
+                if request.target == self.local_key:
+                    self.health.dial_back_requested(request.requester, now)
                 return self._overlay.receive_dial_back(sender, request)
         return []
 
@@ -555,10 +568,12 @@ class Replication:
         if sender is None or not sender.has_log:
             return []
         sender.last_active_at = now
+        sender.is_responsive = True
 
         effects: list[Effect] = []
         match event.frame:
             case frames.Batches() as frame:
+                sender.last_batches_at = now
                 return self._receive_batches(sender, frame, now)
             case frames.Have() as have:
                 effects = self._receive_have(sender, have, now)
@@ -775,6 +790,11 @@ class Replication:
         for neighbor in self.state.neighbors:
             neighbor.digests.force_next = True
             neighbor.digests.tick()
+
+    def _schedule_health_check(self) -> list[Effect]:
+        if not self.state.has_log:
+            return []
+        return [shared.StartTimer(key=TimerKey.HEALTH, delay=CHECK_INTERVAL)]
 
     def _schedule(self, key: TimerKey) -> list[Effect]:
         return self.state.start_timer(key, DIGEST_INTERVAL, jitter=0.2)

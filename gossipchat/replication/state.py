@@ -67,6 +67,8 @@ class TimerKey(Enum):
     """Replace the links that have failed."""
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
+    HEALTH = auto()
+    """Check whether the links work."""
     TRACE = auto()
     """Resume checking which log entries of removed devices are valid."""
 
@@ -209,6 +211,14 @@ class Neighbor(Struct, eq=False):
     """When we last sent a flush or received a frame."""
     last_address: Address | None = None
     """The peer's last known address, saved when it stops being a live member."""
+
+    # State for ``health``.
+    is_responsive: bool = False
+    """Whether a frame has arrived since the link opened or was last found stalled."""
+    last_silent_at: float = LONG_AGO
+    """When the link was last reported as silent."""
+    last_batches_at: float = LONG_AGO
+    """When the peer last delivered any batches."""
 
     # State for ``pull``.
     is_paused: bool = False

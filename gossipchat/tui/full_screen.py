@@ -233,6 +233,8 @@ class FullScreenSession(ChatSession):
         """Render the state of the network, for the status bar."""
         if self.is_removed:
             return [("bar error", " Removed from the team ")]
+        if self._node_status is not None and self._node_status.delivery_problem:
+            return [("bar error", " Not delivering ")]
         missing_count = count_missing_entries(self._node_status)
         return cluster_status(self.network, missing_count, columns)
 

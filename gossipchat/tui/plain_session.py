@@ -16,6 +16,7 @@ from gossipchat.client.formatting import (
     members_table,
     people_table,
 )
+from gossipchat.status import DeliveryNotices
 from gossipchat.tui.notices import notice
 from gossipchat.tui.requests import PendingRequest, Send
 from gossipchat.tui.session import ChatSession
@@ -49,6 +50,7 @@ class PlainSession(ChatSession):
         self._buffered: deque[schema.Message] | None = None
         """Live messages that are waiting for the backlog. None once it has loaded."""
         self._shown_warnings: list[str] = []
+        self._delivery_notices = DeliveryNotices()
         self._is_partition_shown = False
 
     @property
@@ -91,6 +93,9 @@ class PlainSession(ChatSession):
             return
         warnings = self.warnings
         new = [warning for warning in warnings if warning not in self._shown_warnings]
+        if self._node_status is not None and not self.is_removed:
+            changes = self._delivery_notices.update(self._node_status)
+            new += [line for line in changes if line not in warnings]
         self._show_all(map(notice, new))
         self._shown_warnings = warnings
 

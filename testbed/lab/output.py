@@ -39,7 +39,12 @@ class Follower:
     def rows(self) -> list[Row]:
         """The JSON objects printed so far, ignoring an incomplete last line."""
         complete_lines = self._path.read_bytes().rpartition(b"\n")[0]
-        return [json.loads(line) for line in complete_lines.splitlines()]
+        # The file also gets the command's warnings, from its standard error.
+        return [
+            json.loads(line)
+            for line in complete_lines.splitlines()
+            if not line.startswith(b"gossipchat: ")
+        ]
 
     @property
     def texts(self) -> list[str]:

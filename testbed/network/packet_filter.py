@@ -34,6 +34,10 @@ class PacketFilter:
             )
         )
 
+    def drop_matching(self, address: str, condition: str) -> None:
+        """Drop the packets from and to an address that match an nftables condition."""
+        self._drop(f"ip saddr {address} {condition}", f"ip daddr {address} {condition}")
+
     def drop_randomly(self, fraction: float, destinations: Sequence[str] = ()) -> None:
         """Drop a fraction of all IP packets, or of those sent to certain addresses."""
         if destinations:

@@ -93,7 +93,7 @@ class LinkEnd:
         is_open: Whether the owner still receives events for the link.
         is_aborted: Whether unsent data is discarded and incoming data causes a reset.
         is_powered_off: Whether the host has lost power and has not restarted.
-        arrivals: The callback of each write that has not arrived yet, oldest first.
+        arrivals: The size and callback of each write in flight, oldest first.
         routed_backlog: The bytes of routing frames sent since the buffer became full.
         bytes_in_flight: The bytes that have been sent but have not arrived yet.
         owes_drained: Whether the owner is waiting for a ``Drained`` event.
@@ -114,7 +114,7 @@ class LinkEnd:
         self.is_open = True
         self.is_aborted = False
         self.is_powered_off = False
-        self.arrivals: deque[Callable[[], None]] = deque()
+        self.arrivals: deque[tuple[int, Callable[[], None]]] = deque()
         self.routed_backlog = 0
         self.bytes_in_flight = 0
         self.owes_drained = False
@@ -262,7 +262,7 @@ class SimulatedLinks:
             self._notify_if_drained(end)
 
         duration = self._reserve_bandwidth(end, len(data))
-        self._transmit(end, duration, on_arrival)
+        self._transmit(end, duration, on_arrival, size=len(data))
         if end.owes_drained:
             self._scheduler.call_later(duration, partial(self._notify_if_drained, end))
 
@@ -280,7 +280,11 @@ class SimulatedLinks:
         return end.busy_until - now
 
     def _transmit(
-        self, end: LinkEnd, duration: float, on_arrival: Callable[[], None]
+        self,
+        end: LinkEnd,
+        duration: float,
+        on_arrival: Callable[[], None],
+        size: int = 1,
     ) -> None:
         """Schedule the arrival of data, after everything that was sent before it."""
         now = self._scheduler.now
@@ -289,7 +293,7 @@ class SimulatedLinks:
         )
         sent_at = now + duration + self._sample_loss_delay(end, 2 * delay)
         end.last_arrival = max(end.last_arrival, sent_at + delay)
-        end.arrivals.append(on_arrival)
+        end.arrivals.append((size, on_arrival))
         attempt = partial(self._attempt_delivery, end, 2 * delay)
         self._scheduler.call_later(end.last_arrival - now, attempt)
 
@@ -321,7 +325,13 @@ class SimulatedLinks:
             return
         now = self._scheduler.now
         connection = end.connection
-        if end.remote.is_powered_off or not self._network.has_path(connection):
+        size, on_arrival = end.arrivals[0]
+        fits = self._network.carries(size, connection.client, connection.server)
+        if (
+            end.remote.is_powered_off
+            or not fits
+            or not self._network.has_path(connection)
+        ):
             self._retransmit(end, round_trip)
         elif connection.router is not None and connection.has_lost_mapping(now):
             if connection.router.resets_unknown_connections:
@@ -333,7 +343,8 @@ class SimulatedLinks:
         else:
             end.retransmits = 0
             connection.used_at = now
-            end.arrivals.popleft()()
+            end.arrivals.popleft()
+            on_arrival()
 
     def _retransmit(self, end: LinkEnd, round_trip: float) -> None:
         """Retry a delivery. All data on a link shares one retransmission timer."""

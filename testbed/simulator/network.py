@@ -108,6 +108,8 @@ class Network:
         conditions: The current latency and loss. These can be replaced at any time.
         on_partition: Called after each new partition, so that links can time out.
         bottlenecks: The slow uplinks by hostname. They delay datagrams and links.
+        max_write_bytes: By hostname, the largest write that a host's links deliver, as
+            behind a tunnel with a wrong MTU. With 0, no link opens either.
     """
 
     def __init__(
@@ -117,6 +119,7 @@ class Network:
         self.conditions = conditions or NetworkConditions()
         self.on_partition: Callable[[], None] = lambda: None
         self.bottlenecks: dict[str, Bottleneck] = {}
+        self.max_write_bytes: dict[str, int] = {}
         self._blocked: set[Route] = set()
         self._rejected: set[Route] = set()
         self._firewalled: set[Route] = set()
@@ -223,6 +226,7 @@ class Network:
         self._blocked.clear()
         self._rejected.clear()
         self._firewalled.clear()
+        self.max_write_bytes.clear()
 
     # --- Checking connectivity --------------------------------------------------------
 
@@ -243,7 +247,14 @@ class Network:
             return False
         if self.router_between(target, source) is not None:
             return False
-        return self.is_reachable_both_ways(source, target)
+        return self.carries(1, source, target) and self.is_reachable_both_ways(
+            source, target
+        )
+
+    def carries(self, size: int, *hostnames: str) -> bool:
+        """Return whether a write is small enough for a link between some hosts."""
+        limits = self.max_write_bytes
+        return not limits or all(size <= limits.get(name, size) for name in hostnames)
 
     def rejects(self, source: str, target: str) -> bool:
         """Return whether a firewall refuses connections from source to target."""

@@ -31,6 +31,7 @@ from gossipchat.replication.events import (
     Drained,
     FrameReceived,
     LinkEnded,
+    LinkFault,
     LinkOpened,
     LinkSilent,
 )
@@ -184,6 +185,7 @@ class DialTests(LinkTestCase):
             dialer.links.check_key(expected_key, target.address)
 
             self.assertIn(reason, dialer.wait_for(DialFailed)[0].reason)
+            self.assertIs(dialer.wait_for(DialFailed)[0].fault, LinkFault.REJECTED)
             self.assertEqual(
                 dialer.wait_for(IdentityChecked),
                 [IdentityChecked(expected_key, target.address, found=False)],
@@ -226,6 +228,7 @@ class DialTests(LinkTestCase):
             self.assertEqual(
                 alice.wait_for(DialFailed)[0].reason, f"{address} {reason}"
             )
+            self.assertIs(alice.wait_for(DialFailed)[0].fault, LinkFault.STALLED)
 
     def test_unanswered_dial_makes_three_attempts_and_reports_one_failure(self) -> None:
         alice = self.start_transport()

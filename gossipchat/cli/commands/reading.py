@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 
 import click
@@ -24,6 +25,7 @@ from gossipchat.client.formatting import (
     format_thread,
     format_unread_count,
 )
+from gossipchat.status import DeliveryNotices
 from gossipchat.types import EntryId
 
 limit_option = click.option(
@@ -61,13 +63,21 @@ def tail(
     Show the latest messages, in each sender's order.
 
     By default, this prints the last 20 messages in ROOM, or in all rooms.
+
+    With --follow, it warns on standard error when messages stop getting through.
     """
     if follow and since is None:
         # Fix the starting point now, so that nothing is missed if the node restarts.
         since = session.client.latest_message_number()
     format_item = partial(format_message, show_room=room is None)
     request = schema.TailRequest(room=room, since=since, follow=follow)
-    session.print_stream(request, format_item)
+    on_status = partial(_print_notices, DeliveryNotices()) if follow else None
+    session.print_stream(request, format_item, on_status=on_status)
+
+
+def _print_notices(notices: DeliveryNotices, status: schema.NodeStatus) -> None:
+    for text in notices.update(status):
+        print(f"gossipchat: {escape_controls(text)}", file=sys.stderr)
 
 
 def _require_room_or_thread(

@@ -31,7 +31,7 @@ from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, WarningRaise
 from gossipchat.membership import events
 from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
 from gossipchat.node.async_utils import Unsubscribe, Watchers
-from gossipchat.replication.events import ForkSeen
+from gossipchat.replication.events import DeliveryChanged, ForkSeen
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.system.platforms import IS_WINDOWS
 from gossipchat.types import LOG_LEVELS, Address, AuthorKey, NodeName
@@ -130,7 +130,7 @@ class EventLog:
                 self._log_join(address)
             case JoinFailed(address, reason):
                 self._warn_once(_join_subject(address), f"{reason}; retrying")
-            case ReachabilityChanged() | UdpChanged():
+            case ReachabilityChanged() | UdpChanged() | DeliveryChanged():
                 self._log_network_change(event)
             case WarningRaised(name, message):
                 self._warn_once(f"member {str(name)!r}", message)
@@ -197,9 +197,14 @@ class EventLog:
             self._write(_level_of(status), text)
         self._unlogged.clear()
 
-    def _log_network_change(self, change: ReachabilityChanged | UdpChanged) -> None:
+    def _log_network_change(
+        self, change: ReachabilityChanged | UdpChanged | DeliveryChanged
+    ) -> None:
         if isinstance(change, ReachabilityChanged):
             self._write(LogLevel.info, _describe_reachability(change))
+        elif isinstance(change, DeliveryChanged):
+            level = LogLevel.warn if change.problem else LogLevel.info
+            self._write(level, change.problem or "the delivery warning has ended")
         elif change.is_blocked:
             self._warn_once("network", UDP_BLOCKED_WARNING)
 

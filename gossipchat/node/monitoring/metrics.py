@@ -221,6 +221,16 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             status.store.ok,
         )
         yield _single(
+            "delivery_up",
+            "0 if members are alive but no link has worked for 30 s, otherwise 1.",
+            status.delivery_problem is None,
+        )
+        yield _single(
+            "links_failing",
+            "Number of live members to which links have been failing for 30 s.",
+            len(status.failing_links),
+        )
+        yield _single(
             "refusing_messages",
             "1 if the node is refusing any messages, otherwise 0.",
             bool(status.refusals),

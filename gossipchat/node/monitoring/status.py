@@ -584,6 +584,7 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.members,
         status.unreachable,
         status.linked,
+        status.failing_links,
         status.warnings,
         status.behind,
         status.backfill,

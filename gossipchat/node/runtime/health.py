@@ -153,6 +153,8 @@ class Health:
             id=member.key.hex(),
             members={each.value: count for each, count in counts_by_status.items()},
             is_leaving=member.is_leaving,
+            delivery_problem=self._delivery_problem(),
+            failing_links=tuple(sorted(replication.health.failing_members())),
             unreachable=tuple(membership.dead_names()),
             reachable=self._inbound.is_reachable,
             relayed=routing.is_relayed,
@@ -227,7 +229,18 @@ class Health:
             for source in self._member.warning_sources
             for text in source()
         ]
-        return (*refusals, *memory_warnings(memory), *general, *for_owner)
+        problem = self._delivery_problem()
+        delivery = [StatusWarning(member=None, text=problem)] if problem else []
+        return (*delivery, *refusals, *memory_warnings(memory), *general, *for_owner)
+
+    def _delivery_problem(self) -> str | None:
+        return (
+            self._peer.replication.health.problem if self._expects_contact() else None
+        )
+
+    def _expects_contact(self) -> bool:
+        is_removed = self._peer.team is not None and self._peer.team.is_removed
+        return not self._member.is_leaving and not is_removed
 
     async def _wait_for_first_contact(self) -> None:
         """Right after a join, wait to find out whether members can reach this node."""
@@ -255,7 +268,7 @@ class Health:
         ]
 
     def _reachability_warnings(self) -> list[str]:
-        if self._member.is_leaving or (self._peer.team and self._peer.team.is_removed):
+        if not self._expects_contact():
             return []
         if self._peer.routing.is_relayed:
             return [] if self._peer.routing.relay_names() else [NO_RELAY_WARNING]

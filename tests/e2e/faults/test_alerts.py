@@ -14,7 +14,7 @@ import socket
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -23,8 +23,12 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.metrics import MetricsFrontend
 from testbed.lab import Lab, NodeProcess, pause
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
 from testbed.lab.disks import fill, small_disk
+from testbed.lab.irc import connect_as_owner
 from testbed.lab.namespaces import OPEN, NamespaceLab
+from testbed.lab.terminal import PtyProcess
+from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 
 pytestmark = [
@@ -299,6 +303,63 @@ def test_refusal_fires_an_alert_but_does_not_fail_the_readiness_probe(lab: Lab) 
     recording.expect_alerts(RefusingMessages=[anna])
     recording.check()
     assert http_request(anna, "/readyz")[0] == 200
+
+
+@pytest.mark.xdist_group("browser")
+def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
+    wired: NamespaceLab,
+) -> None:
+    """A firewall drops Cleo's TCP traffic, while her pings keep her alive."""
+    options = (*METRICS, *WEB_UI_OPTIONS, "--irc", "tcp:0")
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    anna, bert, cleo = nodes = wired.start_team(team, options=options)
+    wired.wait_for_each(nodes, lambda node: node.links() == 2, "all links are open")
+    recording = Recording(wired, nodes, minute=0)
+
+    with ExitStack() as clients:
+
+        def start_client(*words: str) -> PtyProcess:
+            command = ("gossipchat", *words, "--data", str(cleo.data_dir))
+            return clients.enter_context(closing(PtyProcess(wired, *command)))
+
+        tail = start_client("tail", "--follow")
+        plain = start_client("chat", "--plain")
+        irc = clients.enter_context(closing(connect_as_owner(cleo)))
+        wired.network.packet_filter.drop_matching(
+            wired.host_of("cleo"), "meta l4proto tcp"
+        )
+        anna.say("the database is down")
+        (ui,) = clients.enter_context(open_browsers(cleo))
+        wired.wait_for(lambda: cleo.status()["delivery_problem"], "cleo warns", 120)
+        wired.wait_for_each(
+            [anna, bert],
+            lambda node: node.status()["failing_links"] == ["cleo"],
+            "the neighbors name cleo",
+            120,
+        )
+
+        cause = "a firewall is probably blocking"
+        check = cleo.run_in_process("status", "--check")
+        assert check.returncode == 1
+        assert cause in check.last_line
+        for client in (tail, plain, irc):
+            client.wait_for("Warning: messages are not getting through")
+        ui.wait_for_text(cause, ".delivery-banner")
+        ui.wait_for_text("Not delivering", ".status-pill")
+        for path in ("/livez", "/readyz"):
+            assert http_request(cleo, path)[0] == 200
+        recording.record(7)
+        recording.expect_alerts(DeliveryStopped=[cleo], LinksFailing=[anna, bert])
+
+        wired.heal()
+        wired.wait_for_each(
+            nodes, lambda node: not node.status()["failing_links"], "links work", 90
+        )
+        recording.expect_recovery(1)
+        for client in (tail, plain, irc):
+            client.wait_for("Messages are getting through again.")
+        ui.wait_for(lambda: not ui.texts(".delivery-banner"), "the banner is gone")
+    recording.check()
 
 
 LIBRARY_SCRIPT = """

@@ -96,6 +96,28 @@ def test_banner_shows_one_warning_at_a_time_and_each_can_be_dismissed() -> None:
     assert ui.body == []
 
 
+def test_status_bar_does_not_say_online_while_no_messages_get_through() -> None:
+    ui = ui_with_colleagues("bob")
+
+    ui.node.delivery_problem = "blocked"
+    set_status(ui, Status.ALIVE, "bob")
+
+    assert ui.status_bar == "1 #lobby Not delivering"
+
+
+def test_plain_mode_does_not_claim_delivery_when_a_warning_ends_on_a_lone_node() -> (
+    None
+):
+    chat = SessionDriver()
+    set_warnings(chat.node, StatusWarning(None, "paused", is_refusal=True))
+    assert chat.refresh() == ["-- Warning: paused"]
+
+    set_warnings(chat.node)
+    assert chat.refresh() == [
+        "-- The warning has ended, but no other member is connected."
+    ]
+
+
 def test_plain_mode_prints_each_warning_once() -> None:
     chat = SessionDriver()
 

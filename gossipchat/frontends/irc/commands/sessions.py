@@ -45,6 +45,7 @@ from gossipchat.frontends.irc.users import describe_user
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.node.messaging.partition_notices import PartitionNotice
 from gossipchat.node.people.accounts import Login
+from gossipchat.status import DeliveryNotices, NodeStatus
 
 
 def attach_account(call: Call, login: Login) -> None:
@@ -222,6 +223,7 @@ class _ConversationFollower:
         self._is_applying = True
         self._has_loaded = False
         self._last_partition = 0
+        self._delivery_notices = DeliveryNotices()
 
     async def start(self, call: Call) -> None:
         """
@@ -233,6 +235,7 @@ class _ConversationFollower:
         self._user.stop_following = call_all(
             view.watch_conversations(self._handle_state),
             view.partitions.watch(self._announce_partition),
+            call.node.member.watch_status(self._announce_delivery),
         )
         try:
             for state in await view.conversations():
@@ -242,6 +245,11 @@ class _ConversationFollower:
             await self._apply_pending(call)
         for notice in await view.partitions.refresh():
             self._announce_partition(notice)
+
+    def _announce_delivery(self, status: NodeStatus) -> None:
+        nick = self._user.profile.nick
+        for text in self._delivery_notices.update(status):
+            self._user.send(Reply(self._network.server_name, "NOTICE", [nick, text]))
 
     def _announce_partition(self, notice: PartitionNotice) -> None:
         """

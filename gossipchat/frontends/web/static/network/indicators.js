@@ -65,6 +65,16 @@ export function PartitionBanner() {
   </div>`;
 }
 
+/** Says why no messages get through although other devices are online. */
+export function DeliveryBanner() {
+  const problem = nodeStatus.value?.delivery_problem;
+  if (!problem) return null;
+  return html`<div class="banner delivery-banner" role="alert">
+    <${Icon} name="unlink" class="warn" />
+    <span><b>Connection problem:</b> ${problem}. What you write will be delivered later.</span>
+  </div>`;
+}
+
 /** Says why the node is refusing messages, for as long as it does. */
 export function RefusalBanners() {
   return (nodeStatus.value?.refusals ?? []).map(
@@ -154,6 +164,7 @@ function summarize() {
   if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
   if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
   if (!hasMembers.value) return { label: "Connecting…" };
+  if (nodeStatus.value?.delivery_problem) return { label: "Not delivering", isWarning: true };
   if (partition.value) {
     return { label: `${partition.value.devices.length} unreachable`, isWarning: true };
   }

@@ -2,7 +2,7 @@
 
 import { connectionState } from "../api/client.js";
 import { NotificationOffer } from "../conversation/notifications.js";
-import { BackfillBanner, RefusalBanners } from "../network/indicators.js";
+import { BackfillBanner, DeliveryBanner, RefusalBanners } from "../network/indicators.js";
 import { TeamBanners } from "../team/banners.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
@@ -18,7 +18,7 @@ export function Banners() {
   const problem = CONNECTION_PROBLEMS[connectionState.value];
   // What we last heard about the rest of the network may no longer be true.
   if (!problem) {
-    return html`<${RefusalBanners} /><${TeamBanners} /><${PartitionNotice} /><${BackfillBanner} /><${NotificationOffer} />`;
+    return html`<${DeliveryBanner} /><${RefusalBanners} /><${TeamBanners} /><${PartitionNotice} /><${BackfillBanner} /><${NotificationOffer} />`;
   }
   return html`<div class="banner connection-banner" role="status">
     <${Icon} name="unlink" class="warn" />
