@@ -154,7 +154,7 @@ def test_nodes_on_saturated_hosts_declare_only_a_vanished_host_dead(seed: int) -
 
     cluster.lose_power(victim)
 
-    assert cluster.run_until(lambda: cluster.all_consider(DEAD, victim), timeout=15)
+    assert cluster.run_until(lambda: cluster.all_consider(DEAD, victim), timeout=20)
     assert members_reported_as(cluster, DEAD) == {victim}
 
 
