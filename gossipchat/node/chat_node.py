@@ -357,7 +357,7 @@ class ChatNode:
     def _handle_message(self, message: ChatMessage) -> None:
         self.file_service.follow(message)
         self.partitions.handle_message(message)
-        self._refreshes.mark_changed(message.conversation)
+        self._refreshes.mark_arrival(message.conversation)
         self._watching[ChatMessage].notify(message)
 
     def _handle_chat_event(self, event: object) -> None:

@@ -2,10 +2,10 @@
 Find a person's unread messages and mentions in a conversation.
 
 A message is unread unless it is in the person's read set (see ``read_sets``). Counts
-are derived from the stored messages each time, instead of being incremented as messages
-arrive. They are therefore right however edits, deletions, mutes and backfilled messages
-interleave. Two things keep that cheap: counting stops at ``MAX_COUNT``, and it
-remembers the long stretches in which it found nothing, as ``Skippable``.
+are derived from the stored messages, so they are right however edits, deletions, mutes
+and backfilled messages interleave. Three things keep that cheap: counting stops at
+``MAX_COUNT``, it remembers the long stretches in which it found nothing, as
+``Skippable``, and ``update_unread`` examines only the new messages when it can.
 """
 
 from __future__ import annotations
@@ -203,6 +203,36 @@ def count_unread(reader: Reader, query: UnreadQuery, newest: int) -> Unread:
         mentions=mentions,
         threads=threads,
         read_marker=read_marker,
+    )
+
+
+def update_unread(
+    reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None
+) -> Unread:
+    """
+    Return what ``count_unread`` would, if possible by adding to an earlier count.
+
+    Args:
+        reader: The reader to query.
+        query: What to count.
+        newest: The arrival number of the conversation's last message.
+        previous: An earlier count, since which entries may have arrived, but none has
+            been read or removed. Without one, everything is counted.
+    """
+    if previous is None or previous.query != query or _is_outdated(reader, previous):
+        return count_unread(reader, query, newest)
+    counted = span(1, previous.newest)
+    skippable = replace(query.bookmark.skippable, timeline=tuple(counted))
+    only_new = replace(query, bookmark=replace(query.bookmark, skippable=skippable))
+    new = count_unread(reader, only_new, newest)
+    was_all_read = previous.read_marker >= previous.newest
+    return Unread(
+        query=query,
+        newest=newest,
+        messages=_newest_first(new.messages + previous.messages),
+        mentions=_newest_first(new.mentions + previous.mentions),
+        threads=new.threads,
+        read_marker=new.read_marker if was_all_read else previous.read_marker,
     )
 
 
@@ -504,6 +534,24 @@ def _parameters(query: UnreadQuery) -> dict[str, object]:
         "ignored": json.dumps([query.person, *query.muted_people]),
         "first_order_key": to_signed(query.first_order_key),
     }
+
+
+def _is_outdated(reader: Reader, count: Unread) -> bool:
+    """
+    Return whether anything but unread messages, in order, has arrived since a count.
+
+    Other entries can change earlier messages, or be worth adding to ``Skippable``.
+    """
+    in_conversation, parameters = scope_filter(count.query.conversation)
+    found = reader.database.execute(
+        f"""
+        SELECT 1 FROM entries CROSS JOIN feeds ON feeds.id = feed
+        WHERE {in_conversation} AND n > :newest
+            AND NOT ({Level.TOP} AND {_IS_UNSEEN} AND NOT late) LIMIT 1
+        """,
+        {"newest": count.newest, **parameters, **_parameters(count.query)},
+    )
+    return found.fetchone() is not None
 
 
 def _longest(ranges: Ranges) -> Ranges:

@@ -62,11 +62,11 @@ from gossipchat.store.unread import (
     MAX_COUNT,
     Unread,
     UnreadQuery,
-    count_unread,
     marked_references,
+    update_unread,
     with_bookmark,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, BoundedDict
 
 log = Logger()
 
@@ -78,6 +78,9 @@ conversation returns to the list with its next message, or when it is opened."""
 
 MAX_CHANGED = 100
 """Number of changed conversations above which whole lists are recomputed."""
+
+MAX_KEPT_COUNTS = 32
+"""Number of a person's latest unread counts that are kept, to add new messages to."""
 
 REFRESH_DELAY = 0.02
 """Seconds for which changes are collected after a quiet period."""
@@ -117,6 +120,8 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     unread_from: int
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
+    previous: Mapping[Conversation, Unread]
+    """The last counts of the conversations that have only had new entries since."""
 
 
 class ConversationList:
@@ -143,6 +148,7 @@ class ConversationList:
         self._messages = messages
         self._watchers: Watchers[ConversationInfo] = Watchers(on_empty=self._forget)
         self._states: dict[Conversation, ConversationInfo] = {}
+        self._counts = BoundedDict[Conversation, Unread](MAX_KEPT_COUNTS)
         self._max_states = MAX_UNOPENED
         """The size at which the list is recomputed, to drop quiet conversations."""
         # Refreshes take turns, so that an older result never replaces a newer one.
@@ -169,10 +175,17 @@ class ConversationList:
 
     @deferred
     async def refresh(
-        self, changed: Collection[Conversation] | None = None
+        self,
+        changed: Collection[Conversation] | None = None,
+        *,
+        only_arrivals: bool = False,
     ) -> list[ConversationInfo]:
         """
         Recompute some conversations, or all of them, and notify the watchers.
+
+        Args:
+            changed: The conversations, or None for all of them.
+            only_arrivals: Whether their only change is that entries have arrived.
 
         Returns:
             The states that were computed, in list order.
@@ -185,7 +198,8 @@ class ConversationList:
                 changed = list(filter(self._is_relevant, dict.fromkeys(rooms)))
                 if len(self._states.keys() | changed) > self._max_states:
                     changed = None
-            states = await self._compute(changed)
+            previous = self._take_counts(changed)
+            states = await self._compute(changed, previous if only_arrivals else {})
             if changed is None:
                 self._max_states = len(states) + MAX_UNOPENED
             examined = list(self._states) if changed is None else changed
@@ -197,8 +211,17 @@ class ConversationList:
     def _is_relevant(self, conversation: Conversation) -> bool:
         return conversation in self._states or self._access.can_read(conversation)
 
-    async def _compute(
+    def _take_counts(
         self, changed: Collection[Conversation] | None
+    ) -> dict[Conversation, Unread]:
+        """Remove counts that are about to be replaced, in case the refresh fails."""
+        taken = set(self._counts) if changed is None else self._counts.keys() & changed
+        return {each: self._counts.pop(each) for each in taken}
+
+    async def _compute(
+        self,
+        changed: Collection[Conversation] | None,
+        previous: Mapping[Conversation, Unread],
     ) -> dict[Conversation, ConversationInfo]:
         if changed is not None and not changed:
             return {}
@@ -211,6 +234,7 @@ class ConversationList:
             unread_from=self._preferences.unread_from,
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
+            previous=previous,
         )
         counts: list[_Counted] = await self._messages.read(
             partial(_count, inputs, changed)
@@ -223,6 +247,7 @@ class ConversationList:
                 # A new member may know the topic only from their invitation.
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
+            self._counts.put(conversation, counted.unread)
         self._merge_duplicates(states)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
@@ -359,6 +384,7 @@ class ConversationList:
 
     def _forget(self) -> None:
         self._states.clear()
+        self._counts.clear()
 
 
 class RefreshScheduler:
@@ -378,13 +404,21 @@ class RefreshScheduler:
         self._timer = CoalescedCall(reactor, self._refresh)
         self._changed: set[Conversation] = set()
         self._has_everything_changed = False
+        self._has_only_arrivals = True
         # Whether a refresh is scheduled or running.
         self._is_busy = False
         self._is_stopped = False
         self._rests_until = 0.0
 
     def mark_changed(self, conversation: Conversation) -> None:
-        """Schedule a refresh of one conversation. This runs for every message."""
+        """Schedule a refresh of one conversation, which counts its messages again."""
+        self._has_only_arrivals = False
+        self.mark_arrival(conversation)
+
+    def mark_arrival(self, conversation: Conversation) -> None:
+        """Schedule a refresh of a conversation that has a new message."""
+        if not self._is_busy and not any(each.is_watched for each in self._lists()):
+            return  # A new watcher starts with a refresh of its whole list.
         if len(self._changed) < MAX_CHANGED:
             self._changed.add(conversation)
         else:
@@ -393,6 +427,7 @@ class RefreshScheduler:
 
     def mark_all_changed(self) -> None:
         """Schedule a refresh of every conversation."""
+        self._has_only_arrivals = False
         self._has_everything_changed = True
         self._schedule()
 
@@ -410,13 +445,17 @@ class RefreshScheduler:
     @deferred
     async def _refresh(self) -> None:
         changed = None if self._has_everything_changed else self._changed
+        only_arrivals = self._has_only_arrivals
+        self._has_only_arrivals = True
         self._changed = set()
         self._has_everything_changed = False
         started_at = self._reactor.seconds()
         try:
             for conversations in list(self._lists()):
                 if conversations.is_watched and not self._is_stopped:
-                    await _refresh_or_log(conversations, changed)
+                    await _refresh_or_log(
+                        conversations, changed, only_arrivals=only_arrivals
+                    )
         finally:
             now = self._reactor.seconds()
             rest = max(REST_FACTOR * (now - started_at), MIN_REFRESH_INTERVAL)
@@ -427,10 +466,13 @@ class RefreshScheduler:
 
 
 async def _refresh_or_log(
-    conversations: ConversationList, changed: Collection[Conversation] | None
+    conversations: ConversationList,
+    changed: Collection[Conversation] | None,
+    *,
+    only_arrivals: bool,
 ) -> None:
     try:
-        await conversations.refresh(changed)
+        await conversations.refresh(changed, only_arrivals=only_arrivals)
     except GossipChatError as exc:
         # The person was removed, or the disk is failing, which the status reports.
         log.debug("cannot refresh a list of conversations: {error}", error=str(exc))
@@ -485,7 +527,8 @@ def _count(
             part=parts.get(conversation),
         )
         query = with_bookmark(reader, query, inputs.bookmark_key(conversation))
-        unread = count_unread(reader, query, summary.newest)
+        previous = inputs.previous.get(conversation)
+        unread = update_unread(reader, query, summary.newest, previous)
         open_state = inputs.open_states.get(conversation, OPEN.default)
         closed_at = _closed_at(reader, summary, open_state, query.bookmark, unread)
         counts.append(

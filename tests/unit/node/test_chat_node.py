@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.core.events import SendRequest
+from gossipchat.chat.core.events import MessagesDiscarded, SendRequest
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.presence_types import Kicked
@@ -254,6 +254,30 @@ def test_burst_of_messages_causes_one_unread_recount_or_none_if_no_client_watche
     node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
 
     assert reads.call_count == 1
+
+
+def test_watched_unread_count_stays_exact_if_messages_are_read_or_discarded(
+    node: FakeNode,
+) -> None:
+    counts: list[int] = []
+    node.owner.watch_conversations(lambda state: counts.append(state.unread))
+
+    def count_after_next_message() -> int:
+        node.receive_message("#lobby", "bob", "another")
+        node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
+        return counts[-1]
+
+    first, second = (node.receive_message("#lobby", "bob", text) for text in "ab")
+    assert count_after_next_message() == 3
+    assert count_after_next_message() == 4
+
+    node.owner.reading.mark_read(LOBBY, first.n)
+    assert count_after_next_message() == 4
+
+    delete = "DELETE FROM entries WHERE n = ?"
+    node.storage.write(lambda database: database.execute(delete, (second.n,)))
+    node.member.driver.on_event(MessagesDiscarded((second,)))
+    assert count_after_next_message() == 4
 
 
 def test_close_continues_after_failing_to_release_a_resource(node: FakeNode) -> None:

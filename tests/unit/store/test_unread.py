@@ -16,6 +16,7 @@ from gossipchat.store.unread import (
     UnreadQuery,
     first_unread,
     is_mention,
+    update_unread,
 )
 from gossipchat.types import Reference
 from tests.unit.store.builders import (
@@ -166,6 +167,41 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
         for limit in (1, 5, MAX_COUNT):
             first = first_unread(store.reader, query, None, limit)
             assert first == in_display_order(expected)[:limit]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_updated_unread_count_equals_a_full_count(
+    store: BlockingStore, seed: int
+) -> None:
+    rng = Random(seed)
+    store.write(*[make_entry(order_key=1)] * [1, MAX_COUNT - 5][seed % 2])
+    mark_read(store, span(1, 1))
+    batches = [store.ann.compose([random_entry(rng, store)]) for _ in range(60)]
+    batches.sort(key=lambda batch: batch.first + rng.choice([0, 0, 0, 10]))
+    updated = count(store, QUERY)
+
+    for batch in batches:
+        store.put(batch)
+        query = query_of(store, QUERY)
+        expected = count(store, QUERY)
+        updated = update_unread(store.reader, query, expected.newest, updated)
+        assert updated == expected
+
+
+def test_updating_an_unread_count_examines_only_the_new_messages(
+    store: BlockingStore,
+) -> None:
+    store.write(*["earlier"] * MAX_COUNT)
+    previous = count(store, QUERY)
+    store.write("new")
+    steps: list[None] = []
+    store.reader.database.set_progress_handler(lambda: steps.append(None), 100)
+
+    updated = update_unread(store.reader, previous.query, MAX_COUNT + 1, previous)
+    update_steps = len(steps)
+
+    assert updated.messages == count(store, QUERY).messages
+    assert 10 * update_steps < len(steps)
 
 
 def test_finding_the_first_unread_message_does_not_examine_the_others(
