@@ -34,6 +34,7 @@ from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import System
 from bench.harness.usage import cpu_seconds
+from gossipchat.store.store import MAX_IDLE_BACKLOG
 from testbed.lab import wait_until
 
 PEOPLE = 50
@@ -134,7 +135,10 @@ def _most_common_word(node: Member) -> str:
 
 
 def _is_indexed(node: Member) -> bool:
-    query = "SELECT max(indexed_up_to) >= (SELECT max(n) FROM entries) FROM shards"
+    query = (
+        f"SELECT coalesce(max(indexed_up_to), 0) + {MAX_IDLE_BACKLOG}"  # noqa: S608
+        " >= (SELECT max(n) FROM entries) FROM shards"
+    )
     return bool(_query(node, query))
 
 

@@ -32,6 +32,7 @@ from bench.harness.usage import cpu_seconds
 from bench.harness.workload import MESSAGE_BYTES
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
+from gossipchat.store.store import MAX_IDLE_BACKLOG
 from testbed.lab import NO_FRONTENDS, Lab, NodeProcess, wait_until
 
 NODE_NAMES = ("alice", "bob", "carol")
@@ -42,7 +43,8 @@ MAX_IN_FLIGHT = 200
 
 TOTAL_BATCH_BYTES_QUERY = "SELECT sum(length(encoded)) FROM runs"
 IS_INDEXED_QUERY = (
-    "SELECT max(indexed_up_to) >= (SELECT max(n) FROM entries) FROM shards"
+    f"SELECT coalesce(max(indexed_up_to), 0) + {MAX_IDLE_BACKLOG}"  # noqa: S608
+    " >= (SELECT max(n) FROM entries) FROM shards"
 )
 """Whether the search index includes the newest entry."""
 

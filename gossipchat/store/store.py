@@ -96,6 +96,10 @@ PROBE_INTERVAL = 5.0
 IDLE_INDEX_DELAY = 1.0
 """Seconds without a write after which the remaining entries are indexed for search."""
 
+MAX_IDLE_BACKLOG = 100
+"""Number of entries that are not worth indexing yet. A search finds them anyway, and
+indexing each message by itself would cost nearly as much as storing it."""
+
 BACKLOG_DELAY = 0.02
 """Seconds between two steps of background work while there is a large backlog."""
 
@@ -648,7 +652,8 @@ class Store:
         has_backlog = self._index_backlog >= INDEX_STEP or self._is_erasure_due()
         if has_backlog or self._tables.eraser.has_backlog or self._size_limit.has_work:
             return IDLE_INDEX_DELAY if self._is_wal_pinned else BACKLOG_DELAY
-        if self._index_backlog or self._first_unerased_at < inf or self._is_wal_full:
+        should_index = self._index_backlog > MAX_IDLE_BACKLOG
+        if should_index or self._first_unerased_at < inf or self._is_wal_full:
             return IDLE_INDEX_DELAY
         return None
 

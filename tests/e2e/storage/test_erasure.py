@@ -4,10 +4,12 @@ import sqlite3
 from collections.abc import Iterable
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from gossipchat.log.batch import Batch, verify_batch
+from gossipchat.store.store import MAX_IDLE_BACKLOG
 from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
@@ -27,13 +29,17 @@ def test_deleted_password_is_in_no_file_of_any_node(lab: Lab) -> None:
     edits each message. Cleo stores the encrypted ones without being able to read them,
     and is offline when Anna deletes them. Dan joins afterward.
     """
-    anna = lab.start("anna", "--nick", "anna")
+    no_rate_limit = lab.config_option("[chat]\nsay_rate = 0.0")
+    anna = lab.start("anna", "--nick", "anna", *no_rate_limit)
     bert = lab.start("bert", "--nick", "bert", seeds=[anna])
     cleo = lab.start("cleo", "--nick", "cleo", seeds=[anna])
     message_ids = send_passwords(lab, anna, bert)
     lab.wait_for(lambda: len(erasable_bodies(cleo)) == 6)
     # The salts and the ciphertexts must go too, not only the readable text.
     traces = [SENT_WORD.encode(), EDITED_WORD.encode(), *erasable_bodies(cleo)]
+    # Nodes leave their last few messages out of the search index.
+    anna.say_many(["filler"] * MAX_IDLE_BACKLOG, "other")
+    lab.wait_for_each([anna, bert, cleo], has_search_index)
     kept_id = anna.say("this stays")
     lab.wait_for_each([bert, cleo], lambda node: kept_id in node.ids())
     assert all(files_with(node, [SENT_WORD.encode()]) for node in (anna, bert, cleo))
@@ -114,11 +120,18 @@ def files_with(node: NodeProcess, traces: Iterable[bytes]) -> list[Path]:
     return found
 
 
-def stored_batches(node: NodeProcess) -> list[Batch]:
+def select(node: NodeProcess, query: str) -> list[Any]:
     uri = f"{(node.data_dir / 'gossipchat.db').as_uri()}?mode=ro"
     with closing(sqlite3.connect(uri, uri=True)) as database:
-        rows = database.execute("SELECT encoded FROM runs").fetchall()
-    return [Batch.parse(encoded) for (encoded,) in rows]
+        return [value for (value,) in database.execute(query)]
+
+
+def has_search_index(node: NodeProcess) -> bool:
+    return bool(select(node, "SELECT id FROM shards"))
+
+
+def stored_batches(node: NodeProcess) -> list[Batch]:
+    return [Batch.parse(each) for each in select(node, "SELECT encoded FROM runs")]
 
 
 def erasable_bodies(node: NodeProcess) -> list[bytes]:

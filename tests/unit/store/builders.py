@@ -35,13 +35,13 @@ from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import Author
 from gossipchat.replication.events import CorruptionFound, FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import SHARD_SIZE, fetch_value, to_unsigned
+from gossipchat.store.database import SHARD_SIZE, connect, fetch_value, to_unsigned
 from gossipchat.store.reader import Reader, Scope
 from gossipchat.store.retention import Step
 from gossipchat.store.rows import conversation_from_id
-from gossipchat.store.search import indexed_up_to, search
+from gossipchat.store.search import indexed_up_to, search, update_index
 from gossipchat.store.startup import StoredState
-from gossipchat.store.store import Store
+from gossipchat.store.store import MAX_IDLE_BACKLOG, Store
 from gossipchat.store.tables import Fact, LogTables
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName
 
@@ -317,9 +317,12 @@ class BlockingStore:
         self.restart(f"UPDATE marks SET value = value + {SHARD_SIZE} WHERE what = 'n'")
 
     def wait_for_index(self) -> None:
-        """Wait until all entries are in the search index."""
-        last_n = self.fetch_value("SELECT max(n) FROM entries")
-        wait_until(lambda: self.read(lambda r: indexed_up_to(r.database)) >= last_n)
+        """Wait for the store to index its backlog, and index the few that it leaves."""
+        enough = self.fetch_value("SELECT max(n) FROM entries") - MAX_IDLE_BACKLOG
+        wait_until(lambda: self.read(lambda r: indexed_up_to(r.database)) >= enough)
+        with closing(connect(self.path)) as database:
+            while update_index(database) is not None:
+                pass
 
 
 def corrupt_batches(reader: Reader) -> list[CorruptionFound]:

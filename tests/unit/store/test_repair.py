@@ -17,6 +17,7 @@ from gossipchat.store.database import SCHEMA_VERSION, get_mark
 from gossipchat.store.local_feed import MARKER_SUFFIX
 from gossipchat.store.migrations import FIRST_VERSION
 from gossipchat.store.repair import salvage
+from gossipchat.store.store import MAX_IDLE_BACKLOG
 from tests.unit.store.builders import (
     LOBBY,
     WALL,
@@ -139,7 +140,7 @@ def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
 
 def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> None:
     store.restart("DROP VIEW searched")
-    first = store.write("1", is_local=True)
+    first = store.write(*["1"] * (MAX_IDLE_BACKLOG + 1), is_local=True)
     wait_until(lambda: get_mark(store.reader.database, "damaged"))
     assert store.raw.ok
 
