@@ -18,10 +18,12 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import click
 
-from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.commands import load_commands
 from gossipchat.cli.group import CatalogEntry, Section, commands_in
 from gossipchat.cli.parameters import DATA_HELP, JSON_HELP
 from gossipchat.system.platforms import default_data_dir
+
+gossipchat = load_commands()
 
 HEADER = r"""
 .TH GOSSIPCHAT 1

@@ -5,14 +5,20 @@ Slow imports happen inside functions. A Ctrl-C during one of them is then handle
 any other, instead of printing a traceback.
 """
 
+import gc
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
 
 from gossipchat.cli.arguments import split_data_option
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.system.platforms import is_broken_pipe, use_utf8_output
 from gossipchat.system.signals import catch_signals
+
+if TYPE_CHECKING:
+    import click
 
 EXIT_SUCCESS = 0
 EXIT_FAILURE = 1
@@ -26,6 +32,9 @@ def main() -> None:
         _replace_closed_streams()
         if _node_options(sys.argv[1:]) is not None:
             catch_signals()
+        else:
+            with _without_garbage_collection():
+                _load_command(sys.argv[1:])
         exit_status = run(sys.argv[1:])
         sys.stdout.flush()
     except KeyboardInterrupt:
@@ -84,11 +93,20 @@ def _run_node(args: Sequence[str]) -> int:
     return EXIT_SUCCESS
 
 
+def _load_command(args: Sequence[str]) -> "click.Group":
+    """Import what a command line needs, and return the ``gossipchat`` command."""
+    _, words = split_data_option(args)
+    with defer_interrupts():
+        from gossipchat.cli.commands import load_commands
+
+        return load_commands(until=words[0] if words else None)
+
+
 def _run_command(args: Sequence[str]) -> int:
+    gossipchat = _load_command(args)
     with defer_interrupts():
         import click
 
-        from gossipchat.cli.commands import gossipchat
         from gossipchat.cli.completion import complete_if_requested
 
     completion_status = complete_if_requested(gossipchat)
@@ -112,6 +130,22 @@ def _run_command(args: Sequence[str]) -> int:
         _print_error(f"{command}: {message}; see `{command} --help`")
         return exc.exit_code
     return EXIT_SUCCESS
+
+
+@contextmanager
+def _without_garbage_collection() -> Iterator[None]:
+    """
+    Keep the garbage collector from ever examining the objects that a block creates.
+
+    Imports create many objects and hardly any garbage. Examining them, during the
+    imports and again at exit, would take a fifth of a short command's time.
+    """
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _replace_closed_streams() -> None:

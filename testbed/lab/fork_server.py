@@ -26,7 +26,6 @@ from typing import Any
 
 PRELOADED_PACKAGES = ("gossipchat.node", "gossipchat.api", "gossipchat.frontends")
 PRELOADED_MODULES = (
-    "gossipchat.cli.commands",
     "gossipchat.cli.main",
     "gossipchat.tap",
     "twisted.internet.epollreactor",
@@ -56,6 +55,7 @@ def preload() -> None:
     """Import everything that a node or a command is likely to need."""
     for name in PRELOADED_MODULES:
         importlib.import_module(name)
+    importlib.import_module("gossipchat.cli.commands").load_commands()
     for name in PRELOADED_PACKAGES:
         package = importlib.import_module(name)
         for module in pkgutil.walk_packages(package.__path__, f"{name}."):

@@ -10,8 +10,10 @@ from inspect import cleandoc
 
 import click
 
-from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.commands import load_commands
 from gossipchat.cli.group import CatalogEntry, Section, commands_in
+
+gossipchat = load_commands()
 
 INTRODUCTION = """\
 # Command reference

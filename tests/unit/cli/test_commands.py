@@ -7,11 +7,13 @@ from pathlib import Path
 import click
 import pytest
 
-from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.commands import load_commands
 from gossipchat.cli.group import CATALOG
 from gossipchat.errors import RefusedError, StoreError
 from tests.unit.cli.builders import GOSSIPCHAT, run, run_on, start_on
 from tests.unit.frontends.conftest import ServedNode
+
+gossipchat = load_commands()
 
 # --- Exit statuses --------------------------------------------------------------------
 
@@ -245,7 +247,7 @@ async def test_web_prints_only_a_sign_in_link_on_standard_output(
 PRINT_HEAVY_IMPORTS = """
 import atexit, sys
 from gossipchat.cli.main import main
-heavy = ("twisted", "cryptography", "msgpack", "asyncio")
+heavy = ("twisted", "cryptography", "msgpack", "asyncio", "gossipchat.cli.export")
 atexit.register(lambda: print([name for name in sys.modules if name in heavy]))
 main()
 """

@@ -5,11 +5,13 @@ import shlex
 import click
 import pytest
 
-from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.commands import load_commands
 from gossipchat.cli.completion import COMPLETION_ENV_VAR, SHELLS
 from gossipchat.cli.group import CATALOG, CatalogEntry
 from tests.unit.cli.builders import ENVIRONMENT, run
 from tests.unit.frontends.conftest import ServedNode
+
+gossipchat = load_commands()
 
 
 async def bash_completions(monkeypatch: pytest.MonkeyPatch, *args: str) -> list[str]:
