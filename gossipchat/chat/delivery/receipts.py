@@ -15,6 +15,7 @@ from functools import lru_cache, partial
 from hashlib import sha256
 from heapq import nsmallest
 from itertools import islice
+from math import inf
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -39,10 +40,6 @@ from gossipchat.wire.datagrams import (
     ReceiptQueryDatagram,
     SendDatagram,
 )
-
-FIRST_REPORT_DELAY = 0.125
-"""Seconds before the first receipt is sent to an author. The delay lets the message
-spread before receipts compete with it."""
 
 REPORT_INTERVAL = 1.0
 """Seconds between receipts to authors that keep sending. They are sent together."""
@@ -127,6 +124,7 @@ class Receipts:
         """The feed for which each author is owed a receipt."""
         self._reported: set[AuthorKey] = set()
         """The authors that were sent a receipt in the current ``REPORT_INTERVAL``."""
+        self._interval_ends_at = -inf
 
     def handle_member(self, member: MemberIdentified) -> None:
         """Record that a member has joined, left or changed."""
@@ -192,36 +190,32 @@ class Receipts:
     # --- Sending receipts for remote messages -----------------------------------------
 
     def handle_persisted(self, feeds: Iterable[FeedId]) -> list[Effect]:
-        """Schedule receipts for the remote feeds that have newly persisted entries."""
+        """Send receipts for the remote feeds that have newly persisted entries."""
         for feed in feeds:
             node = self._node_of(feed.author)
             if node in self._members and self._reports_to(node):
                 self._unreported[feed.author] = feed
-        if self._reported.issuperset(self._unreported):
-            # All of these authors have had a receipt in this interval, so they get the
-            # next one when it ends.
-            return []
-        return self._state.call_later(FIRST_REPORT_DELAY, self._report)
+        return self._report()
 
     def _report(self) -> list[Effect]:
         """
         Send the pending receipts, at most one to each author per ``REPORT_INTERVAL``.
         """
-        due = [author for author in self._unreported if author not in self._reported]
-        if not due:
-            return []
-        if self._reply_wait.is_waiting:
-            return self._state.call_later(REPORT_INTERVAL, self._report)
-        self._reported.update(due)
-        effects = self._state.call_later(REPORT_INTERVAL, self._end_interval)
-        for author in due:
-            newest = self._unreported.pop(author).entry(MAX_SEQ)
-            effects.append(self._send_receipt(self._node_of(author), newest))
+        now = self._state.now
+        if now + TIMER_SLACK >= self._interval_ends_at:
+            self._interval_ends_at = now + REPORT_INTERVAL
+            self._reported.clear()
+        effects: list[Effect] = []
+        for author in list(self._unreported):
+            if author not in self._reported and not self._reply_wait.is_waiting:
+                self._reported.add(author)
+                newest = self._unreported.pop(author).entry(MAX_SEQ)
+                effects.append(self._send_receipt(self._node_of(author), newest))
+        if self._unreported:
+            effects += self._state.call_later(
+                self._interval_ends_at - now, self._report
+            )
         return effects
-
-    def _end_interval(self) -> list[Effect]:
-        self._reported.clear()
-        return self._report()
 
     def _send_receipt(
         self, to: AuthorKey, entry: EntryId, their_end: int = MAX_SEQ

@@ -83,15 +83,17 @@ def receipts(node: Node) -> list[str]:
     return [f"{' '.join(receipt.have)}/{receipt.of}" for receipt in results]
 
 
-def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
+def test_first_receipt_is_sent_at_once_and_later_ones_once_a_second() -> None:
     node = node_in_cluster(3)
     authors = [Author(key, 9) for key in SIGNING_KEYS[1:3]]
     sent = {}
 
     for step in range(24):
         active = authors[:1] if step < 3 else authors
+        earlier = len(node.effects)
+        node.advance(0.125)
         node.receive_together(*(next_batch(author, "hi") for author in active))
-        recipients = sent_to(node.advance(0.125))
+        recipients = sent_to(node.effects[earlier:])
         if recipients:
             sent[node.now] = sorted(recipients)
 
