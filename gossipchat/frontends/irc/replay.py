@@ -123,11 +123,14 @@ def _latest_missed(
     The extra message lets the caller detect that there are too many to replay.
     """
     until = max(missed.until, call.network.delivery.news_at_start)
+    # Without a timestamp, a message from history would look new.
+    wants_history = "server-time" in call.client.capabilities
     by_position = {
         (message.order_key, message.id): message
         for message in candidates
         if missed.starts_before(message.news_number)
         and message.news_number <= until
+        and (message.news_number > 0 or wants_history)
         and message.kind in WRITTEN_KINDS
         and is_for(call.user, message)
     }

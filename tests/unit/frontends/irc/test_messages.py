@@ -1,11 +1,13 @@
 """Tests for the delivery of messages to clients, both live and by replay."""
 
 from gossipchat.chat.model.bodies import Say
+from gossipchat.effects import HistoryEnd, HistoryFound
 from gossipchat.errors import RefusedError
 from gossipchat.frontends.irc.commands.capabilities import MAX_MULTILINE_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER
 from gossipchat.frontends.irc.replay import MAX_REPLAYED
 from gossipchat.identity.person import PersonKind
+from gossipchat.log.entry import MAX_ORDER_KEY
 from tests.unit.frontends.irc.builders import Server, commands, result_of, texts
 
 
@@ -212,6 +214,19 @@ def test_messages_sent_to_a_dead_connection_are_replayed_after_reconnecting(
     assert anna.is_closed
 
     assert texts(server.sign_in("anna").welcome) == ["unseen"]
+
+
+def test_history_is_replayed_only_with_timestamps(server: Server) -> None:
+    news = server.node.receive_message("#lobby", "bert", "news")
+    end = HistoryEnd(news.id.feed, news.id.seq + 5, MAX_ORDER_KEY)
+    server.node.member.driver.feed(HistoryFound((end,)))
+    server.receive_remote("bert", "history")
+
+    plain = server.register("anna").send("JOIN #lobby")
+    timed = server.register("cleo", "server-time").send("JOIN #lobby")
+
+    assert commands(plain).count("PRIVMSG") == 1
+    assert sum(" PRIVMSG " in line for line in timed) == 2
 
 
 def test_truncated_replay_of_missed_messages_starts_with_a_notice(
