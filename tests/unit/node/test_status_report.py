@@ -32,6 +32,7 @@ def peer(node: FakeNode) -> Any:
     peer.membership = MagicMock()
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
     peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
+    peer.replication.health.problem = None
     peer.memory_usage = list
     return peer
 
