@@ -18,7 +18,8 @@ Simulated byte counts exclude IP, UDP, TCP and TLS overhead.
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf and kinship in the same run. Each system's cluster is
 started once per size, and goes through all measurements in turn: joining, idle cost,
-message latency, a killed process, a vanished host and three partitions into halves.
+message latency, a killed process, a vanished host, three partitions into halves, and
+six short ones that may end while they are still being detected.
 Byte counts include all headers. Without namespaces, the members run on loopback, where
 traffic is not counted and the partition and the vanished host are skipped. The run also
 draws a chart of the time to recover against the size of the cluster.

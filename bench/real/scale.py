@@ -2,7 +2,7 @@
 Compare real clusters of several sizes: joining, idle cost, latency and failures.
 
 Starting hundreds of processes takes longer than any measurement, so each cluster starts
-once and then goes through all ``PHASES``. Only the partition is repeated. For
+once and then goes through all ``PHASES``. Only partitions are repeated. For
 repeated measurements of other faults in smaller clusters, see ``crash_detection``.
 """
 
@@ -65,6 +65,12 @@ MAX_PARTITION_DURATION = 120.0
 """Seconds after which a partition ends even if some members have not detected it. With
 128 members on two CPUs, detection already takes the three systems 20 to 40 s."""
 
+SHORT_PARTITIONS = (3, 6, 12)
+"""Lengths in seconds of partitions that may end while they are still being detected."""
+
+SHORT_PARTITION_RUNS = 2
+"""Number of partitions of each of those lengths."""
+
 SENDER_COUNT = 2
 MESSAGE_RATE = 1.0
 """Messages per second. Every member handles every message on the same few CPUs, so a
@@ -91,6 +97,13 @@ METRICS = {
     "detection_cpu": ("CPU time per member to detect it (ms)", ".0f"),
     "partition_healed": ("All members list each other after it ends (s)", ".2f"),
     "heal_cpu": ("CPU time per member to recover (ms)", ".0f"),
+    **{
+        f"healed_after_{seconds}": (
+            f"Recovery from a partition of {seconds} s (s)",
+            ".2f",
+        )
+        for seconds in SHORT_PARTITIONS
+    },
     "false_positives": ("False reports of a death, summed over all members", ".0f"),
 }
 """The label and number format of each metric. Lower is better for all of them."""
@@ -106,8 +119,8 @@ NOTES = f"""
 The best figure in each row is bold. All members share the host's CPUs. Times to start
 or restart include loading the program.
 Idle figures are means, and traffic includes all headers but no ARP. Figures for
-partitions are medians, and the other faults were injected once. A partition ends when
-all members have detected it, or after
+partitions are medians, and the other faults were injected once. Unless its length is
+given, a partition ends when all members have detected it, or after
 {MAX_PARTITION_DURATION:g} s. The other measurements time out after {TIMEOUT:g} s.
 """
 
@@ -388,11 +401,32 @@ class Trial:
         self._result.add_sample("detection_cpu", cpu_when_detected - cpu_at_start)
         self._result.add_sample("partition_healed", healed)
         self._result.add_sample("heal_cpu", cpu_when_healed - cpu_when_detected)
-        # Late reports about the other side are not false, so count within each side.
-        for side in (left, right):
-            names = {member.name for member in side}
-            self._add_false_positives(cluster.count_death_reports(started_at, names))
+        self._count_deaths_within((left, right), started_at)
         return isfinite(healed)
+
+    def measure_short_partitions(self) -> None:
+        """Split the cluster into halves for a few seconds at a time."""
+        cluster = self._cluster
+        for seconds in SHORT_PARTITIONS * SHORT_PARTITION_RUNS:
+            sides = choose_sides(self._rng, cluster.members, "half")
+            cluster.packet_filter.partition([ip_addresses(side) for side in sides])
+            started_at = time.monotonic()
+            cluster.watch(seconds)
+            cluster.packet_filter.clear()
+            healed = self._time_until(cluster.is_converged, time.monotonic(), TIMEOUT)
+            self._result.add_sample(f"healed_after_{seconds}", healed)
+            # TCP can hold back an accusation for as long again as the partition lasted.
+            cluster.watch(seconds)
+            self._settle("short-partition")
+            self._count_deaths_within(sides, started_at)
+
+    def _count_deaths_within(
+        self, sides: Sequence[Sequence[Member]], start: float
+    ) -> None:
+        # Late reports about the other side are not false, so count within each side.
+        for side in sides:
+            names = {member.name for member in side}
+            self._add_false_positives(self._cluster.count_death_reports(start, names))
 
     def _measure_detection(self, fault: str) -> Callable[[], None]:
         crash, undo = measure_fault(self._cluster, fault, self._rng.getrandbits(32))
@@ -460,6 +494,7 @@ PHASES = {
     "kill": Trial.measure_kill,
     "vanish": Trial.measure_vanish,
     "partition": Trial.measure_partitions,
+    "short-partition": Trial.measure_short_partitions,
 }
 """The measurements after the start. Those that may break a cluster come last."""
 

@@ -1,19 +1,37 @@
-"""Apply the ``Claims`` frames that linked peers send. See ``flood`` for the sender."""
+"""
+Apply the ``Claims`` frames that linked peers send.
+
+Ordinary claims are applied first, and then wait for their turn in ``flood``. A heal is
+forwarded first, and does not wait. A partition overloads the cluster, and the limit on
+frames must not hold up the one frame that ends the overload.
+"""
+
+from collections.abc import Sequence
 
 from msgspec.structs import replace
 
 from gossipchat.effects import Count, SendOverLinks
 from gossipchat.errors import DecodeError
-from gossipchat.membership import death, flood, pause
-from gossipchat.membership.events import ClaimsRead, Effect
+from gossipchat.membership import death, flood, heal, pause
+from gossipchat.membership.events import (
+    ClaimsRead,
+    Effect,
+    MemberResponding,
+    MemberReturned,
+    Spread,
+)
 from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.pacing import Limit
 from gossipchat.membership.serf.intents import handle_intent
-from gossipchat.membership.state import FloodItem, MembershipState
+from gossipchat.membership.state import FloodItem, MembershipState, after
 from gossipchat.membership.updates import apply_alive, apply_suspect
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, batched
 from gossipchat.wire import memberlist, serf
-from gossipchat.wire.frames import ClaimKind, Claims, ShortClaim
-from gossipchat.wire.memberlist import Alive, Dead, Suspect, UserMessage
+from gossipchat.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
+from gossipchat.wire.memberlist import Alive, Dead, State, Suspect, UserMessage
+
+HEALS = Limit(name="heals", per_second=1.0, burst=8)
+"""The rate at which heals are forwarded. Any more spread like ordinary claims."""
 
 
 def handle_frame(
@@ -37,7 +55,8 @@ def handle_frame(
 
     for record in records:
         effects += apply_alive(state, record, now)
-    effects += _apply_short_claims(state, peer, frame.short_claims, now)
+    credible = _without_far_side_accusations(state, peer, frame.short_claims, now)
+    effects += _apply_short_claims(state, peer, credible, now)
     # As in a gossip packet, an intent follows the claims about its member.
     for intent in intents:
         effects += _apply_intent(state, intent, now)
@@ -45,8 +64,119 @@ def handle_frame(
     return [*effects, ClaimsRead(peer=peer, items=items)]
 
 
+def send_heal(
+    state: MembershipState, claims: Sequence[ShortClaim], now: float
+) -> list[Effect]:
+    """Send and apply the alive claims with which this node ends a partition."""
+    if not state.config.flood or not state.pace.allows(HEALS, now):
+        return _apply_short_claims(state, None, claims, now)
+    effects = _forward_heal(state, None, _not_yet_forwarded(state, claims), now)
+    return effects + _apply_heal(state, None, claims, now)
+
+
+def handle_heal(
+    state: MembershipState, peer: AuthorKey, frame: Claims, now: float
+) -> list[Effect]:
+    """Forward a heal unless it has nothing new, and then apply it."""
+    state.flood.received_at = now
+    # Heals that start at the same time have most of their claims in common.
+    claims = _not_yet_forwarded(state, frame.short_claims)
+    has_news = any(_is_newer(state, claim) for claim in claims)
+    if not has_news or not state.pace.allows(HEALS, now):
+        return _apply_short_claims(state, peer, claims, now)
+    effects = _forward_heal(state, peer, claims, now)
+    # The timer lets the driver write the frames before any time is spent on the claims.
+    return [*effects, after(0.0, _apply_heal, peer, tuple(claims))]
+
+
+def _without_far_side_accusations(
+    state: MembershipState, peer: AuthorKey, claims: Sequence[ShortClaim], now: float
+) -> Sequence[ShortClaim]:
+    """
+    Leave out the accusations of alive members if they may be left from a partition.
+
+    Such frames wait in the links that cross a partition, and arrive before its heal.
+    In case a verdict is true after all, this node probes the member itself.
+    """
+    accusations = dict.fromkeys(
+        claim for claim in claims if _accuses_alive_member(state, claim)
+    )
+    accusers = state.members.named(claim.by for claim in accusations)
+    sources = [state.members.with_key(peer), *accusers]
+    if not accusations or not heal.may_be_from_far_side(state, sources, now):
+        return claims
+    for claim in accusations:
+        if claim.kind is ClaimKind.DEAD and claim.name != state.local.name:
+            state.probing.doubtful.put(claim.name, claim.incarnation)
+    return [claim for claim in claims if claim not in accusations]
+
+
+def _accuses_alive_member(state: MembershipState, claim: ShortClaim) -> bool:
+    """Return whether a claim reports that a member that is alive here is silent."""
+    if claim.kind not in (ClaimKind.SUSPECT, ClaimKind.DEAD) or claim.by == claim.name:
+        return False
+    member = state.members.get(claim.name)
+    if member is None or member.state is not State.ALIVE:
+        return False
+    return claim.incarnation >= member.incarnation
+
+
+def _not_yet_forwarded(
+    state: MembershipState, claims: Sequence[ShortClaim]
+) -> list[ShortClaim]:
+    forwarded = state.healing.forwarded
+    return [
+        claim
+        for claim in claims
+        if claim not in forwarded and claim.kind is ClaimKind.ALIVE
+    ]
+
+
+def _is_newer(state: MembershipState, claim: ShortClaim) -> bool:
+    member = state.members.get(claim.name)
+    if member is None or member.checksum != claim.checksum:
+        return False
+    return claim.incarnation > member.incarnation
+
+
+def _forward_heal(
+    state: MembershipState,
+    sender: AuthorKey | None,
+    claims: Sequence[ShortClaim],
+    now: float,
+) -> list[Effect]:
+    flood.drop_outdated(state, claims)
+    effects: list[Effect] = [
+        SendOverLinks(Claims(short_claims=tuple(chunk), is_heal=True), exclude=sender)
+        for chunk in batched(claims, MAX_CLAIMS)
+    ]
+    effects += heal.make_way(state, len(claims), now)
+    for claim in claims:
+        state.healing.forwarded.put(claim, None)
+    return effects
+
+
+def _apply_heal(
+    state: MembershipState,
+    sender: AuthorKey | None,
+    claims: Sequence[ShortClaim],
+    now: float,
+) -> list[Effect]:
+    """Apply a heal's claims, without the follow-ups that a single member would get."""
+    effects: list[Effect] = []
+    for effect in _apply_short_claims(state, sender, claims, now):
+        if isinstance(effect, Spread) and not effect.is_gossiped:
+            effects.append(replace(effect, is_flooded=True))
+        elif not isinstance(effect, MemberReturned | MemberResponding):
+            effects.append(effect)
+    return effects
+
+
 def _apply_short_claims(
-    state: MembershipState, peer: AuthorKey, claims: tuple[ShortClaim, ...], now: float
+    state: MembershipState,
+    peer: AuthorKey | None,
+    claims: Sequence[ShortClaim],
+    now: float,
 ) -> list[Effect]:
     effects: list[Effect] = []
     wanted = []
@@ -61,7 +191,7 @@ def _apply_short_claims(
             effects += apply_alive(state, alive, now)
         else:
             wanted.append(claim.name)
-    if wanted:
+    if wanted and peer is not None:
         effects.append(SendOverLinks(Claims(wanted=tuple(wanted)), to=(peer,)))
     return effects
 

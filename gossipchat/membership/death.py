@@ -34,7 +34,11 @@ from gossipchat.membership.events import Effect, Spread, Status, StreamFailed, S
 from gossipchat.membership.flood import without_spreading
 from gossipchat.membership.members import MemberRecord, ring_position
 from gossipchat.membership.pacing import Limit
-from gossipchat.membership.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE, ping_suspect
+from gossipchat.membership.probe import (
+    MIN_TCP_TIMEOUT,
+    TIMER_TOLERANCE,
+    check_on_suspect,
+)
 from gossipchat.membership.state import (
     Check,
     CrashCheck,
@@ -337,7 +341,7 @@ def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
         if suspect.is_paused or state.needs_verification(suspect):
             # Move the suspect to the end of the dict, so that the others come first.
             suspects[suspect.name] = suspects.pop(suspect.name)
-            return [ping_suspect(state, suspect)]
+            return [check_on_suspect(state, suspect, None, now)]
     return []
 
 
@@ -463,7 +467,7 @@ def _attempt(
         delay = remaining
     check.waited += delay
     effects: list[Effect] = [
-        ping_suspect(state, suspect, check),
+        check_on_suspect(state, suspect, check, now),
         after(delay, _continue_verification, check),
     ]
     if check.answered:
@@ -721,7 +725,7 @@ def _continue_death_check(
     suspect = _current_suspect(state, check)
     if suspect is not None and check.delays and not check.answered:
         timer = after(check.delays.pop(0), _continue_death_check, check)
-        return [ping_suspect(state, suspect, check), timer]
+        return [check_on_suspect(state, suspect, check, now), timer]
 
     del state.death_checks[check.name]
     if check.answered:

@@ -497,6 +497,8 @@ class Spread(Struct, frozen=True):
     """Whether this alive message adds a member or changes its address or tags."""
     is_gossiped: bool = False
     """Whether the message is already in a gossip queue, because it is our own."""
+    is_flooded: bool = False
+    """Whether the claim has already been sent over the links, in a heal."""
 
 
 class ClaimsRead(Struct, frozen=True):

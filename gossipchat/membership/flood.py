@@ -80,19 +80,30 @@ def spread(state: MembershipState, spreads: list[Spread], now: float) -> list[Ef
             state.broadcasts.claims.drop(message.node)
         if not _is_confirmation(state, message):
             item = _record_claim(state, message, now, is_new_record=each.is_new_record)
-            _enqueue(state, item)
+            if not each.is_flooded:
+                _enqueue(state, item)
     return _schedule(state, now)
 
 
-def make_way_for_heal(state: MembershipState, now: float) -> None:
+def renew_burst(state: MembershipState, now: float) -> None:
     """
     Allow a new burst of frames, because dead members have returned.
 
-    Detecting a short partition uses up the burst, so the heal's claims would otherwise
-    wait at every hop.
+    Detecting a short partition uses up the burst, so the refutations of the members
+    for which nobody vouches would otherwise wait at every hop.
     """
     if state.pace.allows(HEAL_BURSTS, now):
         state.pace.refill(ROUNDS)
+
+
+def drop_outdated(state: MembershipState, heal: Iterable[ShortClaim]) -> None:
+    """Discard the queued claims that a heal repeats or overrides."""
+    incarnations = {claim.name: claim.incarnation for claim in heal}
+    for item in list(state.flood.queue):
+        if isinstance(item, ShortClaim):
+            healed = (incarnations.get(item.name, 0), ClaimKind.ALIVE)
+            if (item.incarnation, item.kind) <= healed:
+                del state.flood.queue[item]
 
 
 def record_sender(
@@ -196,7 +207,7 @@ def _record_claim(
     if isinstance(claim, Alive):
         if is_new_record or member is None:
             return claim
-        return _short_alive(member, claim.incarnation)
+        return short_alive(member, claim.incarnation)
     if isinstance(claim, Suspect):
         is_paused = member is not None and member.is_paused
         kind = ClaimKind.PAUSED if is_paused else ClaimKind.SUSPECT
@@ -208,7 +219,8 @@ def _record_claim(
     )
 
 
-def _short_alive(member: MemberRecord, incarnation: int) -> ShortClaim:
+def short_alive(member: MemberRecord, incarnation: int) -> ShortClaim:
+    """Build the short form of an alive claim about a member."""
     return ShortClaim(
         kind=ClaimKind.ALIVE,
         name=member.name,
@@ -220,7 +232,7 @@ def _short_alive(member: MemberRecord, incarnation: int) -> ShortClaim:
 
 def _current_claim(member: MemberRecord) -> ShortClaim:
     if member.state is State.ALIVE:
-        return _short_alive(member, member.incarnation)
+        return short_alive(member, member.incarnation)
     if member.is_live:
         kind = ClaimKind.PAUSED if member.is_paused else ClaimKind.SUSPECT
     else:

@@ -9,38 +9,41 @@ death by incrementing its incarnation, which it also does on every restart
 member on the other side is dead. memberlist leaves those members to find out one at a
 time. This module brings them all back at once, in three steps that make up a *heal*:
 
-1. **Contact.** Nodes ping dead members periodically. When a dead member responds, or
-   pings us, we send it a suspicion so that it refutes, and we open a link to it.
-2. **Compare.** A push/pull with that member shows each of the two nodes which members
-   of its own side the other side considers dead.
-3. **Vouch.** Each node increments the incarnations of those members on their behalf.
-   The new alive claims spread like any others (see ``flood``), so the other nodes learn
-   of the whole heal from a frame or two.
+1. **Contact.** Nodes ping dead members periodically. A partition may have ended if a
+   dead member responds or pings us, or if one of many suspects does.
+2. **Compare.** The node opens a link to that member, and starts a push/pull with it.
+3. **Vouch.** The first node that has both lists increments the incarnations of the
+   members on both sides (see ``vouching``). These claims cross the cluster in one
+   frame (see ``claims``).
 
-Two nodes that vouch for the same member produce the same claim, so it is safe for many
-members to make contact at the same time.
+Everything else that could repeat the heal waits until that frame has had time to
+arrive. Members for which nobody vouches are then prompted to refute.
 
 In a team, the two sides may have changed the cluster key, and cannot read each other's
 pings. Dead members are therefore dialed as well. A link needs no cluster key, and once
 it has carried the roster and the keys across, step 1 succeeds.
 """
 
+from collections.abc import Iterable
 from heapq import nlargest
 from typing import NamedTuple
-
-from msgspec.structs import replace
 
 from gossipchat.effects import Count, WantLink
 from gossipchat.membership import flood
 from gossipchat.membership.events import Effect, SendPacket, Status
-from gossipchat.membership.members import MAX_INCARNATION, MemberRecord, SerfStatus
-from gossipchat.membership.probe import ping_suspect
+from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.probe import check_on_suspect
 from gossipchat.membership.push_pull import Purpose, start_push_pull
 from gossipchat.membership.refutation import raise_incarnation
-from gossipchat.membership.state import GROUP_SIZE, MembershipState, after, on_ack
-from gossipchat.membership.updates import apply_alive
+from gossipchat.membership.state import (
+    GROUP_SIZE,
+    HEAL_DURATION,
+    MembershipState,
+    after,
+    on_ack,
+)
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.memberlist import NodeState, PushPull, State, encode
+from gossipchat.wire.memberlist import State, encode
 
 RECENTLY_DEAD_COUNT = 16
 """Number of most recently dead members that share half of the pings to dead members."""
@@ -53,8 +56,19 @@ RETRY_INTERVAL = 1.0
 member lists or starting a heal. A step takes only a few round trips, so the previous
 attempt has finished by then."""
 
-HEAL_DURATION = 3.0
-"""Seconds within which the steps of one heal take place."""
+SECONDS_PER_VOLUNTEER = 0.05
+"""Seconds per live member over which nodes spread their comparisons if all of them may
+have made contact at once. The first comparison then makes the others unnecessary."""
+
+LARGE_HEAL_SIZE = 32
+"""Number of claims above which a heal interrupts probing."""
+
+QUIET_PERIOD = 1.5
+"""Seconds for which a large heal interrupts probing."""
+
+QUIET_INTERVAL = 15.0
+"""Minimum seconds between two such interruptions, so that repeated heals cannot keep a
+failure from being detected."""
 
 MAX_SWEEP_PINGS = 20
 """Maximum number of members that one node pings during a sweep."""
@@ -189,10 +203,28 @@ def reconnect(state: MembershipState, now: float) -> list[Effect]:
     if state.rng.random() > probability:
         return [timer]
     target = state.rng.choice(dead_members)
+    if not is_our_turn_to_retry(state, target.address):
+        return [timer]
     attempt = start_push_pull(
         state, target.address, Purpose.RECONNECT, now, expected=target.name
     )
     return [attempt, timer]
+
+
+def is_our_turn_to_retry(state: MembershipState, address: Address) -> bool:
+    """
+    Decide whether to connect to an address that the other nodes may be retrying too.
+
+    Connections that wait out a partition all complete just after it, and each would
+    start a heal. Only a few random nodes therefore retry a member of a lost group.
+    """
+    is_lost = any(
+        member.address == address and member.key is not None
+        for member in _dead_members(state)
+    )
+    if not is_lost or not state.config.heal or not _has_lost_group(state):
+        return True
+    return state.rng.random() < GROUP_SIZE / state.members.live_count
 
 
 def handle_ping(
@@ -218,7 +250,7 @@ def handle_ping(
             state.members.probe_soon(name)
         return []
     if member.status is Status.DEAD and member.address == address:
-        return _make_contact(state, name, address, now)
+        return _make_contact(state, name, address, now, is_one_of_many=True)
     return _prompt_refutation(state, member, address, now)
 
 
@@ -236,7 +268,7 @@ def handle_members_returned(
         return []
     members = [member for member in state.members.named(names) if member.key]
     effects: list[Effect] = []
-    if any(_has_just_returned(state, member, now) for member in members):
+    if any(state.has_just_returned(member, now) for member in members):
         effects += _start_heal(state, now)
     if len(members) > 1:
         state.healing.compared_at = now
@@ -244,8 +276,54 @@ def handle_members_returned(
         if member.key in state.links:
             effects += flood.send_recent_claims(state, member.key, now)
         if not _compared_recently(state, now) and _is_responsible_for(state, member):
-            effects += _compare_lists(state, member, member.address, now)
+            effects += _compare_lists_soon(state, member, now)
     return effects
+
+
+def handle_suspect_ack(
+    state: MembershipState, name: NodeName, now: float
+) -> list[Effect]:
+    """Treat an ack from one of many suspects as the end of a short partition."""
+    suspect = state.members.suspects.get(name)
+    if suspect is None or suspect.key is None or not state.is_detecting_partition(now):
+        return []
+    return _make_contact(state, name, suspect.address, now, is_one_of_many=True)
+
+
+def may_be_from_far_side(
+    state: MembershipState, sources: Iterable[MemberRecord | None], now: float
+) -> bool:
+    """
+    Return whether accusations may have crossed a partition that has just ended.
+
+    Args:
+        state: The membership state.
+        sources: The accusers, and the member that has passed the accusations on.
+        now: The current time in seconds.
+    """
+    has_contact = now < state.healing.started_at + state.heal_duration(now)
+    is_lost = any(each and each.state is not State.ALIVE for each in sources)
+    return state.config.heal and (has_contact or is_lost) and _has_lost_group(state)
+
+
+def make_way(state: MembershipState, size: int, now: float) -> list[Effect]:
+    """
+    Put off the work that would compete with a heal of ``size`` claims, or repeat it.
+
+    A member that is busy with a large heal would be late with its acks, and one that
+    the heal has not reached would take our probe as a reason to start another.
+    """
+    healing = state.healing
+    if not state.is_heal_spreading(now):
+        # The members that the heal has missed are about to refute.
+        state.pace.refill(flood.ROUNDS)
+        healing.forwarded.clear()
+    healing.healed_at = now
+    healing.compared_at = now
+    if size > LARGE_HEAL_SIZE and now > healing.quiet_until + QUIET_INTERVAL:
+        healing.quiet_until = now + QUIET_PERIOD
+        state.probing.predecessor_seen_at = healing.quiet_until
+    return _start_heal(state, now)
 
 
 def handle_link_opened(
@@ -319,6 +397,11 @@ def _split_off_latest_loss(
     return latest, others
 
 
+def _has_lost_group(state: MembershipState) -> bool:
+    lost, _ = _split_off_latest_loss(_ping_candidates(state))
+    return len(lost) + len(state.members.suspects) >= GROUP_SIZE
+
+
 def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember:
     """
     Choose the dead member to ping on the given turn.
@@ -335,19 +418,27 @@ def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember
 
 
 def _ping_dead_member(
-    state: MembershipState, name: NodeName, address: Address
+    state: MembershipState,
+    name: NodeName,
+    address: Address,
+    *,
+    is_one_of_many: bool = False,
 ) -> SendPacket:
     """Ping a member by name, so that a stranger at its address does not respond."""
-    ping = state.ping(name, on_ack(_handle_ack, name, address))
+    ping = state.ping(name, on_ack(_handle_ack, name, address, is_one_of_many))
     return SendPacket(to=address, parts=(encode(ping),))
 
 
 def _handle_ack(
-    state: MembershipState, name: NodeName, address: Address, now: float
+    state: MembershipState,
+    name: NodeName,
+    address: Address,
+    is_one_of_many: bool,
+    now: float,
 ) -> list[Effect]:
     member = state.members.get(name)
     if member is None or _is_sought(state, member, now):
-        return _make_contact(state, name, address, now)
+        return _make_contact(state, name, address, now, is_one_of_many=is_one_of_many)
     return []
 
 
@@ -396,9 +487,18 @@ def _prompt_refutation(
 
 
 def _make_contact(
-    state: MembershipState, name: NodeName, address: Address, now: float
+    state: MembershipState,
+    name: NodeName,
+    address: Address,
+    now: float,
+    *,
+    is_one_of_many: bool,
 ) -> list[Effect]:
-    """Start partition recovery after hearing from a member that we consider dead."""
+    """
+    Start partition recovery after hearing from a member that we had lost.
+
+    ``is_one_of_many`` says that many other nodes may be making contact right now.
+    """
     if not state.healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
     if not state.config.heal:
@@ -406,12 +506,13 @@ def _make_contact(
 
     effects: list[Effect] = [Count("heals.contacts"), *_start_heal(state, now)]
     member = state.members.get(name)
-    lost, _ = _split_off_latest_loss(_ping_candidates(state))
-    is_group = len(lost) >= GROUP_SIZE
-    if member is not None and member.key is not None and is_group:
+    if member is not None and member.key is not None and _has_lost_group(state):
         # Separate refutations would only hold up the claims that bring back everyone.
-        delay = RETRY_INTERVAL * state.pace.slowdown(now)
-        effects.append(after(delay, _greet_if_still_dead, name, address))
+        delay = RETRY_INTERVAL + min(_volunteer_window(state), HEAL_DURATION) / 2
+        delay *= state.pace.slowdown(now)
+        effects.append(after(delay, _greet_if_still_lost, name, address))
+        if is_one_of_many:
+            return effects + _compare_lists_soon(state, member, now)
     else:
         effects += _greet(state, name, address, now)
     if not _compared_recently(state, now):
@@ -419,12 +520,14 @@ def _make_contact(
     return effects
 
 
-def _greet_if_still_dead(
+def _greet_if_still_lost(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     member = state.members.get(name)
-    if member is None or member.is_live:
+    if member is None or member.state is State.ALIVE:
         return []
+    if member.state is State.SUSPECT:
+        return [member.packet(state.ping(name), state.suspicion_of(member))]
     return _greet(state, name, address, now)
 
 
@@ -495,9 +598,9 @@ def _sweep(state: MembershipState, now: float) -> list[Effect]:
     if alive_count + len(missing) > SMALL_CLUSTER_SIZE:
         targets = [member for member in targets if _is_responsible_for(state, member)]
     return [
-        ping_suspect(state, member)
+        check_on_suspect(state, member, None, now)
         if member.is_live
-        else _ping_dead_member(state, member.name, member.address)
+        else _ping_dead_member(state, member.name, member.address, is_one_of_many=True)
         for member in targets[:MAX_SWEEP_PINGS]
     ]
 
@@ -521,6 +624,32 @@ def _compared_recently(state: MembershipState, now: float) -> bool:
     return now < state.healing.compared_at + RETRY_INTERVAL * state.pace.slowdown(now)
 
 
+def _compare_lists_soon(
+    state: MembershipState, member: MemberRecord, now: float
+) -> list[Effect]:
+    """Compare lists with a member, but first give other nodes' heals time to arrive."""
+    if state.healing.is_comparison_scheduled:
+        return []
+    if not _has_lost_group(state):
+        return _compare_lists(state, member, member.address, now)
+    state.healing.is_comparison_scheduled = True
+    delay = state.rng.uniform(0, _volunteer_window(state))
+    return [after(delay, _compare_unless_healed, member, now)]
+
+
+def _volunteer_window(state: MembershipState) -> float:
+    return SECONDS_PER_VOLUNTEER * state.members.live_count
+
+
+def _compare_unless_healed(
+    state: MembershipState, member: MemberRecord, since: float, now: float
+) -> list[Effect]:
+    state.healing.is_comparison_scheduled = False
+    if state.healing.compared_at >= since or _compared_recently(state, now):
+        return []
+    return _compare_lists(state, member, member.address, now)
+
+
 def _compare_lists(
     state: MembershipState, member: MemberRecord | None, address: Address, now: float
 ) -> list[Effect]:
@@ -533,71 +662,3 @@ def _compare_lists(
         WantLink(peer=member.key, address=address),
         start_push_pull(state, address, Purpose.HEAL, now),
     ]
-
-
-# --- Step 3: vouch --------------------------------------------------------------------
-
-
-def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
-    """
-    Refute the deaths in a list from across a partition, for the members on our side.
-
-    In SWIM, only a member itself increments its incarnation. That takes one flood to
-    ask the members and n floods to hear their answers. This node's failure detector has
-    been watching them all along, so it answers for them. If one has died in the last
-    few seconds, it is listed as alive until it has been detected again.
-
-    Call this before merging the list, which removes the signs of the partition.
-    """
-    if not state.config.heal or state.has_stale_list(now):
-        return []
-    far_side = sum(_is_on_far_side(state, node, now) for node in remote.nodes)
-    if not far_side:
-        # The other node may simply know of deaths that this node has missed.
-        return []
-    state.healing.compared_at = now
-
-    remote_nodes = {node.name: node for node in remote.nodes}
-    effects: list[Effect] = []
-    count = 0
-    for member in filter(_can_vouch_for, list(state.members.others())):
-        node = remote_nodes.get(member.name)
-        if node is None:
-            # A list omits members that died long ago. So does that of a node that has
-            # just restarted, but such a node is alone on its side.
-            is_dead_there = far_side > 1 and now > member.spread_at + HEAL_DURATION
-            incarnation = member.incarnation
-        else:
-            is_current = node.incarnation >= member.incarnation
-            is_dead_there = node.state is State.DEAD and is_current
-            incarnation = node.incarnation
-        if is_dead_there and incarnation < MAX_INCARNATION:
-            alive = replace(member.as_alive(), incarnation=incarnation + 1)
-            effects += apply_alive(state, alive, now)
-            count += 1
-    if count and state.local.name not in remote_nodes:
-        # If the list has this node as dead instead, the merge refutes that.
-        effects += raise_incarnation(state)
-    return [Count("heals", amount=count), *effects] if count else []
-
-
-def _can_vouch_for(member: MemberRecord) -> bool:
-    """Return whether a member is a gossipchat node that is alive and is staying."""
-    # A new incarnation would override the leave message that is about to come.
-    is_leaving = member.serf_status is SerfStatus.LEAVING
-    return member.state is State.ALIVE and member.key is not None and not is_leaving
-
-
-def _is_on_far_side(state: MembershipState, node: NodeState, now: float) -> bool:
-    """Return whether another list has a member as alive that is or was dead here."""
-    member = state.members.get(node.name)
-    if node.state is not State.ALIVE or member is None:
-        return False
-    is_lost = member.status is Status.DEAD and member.incarnation > 0
-    return is_lost or _has_just_returned(state, member, now)
-
-
-def _has_just_returned(
-    state: MembershipState, member: MemberRecord, now: float
-) -> bool:
-    return state.healing.returned.happened_within(member.name, HEAL_DURATION, now)

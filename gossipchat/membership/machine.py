@@ -29,6 +29,7 @@ from gossipchat.membership import (
     refutation,
     round_trips,
     updates,
+    vouching,
 )
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Effect, Event, Member, Status
@@ -177,6 +178,10 @@ class Membership:
             for member in self.state.members
         )
 
+    def is_our_turn_to_retry(self, seed: Address) -> bool:
+        """Decide whether to retry a seed now, or to leave that to other members."""
+        return heal.is_our_turn_to_retry(self.state, seed)
+
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
         Process one event, and return the effects for the caller to carry out in order.
@@ -223,7 +228,7 @@ class Membership:
         ]
         spreads = [each for each in follow_ups if isinstance(each, events.Spread)]
         if returned:
-            flood.make_way_for_heal(state, now)
+            flood.renew_burst(state, now)
         effects = flood.spread(state, spreads, now) if spreads else []
         if returned:
             effects += heal.handle_members_returned(state, returned, now)
@@ -260,7 +265,8 @@ class Membership:
             case NameCheck():
                 return names.handle_name_in_use(state, waiter, now)
             case Check():
-                return death.handle_check_answered(state, waiter)
+                effects = death.handle_check_answered(state, waiter)
+                return effects + heal.handle_suspect_ack(state, waiter.name, now)
             case WorkDue():
                 return state.work.run_slice(now)
         return []
@@ -341,7 +347,7 @@ class Membership:
             case PushPull() as remote:
                 # Vouch first, so that the response carries the new incarnations.
                 state = self.state
-                effects = heal.vouch(state, remote, now)
+                effects = vouching.vouch(state, remote, now, is_response=False)
                 return effects + push_pull.handle_request(
                     state, event.stream, remote, now
                 )
@@ -369,12 +375,18 @@ class Membership:
     ) -> list[Effect]:
         state = self.state
         if stream.purpose is Purpose.JOIN:
-            return push_pull.handle_join_response(state, stream.address, response, now)
+            effects = []
+            if isinstance(response, PushPull):
+                # A seed that is retried may be the first contact across a partition.
+                effects = vouching.vouch(state, response, now, is_response=True)
+            return effects + push_pull.handle_join_response(
+                state, stream.address, response, now
+            )
         if not isinstance(response, PushPull):
             return [Count("push_pulls.refused")]
         if stream.purpose is Purpose.FOLLOW_UP:
             return push_pull.handle_follow_up_response(state, response, now)
-        effects = heal.vouch(state, response, now)
+        effects = vouching.vouch(state, response, now, is_response=True)
         if effects and not state.links:
             # The other side needs our new claims, and no link is about to carry them.
             effects.append(
@@ -414,6 +426,8 @@ class Membership:
     ) -> list[Effect]:
         state = self.state
         match frame:
+            case frames.Claims(is_heal=True):
+                return claims.handle_heal(state, peer, frame, now)
             case frames.Claims():
                 return claims.handle_frame(state, peer, frame, now)
             case frames.Verify():
@@ -536,9 +550,12 @@ def _run_probe_period(
     """Run one SWIM protocol period: the next probe and the other per-period tasks."""
     uptime_ms = 1000 * (now - started_at)
     state.serf.set_wall_time(state.local_node.started_ms + uptime_ms)
+    timer = after(state.probe_period(now), _run_probe_period, started_at)
+    if now < state.healing.quiet_until:
+        return [timer]
     return [
         *probe.start_next_probe(state, now),
-        after(state.probe_period(now), _run_probe_period, started_at),
+        timer,
         *death.ping_old_suspect(state, now),
         *updates.retry_deferred_claim(state, now),
         *heal.ping_next_dead_member(state, now),

@@ -206,6 +206,17 @@ class MemberRecord(Struct, eq=False):
         return self.suspicion is not None and self.suspicion.paused_until is not None
 
     @property
+    def may_be_partitioned(self) -> bool:
+        """Whether the member has fallen silent, and this node does not know why."""
+        if (
+            self.crash_confirmed
+            or self.is_paused
+            or self.serf_status is SerfStatus.LEAVING
+        ):
+            return False
+        return self.status in (Status.SUSPECT, Status.DEAD)
+
+    @property
     def status(self) -> Status:
         """
         The status that users see.
@@ -288,7 +299,7 @@ class MemberRecord(Struct, eq=False):
         parts = tuple(map(memberlist.encode, messages))
         return SendPacket(to=self.address, parts=parts, crc=self.supports_checksums)
 
-    def has_same_record(self, claim: Alive) -> bool:
+    def has_same_record(self, claim: Alive | NodeState) -> bool:
         """Return whether an alive message differs at most in its incarnation."""
         # A member restored from disk has incarnation 0, and its tags are unknown.
         return (

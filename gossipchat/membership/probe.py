@@ -522,6 +522,26 @@ def ping_suspect(
     return suspect.packet(ping, state.suspicion_of(check or suspect))
 
 
+def check_on_suspect(
+    state: MembershipState, suspect: MemberRecord, check: Check | None, now: float
+) -> SendPacket:
+    """
+    Ping a suspect, but leave out the suspicion while a partition is being detected.
+
+    If the partition ended, every member would otherwise refute at once. A plain ack
+    leads to a single heal instead (see ``heal.handle_suspect_ack``).
+    """
+    if suspect.key is None or not state.is_detecting_partition(now):
+        return ping_suspect(state, suspect, check)
+    check = check or Check(
+        name=suspect.name,
+        address=suspect.address,
+        incarnation=suspect.incarnation,
+        started_at=now,
+    )
+    return suspect.packet(state.ping(suspect.name, check))
+
+
 def ping_directly(state: MembershipState, check: Check) -> SendPacket:
     """Ping the target of a check over UDP, and count the attempt."""
     check.pings += 1

@@ -463,7 +463,12 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
     # Serf agents send no digests, so a push/pull with one is never skipped.
     partner_has_identity = any(partner.key for partner in partners)
     in_sync = partner_has_identity and recent_digests == {current_digest(state)}
-    if in_sync and state.push_pull.skipped < MAX_SKIPPED:
+    # While a group fails or returns, the lists differ anyway, and the links are faster.
+    is_changing = state.is_group_failure or state.is_heal_spreading(now)
+    is_needless = in_sync or (
+        partner_has_identity and is_changing and state.config.heal
+    )
+    if is_needless and state.push_pull.skipped < MAX_SKIPPED:
         state.push_pull.skipped += 1
         return [Count("push_pulls.skipped"), timer]
 

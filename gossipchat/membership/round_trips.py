@@ -172,9 +172,9 @@ def handle_member_responding(
     if not event.refuted:
         is_needed = is_small_cluster and not member.path_rtts
         return _start_measurement(state, member, now) if is_needed else []
-    if _has_stalled_recently(state, now):
-        # The cause is then probably load and not a slow path. A ping from every node
-        # would overload the member again, and lead to the next suspicion.
+    if _has_stalled_recently(state, now) or state.is_group_failure:
+        # The cause is then probably load or a partition, and not a slow path. A ping
+        # from every node would overload the member, and lead to the next suspicion.
         return []
     if not state.cooldowns.allows(("measure", member.name), MEASUREMENT_COOLDOWN, now):
         return []

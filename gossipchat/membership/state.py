@@ -64,6 +64,12 @@ with fewer indirect pings."""
 STALE_LIST_PERIOD = 30.0
 """Seconds after a long stall during which this node distrusts its own member list."""
 
+DETECTION_PERIOD = 10.0
+"""Seconds after a death during which the rest of a partition may yet be detected."""
+
+HEAL_DURATION = 3.0
+"""Seconds within which the steps of one heal take place."""
+
 MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
 
@@ -300,7 +306,17 @@ class HealState(Struct):
     """Accumulates this node's share of the pings to dead members. One ping is sent each
     time the value reaches a new integer."""
     started_at: float = NEVER
+    """When this node last saw a sign that a partition has ended."""
     compared_at: float = NEVER
+    is_comparison_scheduled: bool = False
+    healed_at: float = NEVER
+    """When this node last sent or forwarded a heal."""
+    forwarded: BoundedDict[ShortClaim, None] = msgspec.field(
+        default_factory=lambda: BoundedDict(MAX_FLOOD_QUEUE)
+    )
+    """The claims in the latest heals, of which every link brings a copy."""
+    quiet_until: float = NEVER
+    """When this node resumes probing after a large heal."""
     refuted_at: float = NEVER
     """When this node last incremented its incarnation as part of a heal."""
     slept_at: float = NEVER
@@ -478,9 +494,39 @@ class MembershipState:
         """Whether so many members are suspect that they probably failed together."""
         return len(self.members.suspects) >= GROUP_SIZE
 
+    def is_detecting_partition(self, now: float) -> bool:
+        """Return whether a group is falling silent, and others have reported it too."""
+        count = 0
+        is_reported = False
+        for member in self.members.not_alive():
+            is_recent = member.is_live or now < member.changed_at + DETECTION_PERIOD
+            # A member restored from disk has incarnation 0, and was never accused.
+            if is_recent and member.incarnation > 0 and member.may_be_partitioned:
+                count += 1
+                is_reported |= member.accused_by != self.local.name
+                if count >= GROUP_SIZE and is_reported:
+                    return self.config.heal
+        return False
+
     def has_stale_list(self, now: float) -> bool:
         """Return whether members may have died unnoticed while this node was asleep."""
         return now < self.healing.slept_at + STALE_LIST_PERIOD
+
+    def may_vouch(self, now: float) -> bool:
+        """Return whether this node vouches for the members that it lists as alive."""
+        return self.config.heal and not self.has_stale_list(now)
+
+    def heal_duration(self, now: float) -> float:
+        """Return the seconds that a heal may take, given how late this node runs."""
+        return HEAL_DURATION * self.pace.slowdown(now)
+
+    def is_heal_spreading(self, now: float) -> bool:
+        """Return whether this node has a heal that others may not have received yet."""
+        return now < self.healing.healed_at + self.heal_duration(now)
+
+    def has_just_returned(self, member: MemberRecord, now: float) -> bool:
+        """Return whether a member was listed as dead until a moment ago."""
+        return self.healing.returned.happened_within(member.name, HEAL_DURATION, now)
 
     def address_guard(self, member: MemberRecord, now: float) -> tuple[bytes, ...]:
         """

@@ -341,7 +341,7 @@ def _mark_alive(
     previous_tags = member.tags
     stored_fields = _stored_fields(member)
 
-    effects = _adopt_record(state, member, claim)
+    effects = _adopt_record(state, member, claim, now)
     if was_lost:
         state.healing.returned.put(member.name, now)
     if is_listed and not was_live:
@@ -366,7 +366,7 @@ def _mark_alive(
 
 
 def _adopt_record(
-    state: MembershipState, member: MemberRecord, claim: Alive
+    state: MembershipState, member: MemberRecord, claim: Alive, now: float
 ) -> list[Effect]:
     """Take a member's address and tags from an alive message, and spread it."""
     is_new_record = not member.has_same_record(claim)
@@ -374,9 +374,18 @@ def _adopt_record(
     verdict = _verdict_to_deliver(state, member, claim)
     if is_new_record:
         _copy_record(state, member, claim)
-    if verdict is not None:
+    if verdict is not None and state.is_heal_spreading(now):
+        # If the verdict overtook the heal, the member would refute it with a flood.
+        effects.append(after(state.heal_duration(now), _send_verdict, member, verdict))
+    elif verdict is not None:
         effects.append(member.packet(verdict))
     return effects
+
+
+def _send_verdict(
+    state: MembershipState, member: MemberRecord, verdict: Dead, now: float
+) -> list[Effect]:
+    return [member.packet(verdict)]
 
 
 def _report_alive(

@@ -753,7 +753,7 @@ class Replication:
                 )
             case TimerKey.DIAL:
                 self._look_for_dropped_registers()
-                return self._overlay.dial_missing_links()
+                return self._overlay.dial_timer_fired()
             case TimerKey.REPLACE_LINKS:
                 return self._overlay.replace_failed_links()
             case RedialDue(peer, serial):

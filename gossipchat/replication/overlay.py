@@ -81,6 +81,12 @@ MANY_MEMBER_CHANGES = 8
 """Number of members that must die or return during a ``REPLACEMENT_DELAY`` for the
 delay to start again."""
 
+DIAL_DELAY_PER_ARRIVAL = 0.04
+"""Mean seconds by which each member that appears in a large group delays our dials."""
+
+MAX_ARRIVAL_DELAY = 4.0
+"""Upper limit of that mean delay, in seconds."""
+
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a link with pending work is closed."""
 
@@ -137,6 +143,8 @@ class Overlay:
         self._last_serial = 0
         # How many members have died or returned since replacements were last postponed.
         self._member_changes = 0
+        # How many members have joined or returned since the dial timer last fired.
+        self._arrivals = 0
         self._is_leaving = False
         self._digest_partner: AuthorKey | None = None
         self._digest_mismatches = 0
@@ -179,6 +187,7 @@ class Overlay:
             return self._schedule_dial()
         if peer not in self.members:
             insort(self._ring, peer)
+            self._arrivals += 1
             self._member_changes += 1
         self.members[peer] = Candidate(address, is_suspect=is_suspect)
         self._backing_off.pop(peer, None)
@@ -208,6 +217,20 @@ class Overlay:
             effects.append(self._dial(successor))
             excluded.add(successor)
         return effects + self._dial_random_member(excluded)
+
+    def dial_timer_fired(self) -> list[Effect]:
+        """
+        Dial the missing links, or wait for a random time if a group has just appeared.
+
+        A heal gives half of the nodes a new successor. It has opened one link across
+        already, and all the other handshakes at once would hold it up.
+        """
+        arrivals = self._arrivals
+        self._arrivals = 0
+        if arrivals <= MANY_MEMBER_CHANGES or not self._linked:
+            return self.dial_missing_links()
+        delay = min(arrivals * DIAL_DELAY_PER_ARRIVAL, MAX_ARRIVAL_DELAY)
+        return self._state.start_timer(TimerKey.DIAL, delay, jitter=0.9)
 
     def replace_failed_links(self) -> list[Effect]:
         """Dial the postponed replacements, unless many members are still changing."""

@@ -389,6 +389,9 @@ class Claims(ArrayMessage, frozen=True, tag=35):
     short_claims: Annotated[tuple[ShortClaim, ...], Meta(max_length=MAX_CLAIMS)] = ()
     wanted: Annotated[tuple[_Name, ...], Meta(max_length=MAX_CLAIMS)] = ()
     """The members whose complete alive messages the sender needs."""
+    is_heal: bool = False
+    """Whether the frame ends a partition, so that the receiver forwards it at once.
+    Only the short alive claims of such a frame count."""
 
     def is_valid(self) -> bool:
         """Check that each accuser's name would also fit in a memberlist message."""

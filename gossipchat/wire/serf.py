@@ -154,6 +154,11 @@ class SerfState(GoStruct, frozen=True, tag=2):
     query_ltime: U64 = 0
     is_gossipchat: Annotated[bool, _FLAG] = field(default=False, name="gc")
     """Whether the sender is a gossipchat node. Serf agents ignore this extension."""
+    voucher: Annotated[NodeName, replace(NAME, omitempty=True)] = field(
+        default=NodeName(""), name="gcv"
+    )
+    """The sender's name, if it vouches for the members that it lists as alive. This is
+    an extension too."""
 
 
 # --- Queries --------------------------------------------------------------------------

@@ -1440,8 +1440,9 @@ def _join(
     # A node behind NAT is listed under its relayed address instead.
     alive.add(node.address)
     candidates = seeds + stored if is_alone else seeds
+    is_our_turn = node.running_peer.membership.is_our_turn_to_retry
     for request in candidates:
-        if request.address not in alive:
+        if request.address not in alive and is_our_turn(request.address):
             node.handle(request)
     if candidates:
         limit = MAX_JOIN_RETRY_DELAY_WHEN_ALONE if is_alone else MAX_JOIN_RETRY_DELAY

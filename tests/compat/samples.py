@@ -73,6 +73,7 @@ FRAMES: list[frames.Frame] = [
         messages=(memberlist.encode(SUSPECT),),
         short_claims=(frames.ShortClaim(frames.ClaimKind.PAUSED, NAME, 3, by=NAME),),
         wanted=(NAME,),
+        is_heal=True,
     ),
     frames.Verify(nonce=b"n" * 8, name=NAME, incarnation=3),
     frames.Verified(nonce=b"n" * 8, gone=True),

@@ -33,7 +33,7 @@ from gossipchat.membership.serf.intents import handle_intent
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName, batched
 from gossipchat.wire import serf as wire
-from gossipchat.wire.memberlist import MAX_NODES
+from gossipchat.wire.memberlist import MAX_NODES, NO_NAME
 from gossipchat.wire.serf import JoinIntent, LeaveIntent, UserEventMessage, user_message
 
 EVENT_OVERHEAD_BYTES = 64
@@ -300,6 +300,7 @@ def local_state(state: MembershipState, now: float) -> bytes:
         events=_event_slots(state, now),
         query_ltime=state.serf.query_clock.value,
         is_gossipchat=True,
+        voucher=state.local.name if state.may_vouch(now) else NO_NAME,
     )
     return wire.encode_serf(serf_state)
 

@@ -93,6 +93,7 @@ class Joining:
             has_peers=self.has_live_peers,
             is_own_address=local.is_own,
             on_own_seed=self._own_seed_found,
+            is_our_turn=peer.membership.is_our_turn_to_retry,
         )
         resources.on_close(self.seeds.stop)
 

@@ -70,6 +70,8 @@ class Seeds(Struct):
     """Returns whether a connection to an address would reach this node itself."""
     on_own_seed: Callable[[tuple[str, int]], None] = lambda seed: None
     """Called with the host and port of a seed that turns out to be this node."""
+    is_our_turn: Callable[[Address], bool] = lambda address: True
+    """Decides whether to retry a lost seed, which other members are retrying too."""
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. ``Joining`` clears this set when it sees
     another member."""
@@ -131,7 +133,7 @@ class Seeds(Struct):
             for address in others:
                 if self.is_live_at(address):
                     self._update_warning(seed, addresses, error=None)
-                else:
+                elif self.is_our_turn(address):
                     self.join(address)
             await deferLater(self.reactor, delay)
 

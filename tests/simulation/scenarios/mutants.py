@@ -501,9 +501,7 @@ TEAM_MUTANTS = {
 """Mutants that behave correctly unless the roster changes."""
 
 MUTANTS = {
-    "never-refutes": Mutant(
-        Components(membership=NeverRefutes), script=PAUSE_SCRIPT, known_seed=13
-    ),
+    "never-refutes": Mutant(Components(membership=NeverRefutes), script=PAUSE_SCRIPT),
     "declares-suspects-dead": Mutant(
         Components(membership=DeclaresSuspectsDead),
         config=MembershipConfig(indirect_checks=0),
@@ -516,7 +514,7 @@ MUTANTS = {
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
     "streams-newest-first": Mutant(Components(chat=StreamsNewestFirst)),
     "streams-in-order-of-arrival": Mutant(
-        Components(chat=StreamsInOrderOfArrival), known_seed=6
+        Components(chat=StreamsInOrderOfArrival), known_seed=5
     ),
     "sends-receipts-before-persisting": Mutant(
         Components(chat=SendsReceiptsBeforePersisting)
@@ -533,12 +531,12 @@ MUTANTS = {
         Components(chat=HidesMessagesFromTheFuture), script=CLOCK_SCRIPT
     ),
     "ignores-dependencies": Mutant(
-        Components(chat=IgnoresDependencies), script=CLOCK_SCRIPT, known_seed=4
+        Components(chat=IgnoresDependencies), script=CLOCK_SCRIPT, known_seed=5
     ),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(
-        Components(replication=SkipsAntiEntropy), known_seed=20
+        Components(replication=SkipsAntiEntropy), known_seed=22
     ),
     "never-forwards": Mutant(Components(replication=NeverForwards), known_seed=1),
     "advertises-unwritten-batches": Mutant(

@@ -1,16 +1,20 @@
 """Tests for spreading claims over the links, and for the ceiling on that work."""
 
+from collections.abc import Iterable
+
 import pytest
 from msgspec.structs import replace
 
 from gossipchat.effects import LinkMade, SendOverLinks, Stalled
 from gossipchat.errors import UsageError
+from gossipchat.membership.claims import HEALS
 from gossipchat.membership.events import AddressChanged, Status
 from gossipchat.membership.flood import (
     JOIN_FRAMES_PER_ROUND,
     REPLAY_PERIOD,
     ROUNDS,
     SMALL_CLUSTER_SIZE,
+    short_alive,
 )
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
@@ -120,6 +124,68 @@ def test_return_of_a_dead_member_renews_the_burst_but_not_every_time() -> None:
     assert is_return_flooded_promptly(incarnation=2)
     node.advance(1)
     assert not is_return_flooded_promptly(incarnation=3)
+
+
+def heal_for(node: Harness, names: Iterable[NodeName], incarnation: int) -> Claims:
+    members = node.membership.state.members.named(names)
+    claims = tuple(short_alive(member, incarnation) for member in members)
+    return Claims(short_claims=claims, is_heal=True)
+
+
+def test_heal_is_forwarded_once_and_at_once_even_at_the_ceiling() -> None:
+    node = linked_node()
+    for name in b.numbered_names(2 * ROUNDS.burst):
+        node.receive(signed_alive(name))
+        node.advance(0.01)
+    node.receive(b.dead(BOB, by=b.ME))
+    heal = heal_for(node, [BOB], incarnation=2)
+
+    first = node.receive_frame(EVES_KEY, heal)
+    second = node.receive_frame(b.key_of("ann"), heal)
+
+    assert first.of(SendOverLinks) == [SendOverLinks(heal, exclude=EVES_KEY)]
+    assert second == []
+    assert node.advance(10).flooded(to="joe") == []
+    assert node.status(BOB) is Status.ALIVE
+
+
+def test_heals_beyond_their_limit_spread_like_ordinary_claims() -> None:
+    node = linked_node()
+
+    for incarnation in range(2, 100):
+        node.receive_frame(EVES_KEY, heal_for(node, [BOB], incarnation))
+
+    assert len(node.effects.frames(Claims)) == HEALS.burst
+    assert (ClaimKind.ALIVE, BOB, 99) in node.advance(1).flooded(to="joe")
+
+
+def test_large_heal_interrupts_probing_but_repeated_heals_do_not_stop_it() -> None:
+    names = b.numbered_names(40)
+    node = Harness(b.quiet_config(flood=True), auto_ack=True).start().add_nodes(*names)
+
+    probes = []
+    for incarnation in range(2, 12):
+        node.receive_frame(EVES_KEY, heal_for(node, names, incarnation))
+        probes.append(node.advance(1).counters().count("probes"))
+
+    assert probes[0] == 0
+    assert probes[2:] == [1] * 8
+
+
+@pytest.mark.parametrize(
+    ("accuser", "status"), [("n0", Status.ALIVE), ("ann", Status.SUSPECT)]
+)
+def test_accusation_by_a_member_of_a_lost_group_is_not_believed(
+    accuser: str, status: Status
+) -> None:
+    far_side = b.numbered_names(6)
+    node = Harness(b.quiet_config(flood=True, heal=True)).start()
+    node.add_nodes(BOB, *PEERS, *far_side)
+    node.receive(*map(b.suspect, far_side))
+
+    node.receive_frame(EVES_KEY, b.short_claims(ClaimKind.SUSPECT, BOB, by=accuser))
+
+    assert node.status(BOB) is status
 
 
 def test_run_of_joins_costs_no_more_frames_if_the_node_has_more_links() -> None:

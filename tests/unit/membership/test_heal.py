@@ -466,3 +466,29 @@ def test_stored_members_are_restored_in_order_up_to_max_members() -> None:
     node = Harness(b.quiet_config(max_members=5), stored_members=stored).start()
 
     assert node.membership.names() == ["me", "n0", "n1", "n2", "n3"]
+
+
+def test_only_a_few_nodes_retry_a_seed_that_was_lost_with_a_group() -> None:
+    names = b.numbered_names(60)
+    node = node_with_bob_dead(*names)
+
+    def count_retries() -> int:
+        seed = b.address_of(BOB)
+        return sum(node.membership.is_our_turn_to_retry(seed) for _ in range(100))
+
+    assert count_retries() == 100
+    node.receive(*map(dead, names[:10]))
+    assert 0 < count_retries() < 25
+
+
+def test_stranger_ignores_the_gossip_of_a_node_that_has_just_woken_up() -> None:
+    node = Harness(replace(HEAL_CONFIG, probe_interval=9000.0)).start().add_nodes(BOB)
+    stranger = Harness(local=replace_field(b.local_node(), name=EVE)).start()
+    node.stall(60)
+
+    packets = node.advance(2).of(events.SendPacket)
+    for packet in packets:
+        stranger.receive(*map(decode, packet.parts))
+
+    assert node.effects.sent(Alive, to=BOB)
+    assert stranger.membership.names() == [EVE]

@@ -116,6 +116,7 @@ serf_messages = instances_of(
     filters=tuples_of(filters),
     timeout_ns=u63,
     is_gossipchat=st.booleans(),
+    voucher=names,
     tags=tags,
     vsn=vsns,
     keys=st.none() | tuples_of(texts),
