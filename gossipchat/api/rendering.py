@@ -163,7 +163,6 @@ class MessageRenderer:
             target=None if target is None else str(target.id),
             claimed_time=None if claimed_ms is None else iso_time(claimed_ms),
             late=message.late or message.is_overtaken,
-            position=message.resume_token if self._is_following else "",
             overtaken=message.is_overtaken,
             gap=message.gap,
             fork=message.fork,

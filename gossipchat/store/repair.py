@@ -153,6 +153,7 @@ def move_aside(path: Path, wall_ms: int) -> Path:
         for author, keys in deletions.items():
             write_deletions(new, author, keys)
         set_mark(new, "n", last_n)
+        set_mark(new, "news", last_n)
         set_mark(new, "salvage", old_path.name)
 
     _rename_database(path, old_path)

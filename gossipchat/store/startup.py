@@ -145,11 +145,11 @@ def resume_arrival_numbers(database: sqlite3.Connection) -> int:
     previous_boot_id = get_mark(database, "boot")
     if previous_boot_id and previous_boot_id != boot_id:
         last_n += ARRIVAL_NUMBER_JUMP
+        # News numbers must not be reused either, and never exceed arrival numbers.
+        set_mark(database, "news", last_n)
     # "unknown" never matches, so without a boot ID every unclean shutdown causes a
     # jump.
     _save_arrival_number(database, last_n, boot_id=boot_id or "unknown")
-    # News numbers must not be reused either, so they take part in any jump.
-    set_mark(database, "news", max(last_n, get_mark(database, "news")))
     return last_n + 1
 
 

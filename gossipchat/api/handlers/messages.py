@@ -4,6 +4,9 @@ from collections import deque
 from collections.abc import Callable
 from functools import partial
 
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_or_start
 from gossipchat.api.dispatch import Handlers
@@ -200,6 +203,16 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
         raise UsageError("position cannot be combined with since or unordered")
     resumes = request.since is not None or request.position is not None
     stream_type = ArrivalTail if request.unordered else Tail
+
+    def render_with_position(
+        message: ChatMessage,
+    ) -> schema.Message | Deferred[schema.Message]:
+        rendered = renderer.render_with_update(message)
+        if isinstance(rendered, Deferred):
+            return rendered.addCallback(replace, position=message.resume_token)
+        return replace(rendered, position=message.resume_token)
+
+    is_live = request.follow and not request.unordered
     return stream_type(
         view,
         caller.totals,
@@ -207,7 +220,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
         find_start=partial(_find_start, view, request) if resumes else None,
         last=last,
         follow=request.follow,
-        render=renderer.render_with_update,
+        render=render_with_position if is_live else renderer.render_with_update,
         shown_as=view.shown_as,
     )
 

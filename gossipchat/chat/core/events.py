@@ -493,7 +493,7 @@ class WaitingFeed(Struct, frozen=True, kw_only=True):
 
     feed: FeedId
     next_seq: int
-    """The entry that the others are waiting for."""
+    """The entry that the others are waiting for, or 0 if the feed has just forked."""
     last_seq: int
     """The last entry that is waiting."""
     missing: Ranges

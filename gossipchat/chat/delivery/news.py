@@ -156,7 +156,9 @@ class NewsDelivery:
         expected = waiting.missing.intersection(obtainable)
         is_offered = expected.covers(waiting.next_seq)
         wait.is_in_catch_up |= self._is_receiving_backfill and not self._lacking_history
-        limit = CATCH_UP_WAIT if wait.is_in_catch_up else WAIT
+        # The wait after a fork ends only by timing out, so it has to stay short.
+        is_after_fork = waiting.next_seq == 0
+        limit = CATCH_UP_WAIT if wait.is_in_catch_up and not is_after_fork else WAIT
         if wait.check(limit, is_offered=is_offered):
             last = waiting.last_seq
             if expected and not is_offered:

@@ -643,12 +643,15 @@ class PersonView:
         page.sort(key=lambda message: message.stream_position)
         return self._still_readable(page[-limit:] if after is None else page[:limit])
 
+    @deferred
     async def stream_position(self, n: int) -> StreamPosition:
         """Return where a stream resumes after the message with an arrival number."""
         return await self._read(lambda reader: reader.stream_position(n))
 
+    @deferred
     async def resume_position(self, token: str) -> StreamPosition:
         """Return where a stream resumes after a saved ``ChatMessage.resume_token``."""
+        self._access.require_active()
         return await self._read(lambda reader: reader.resume_position(token))
 
     def _scopes(self, conversation: Conversation | None) -> list[Scope]:

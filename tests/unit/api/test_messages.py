@@ -32,7 +32,7 @@ def test_client_timeline_built_from_the_tail_stream_always_equals_the_history() 
     bob = InMemoryClient(node.remote("bob").node)
     alice = InMemoryClient(node)
     follower = InMemoryClient(node)
-    follower.request(1, "tail", follow=True)
+    follower.request(1, "tail", follow=True, unordered=True)
     timeline: dict[str, JsonObject] = {}
 
     def change(client: InMemoryClient, do: str, **fields: object) -> JsonObject:

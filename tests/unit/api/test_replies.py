@@ -35,7 +35,7 @@ def test_quote_in_a_reply_reflects_changes_to_the_original_in_history_and_in_tai
     alice = InMemoryClient(node)
     alice.call("create_room", room="&family", private=True)
     follower = InMemoryClient(node)
-    follower.request(1, "tail", follow=True, room=room)
+    follower.request(1, "tail", follow=True, room=room, unordered=True)
     timeline: dict[str, JsonObject] = {}
 
     def quote_after(do: str, **fields: object) -> object:

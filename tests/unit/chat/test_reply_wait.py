@@ -3,6 +3,7 @@
 import pytest
 
 from gossipchat.chat.core import events
+from gossipchat.chat.delivery.news import CHECK_INTERVAL
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
 from gossipchat.chat.machine import REVEAL_RETRY_DELAY
 from gossipchat.chat.model.bodies import Say
@@ -45,6 +46,7 @@ def test_idle_node_releases_a_held_reply_when_the_reply_wait_expires() -> None:
 
     assert run_until_wait_ends(node) == 4
     assert node.delivered_texts() == ["answer"]
+    node.advance(CHECK_INTERVAL)
     assert is_idle(node)
 
 
