@@ -657,6 +657,7 @@ class SimulatedNode(Process):
         self.delivered: list[ChatMessage] = []
         self.streamed: list[ChatMessage] = []
         """The messages that a live stream on this node has delivered, in order."""
+        self._news_read_up_to = 0
         self.sent_ids: dict[Hashable, EntryId] = {}
         self.refusals: dict[Hashable, str] = {}
         self.responses: list[RequestCompleted | membership.QueryReplyReceived] = []
@@ -955,6 +956,7 @@ class SimulatedNode(Process):
 
     def _process_exited(self, powered_off: bool) -> None:
         self.peer = None
+        self._news_read_up_to = 0
         if self.cpu is not None:
             self.cpu.process_exited()
         self._disk_busy_until = 0.0
@@ -1105,7 +1107,12 @@ class SimulatedNode(Process):
         self.delivered += effect.messages
 
     def _deliver_news(self, effect: chat.DeliverNews) -> None:
-        messages = effect.messages or self.disk.read_news(effect.first_number)
+        if effect.first_number <= self._news_read_up_to:
+            return  # Like a real stream, this one has read ahead of a slow event.
+        messages = effect.messages
+        if messages is None:
+            messages = self.disk.read_news(effect.first_number)
+            self._news_read_up_to = len(self.disk.news.stream)
         if self.cluster.observer is not None:
             self.cluster.observer.messages_streamed(self, messages)
         self.streamed += messages

@@ -160,6 +160,8 @@ OVERLOAD_REGRESSIONS = (
     53000011,
     # After a stall, a node in poor health waited for a whole stretched probe again.
     54000028,
+    # The simulated stream repeated the messages that it had read ahead from disk.
+    75100011,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (
