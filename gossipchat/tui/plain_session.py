@@ -47,6 +47,9 @@ class PlainSession(ChatSession):
         self._backlog_request: PendingRequest | None = None
         self._backlog_numbers: set[int] = set()
         """The arrival numbers in the backlog, which the live stream can overlap."""
+        self._empty_up_to: int | None = None
+        """The conversation's ``newest`` when its backlog was requested, or None once
+        any of its messages has been displayed."""
         self._buffered: deque[schema.Message] | None = None
         """Live messages that are waiting for the backlog. None once it has loaded."""
         self._shown_warnings: list[str] = []
@@ -106,6 +109,7 @@ class PlainSession(ChatSession):
 
     def _load_current(self) -> None:
         self._backlog_numbers.clear()
+        self._empty_up_to = self.current.newest
         self._buffered = deque(maxlen=MAX_BUFFERED_MESSAGES)
         self._requests.discard(self._backlog_request)
         self._backlog_request = self._requests.call(
@@ -114,6 +118,16 @@ class PlainSession(ChatSession):
             self._display_backlog,
             on_end=self._flush_buffered,
         )
+
+    def _handle_conversation(self, conversation: schema.ConversationInfo) -> None:
+        super()._handle_conversation(conversation)
+        self._reload_if_empty()
+
+    def _reload_if_empty(self) -> None:
+        """Show a newcomer the backlog when it arrives. The live stream omits it."""
+        is_loading = self._buffered is not None
+        if not is_loading and self._empty_up_to not in (None, self.current.newest):
+            self._load_current()
 
     def _display_message(self, message: schema.Message) -> None:
         if message.conversation != self.current.id:
@@ -125,10 +139,12 @@ class PlainSession(ChatSession):
             self._display_in_current(message)
 
     def _display_backlog(self, message: schema.Message) -> None:
+        # The request is repeated if the node restarts before it has finished.
+        self._display_in_current(message)
         self._backlog_numbers.add(message.n)
-        self._print(message)
 
     def _display_in_current(self, message: schema.Message) -> None:
+        self._empty_up_to = None
         if message.n not in self._backlog_numbers:
             self._print(message)
 
@@ -141,6 +157,7 @@ class PlainSession(ChatSession):
             count = format_unread_count(self.current.unread)
             text = f"{count} unread. `gossipchat unread` shows them, /read dismisses."
             self.show(notice(text))
+        self._reload_if_empty()
 
     def _print(self, message: schema.Message, *, show_room: bool = False) -> None:
         text = format_message(message, show_room=show_room)
