@@ -427,7 +427,8 @@ class BaseCluster(ABC):
             coalesce: Whether Serf agents may merge it with other events of that name.
 
         Returns:
-            The event, once it has been queued for sending.
+            The event, once it has been accepted. In a burst, that waits until the
+            cluster has spread the earlier events. Events arrive in no particular order.
         """
         return self._running().event(name, payload, coalesce)
 
@@ -463,7 +464,8 @@ class BaseCluster(ABC):
             name: The query's name.
             payload: The query's data. The whole query must fit in one packet.
             timeout: Seconds to wait for replies. None uses Serf's default.
-            names: If not empty, only the members with these names are queried.
+            names: If not empty, only the members with these names are queried, and the
+                query returns as soon as all of them have responded.
             tags: If given, only members whose tags match all of these regular
                 expressions (in Go's syntax) are queried.
         """

@@ -10,12 +10,13 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.types import NodeName
+from gossipchat.gossip.membership.core.serf_state import MAX_INCOMING_QUERIES
 from gossipchat.library.subscriptions import CallbackQueue
 from gossipchat.node.async_utils import Unsubscribe, deferred
 
 log = Logger()
 
-MAX_CONCURRENT_QUERIES = 256
+MAX_CONCURRENT_QUERIES = MAX_INCOMING_QUERIES
 """Maximum number of unfinished queries per handler. Further queries for that handler
 get no response. The limit is not shared, so a stuck handler cannot starve others."""
 

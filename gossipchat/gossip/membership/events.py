@@ -176,8 +176,9 @@ class UserEventRequest(Struct, frozen=True):
     """
     Broadcast a Serf user event to all members.
 
-    The result is the event's Lamport time. The request is rejected if the event does
-    not fit in one packet.
+    The result is the event's Lamport time. The request waits while events are sent
+    faster than the cluster can spread them. It is rejected if the event does not fit in
+    one packet, or too many are waiting.
     """
 
     request_id: Hashable
@@ -191,7 +192,8 @@ class QueryRequest(Struct, frozen=True):
     """
     Send a Serf query to all members, or to those that match the filters.
 
-    The result is a ``QueryResult``, which is returned when the query times out.
+    The result is a ``QueryResult``, which is returned when every member in ``names``
+    has responded, or else when the query times out.
     """
 
     request_id: Hashable

@@ -232,7 +232,8 @@ class Membership:
                 effects = death_check.handle_verified(state, name, now)
                 return effects + verification.start_waiting_verifications(state, now)
             case events.GossipSent():
-                return intents.continue_leave(state, now)
+                effects = push_pull.repair_events(state, now)
+                return effects + intents.continue_leave(state, now)
             case events.MemberResponding():
                 return self._handle_member_responding(event, now)
             case events.NameClaimed(claim):

@@ -432,19 +432,18 @@ class RunningMember:
                 with the same name.
 
         Returns:
-            A Deferred that fires with the event once it has been queued for gossip.
+            A Deferred that fires with the event once it has been queued for gossip. In
+            a burst, that waits until the cluster has spread the earlier events.
         """
         request = events.UserEventRequest(
             request_id=object(), name=name, payload=payload, coalesce=coalesce
         )
-        queued = self.driver.request(request)
-        sent_ms = wall_ms()
-        return queued.addCallback(
+        return self.driver.request(request).addCallback(
             lambda ltime: UserEvent(
                 ltime=ltime,
                 name=name,
                 payload=payload,
-                received_ms=sent_ms,
+                received_ms=wall_ms(),
                 coalesce=coalesce,
             )
         )
@@ -470,7 +469,7 @@ class RunningMember:
         relay_factor: int = 0,
     ) -> Deferred[events.QueryResult]:
         """
-        Send a Serf query and collect replies until it times out.
+        Send a Serf query and collect the replies.
 
         Args:
             name: The query's name.
@@ -484,7 +483,8 @@ class RunningMember:
             relay_factor: The number of other members that also relay each reply.
 
         Returns:
-            A Deferred that fires when the timeout has passed.
+            A Deferred that fires when every member in ``names`` has responded, or else
+            when the timeout has passed.
         """
         request = events.QueryRequest(
             request_id=object(),

@@ -111,6 +111,145 @@ def send_event(cluster: SimulatedCluster, sender: str, name: str) -> None:
     cluster.nodes[sender].handle(events.UserEventRequest(name, name=name, payload=b""))
 
 
+def assert_everyone_gets(cluster: SimulatedCluster, count: int) -> None:
+    """Wait until a number of events have been accepted, and check their delivery."""
+
+    def accepted() -> list[str]:
+        return sorted(
+            str(response.request_id)
+            for node in cluster.running_nodes
+            for response in node.responses
+            if isinstance(response, RequestCompleted)
+        )
+
+    for _ in range(300):
+        if len(accepted()) < count:
+            cluster.run(1)
+    cluster.run(TWO_PUSH_PULLS)
+
+    expected = accepted()
+    assert len(expected) == count
+    received = {name: sorted(user_events_at(cluster, name)) for name in cluster.nodes}
+    missing = {name: count - len(each) for name, each in received.items()}
+    assert missing == dict.fromkeys(cluster.nodes, 0)
+    assert all(each == expected for each in received.values())
+
+
+@pytest.mark.full
+@seeds(1)
+@pytest.mark.parametrize(
+    ("senders", "count", "name_bytes", "loss"),
+    [
+        (1, 1200, 10, 0.05),
+        pytest.param(1, 10_000, 10, 0.0, marks=pytest.mark.soak),
+        pytest.param(8, 10_000, 10, 0.05, marks=pytest.mark.soak),
+        pytest.param(8, 2000, 1200, 0.0, marks=pytest.mark.soak),
+    ],
+)
+def test_burst_of_events_waits_and_reaches_every_member(
+    seed: int, senders: int, count: int, name_bytes: int, loss: float
+) -> None:
+    cluster = start_cluster(seed)
+    cluster.network.conditions = NetworkConditions(loss=loss)
+
+    for number in range(count):
+        send_event(cluster, f"n{number % senders}", str(number).zfill(name_bytes))
+
+    assert_everyone_gets(cluster, count)
+
+
+@pytest.mark.full
+@seeds(1)
+def test_event_that_gossip_missed_is_repaired_although_later_ones_arrived(
+    seed: int,
+) -> None:
+    """Too few events are sent to cause a push/pull, and all clocks end up equal."""
+    cluster = start_cluster(seed)
+    cluster.network.conditions = NetworkConditions(loss=0.1)
+
+    for number in range(100):
+        send_event(cluster, f"n{number % 8}", str(number))
+        cluster.run(0.1)
+
+    assert_everyone_gets(cluster, 100)
+
+
+@pytest.mark.full
+@seeds(1)
+def test_member_that_is_paused_during_a_burst_gets_every_event(seed: int) -> None:
+    cluster = start_cluster(seed, size=4)
+    for number in range(1200):
+        send_event(cluster, "n0", str(number))
+
+    cluster.run(1)
+    cluster.pause("n1")
+    cluster.run(8)
+    cluster.resume("n1")
+
+    assert_everyone_gets(cluster, 1200)
+
+
+@seeds(3)
+def test_events_that_were_accepted_just_before_a_leave_arrive(seed: int) -> None:
+    cluster = start_cluster(seed, size=2)
+    names = [str(number) * 1000 for number in range(4)]
+    for name in names:
+        send_event(cluster, "n0", name)
+
+    cluster.leave("n0")
+    cluster.run(5)
+
+    assert sorted(user_events_at(cluster, "n1")) == names
+
+
+def ask(cluster: SimulatedCluster, sender: str, owner: str, count: int) -> float:
+    """Send queries to one member at once, and return the seconds until all finish."""
+    asker = cluster.nodes[sender]
+    asker.responses.clear()
+    handled = already_handled = len(cluster.notifications_of(events.QueryReceived))
+    started_at = cluster.scheduler.now
+    for number in range(count):
+        names = (cluster.nodes[owner].name,)
+        asker.handle(events.QueryRequest(number, "get", payload=b"", names=names))
+
+    results: list[object] = []
+    while len(results) < count:
+        cluster.run(0.02)
+        received = cluster.notifications_of(events.QueryReceived)
+        for _, name, query in received[handled:]:
+            cluster.nodes[name].handle(events.LocalQueryResponse(query.query, b"42"))
+        handled = len(received)
+        results = [
+            each.result
+            for each in asker.responses
+            if isinstance(each, RequestCompleted)
+        ]
+
+    assert results == [events.QueryResult(acks=0, responses=1)] * count
+    assert handled - already_handled == count
+    return cluster.scheduler.now - started_at
+
+
+@seeds(1)
+def test_hundreds_of_queries_to_a_named_member_take_one_round_trip(seed: int) -> None:
+    """The busy member does not push another member's clock out of Serf's window."""
+    cluster = start_cluster(seed, size=3)
+
+    assert ask(cluster, "n0", owner="n1", count=400) < 0.1
+    assert ask(cluster, "n0", owner="n1", count=400) < 0.1
+    assert ask(cluster, "n2", owner="n1", count=1) < 0.1
+
+
+@seeds(1)
+def test_lost_response_of_a_named_member_is_repeated_without_its_handler(
+    seed: int,
+) -> None:
+    cluster = start_cluster(seed, size=3)
+    cluster.network.conditions = NetworkConditions(loss=0.05)
+
+    assert ask(cluster, "n0", owner="n1", count=100) > 0.1
+
+
 @pytest.mark.promise("restarts")
 @seeds(3)
 @pytest.mark.parametrize("size", [2, 5])

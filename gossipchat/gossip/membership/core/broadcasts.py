@@ -46,6 +46,7 @@ class QueuedBroadcast(NamedTuple):
     negative_serial: int
     body: bytes
     about: NodeName | None
+    is_local: bool
 
 
 class BroadcastQueue:
@@ -61,12 +62,14 @@ class BroadcastQueue:
 
     Attributes:
         used: An estimate of that memory.
+        local_bytes: The total length of the messages that were put with ``is_local``.
         overflows: The number of messages that were dropped because of a limit.
     """
 
     def __init__(self, limit: int, max_bytes: int = MAX_SERF_QUEUE_BYTES) -> None:
         self.max_bytes = max_bytes
         self.used = 0
+        self.local_bytes = 0
         self.overflows = 0
         self._limit = limit
         self._items: list[QueuedBroadcast] = []
@@ -81,7 +84,9 @@ class BroadcastQueue:
         """Show the queued messages, for debugging."""
         return f"BroadcastQueue({self._items})"
 
-    def put(self, body: bytes, about: NodeName | None = None) -> None:
+    def put(
+        self, body: bytes, about: NodeName | None = None, *, is_local: bool = False
+    ) -> None:
         """Queue a message, replacing any queued message about the same member."""
         self._serial += 1
         self.drop(about)
@@ -91,6 +96,7 @@ class BroadcastQueue:
             negative_serial=-self._serial,
             body=body,
             about=about,
+            is_local=is_local,
         )
         self._add(item)
         while len(self._items) > self._limit or self.used > self.max_bytes:
@@ -136,24 +142,24 @@ class BroadcastQueue:
                 # Skip the other messages with this transmit count that are too long.
                 max_length = room - LENGTH_BYTES
                 index = bisect_left(self._items, (item.transmits, -max_length))
-        for transmits, negative_length, negative_serial, body, about in chosen:
-            if transmits + 1 < max_transmits:
-                self._add(
-                    QueuedBroadcast(
-                        transmits + 1, negative_length, negative_serial, body, about
-                    )
-                )
+        for item in chosen:
+            if item.transmits + 1 < max_transmits:
+                self._add(item._replace(transmits=item.transmits + 1))
         return [item.body for item in chosen]
 
     def _add(self, item: QueuedBroadcast) -> None:
         insort(self._items, item)
         self.used += BROADCAST_BYTES + len(item.body)
+        if item.is_local:
+            self.local_bytes += len(item.body)
         if item.about is not None:
             self._by_name[item.about] = item
 
     def _remove(self, item: QueuedBroadcast) -> None:
         del self._items[bisect_left(self._items, item)]
         self.used -= BROADCAST_BYTES + len(item.body)
+        if item.is_local:
+            self.local_bytes -= len(item.body)
         if item.about is not None:
             del self._by_name[item.about]
 
@@ -215,12 +221,17 @@ class Broadcasts:
         return BroadcastQueued()
 
     def put(
-        self, queue: BroadcastQueue, body: bytes, about: NodeName | None = None
+        self,
+        queue: BroadcastQueue,
+        body: bytes,
+        about: NodeName | None = None,
+        *,
+        is_local: bool = False,
     ) -> list[BroadcastQueued]:
         """Add a message to one of the queues, unless it is too long for any packet."""
         if not self.fits(body):
             return []
-        queue.put(body, about)
+        queue.put(body, about, is_local=is_local)
         return [BroadcastQueued()]
 
     def fill(self, *first: bytes) -> tuple[bytes, ...]:

@@ -4,9 +4,8 @@ The state of the Serf layer: Lamport clocks, recently seen messages and running 
 ``SerfLayer``, at the end of the module, holds all of it.
 """
 
-from collections import Counter
+from collections import Counter, deque
 from dataclasses import dataclass, field
-from math import inf
 from typing import Generic, TypeVar
 
 from gossipchat.base.types import Address, BoundedDict, NodeName
@@ -27,18 +26,21 @@ MIN_LTIME_LIMIT = 2**40
 """Lamport times up to this value are always accepted, even if the wall clock is
 wrong."""
 
-MAX_SLOT_BYTES = 32_768
-"""Maximum total size of the user events with the same Lamport time. This allows at most
-512 events, well within the 1,024 that receivers accept in a push/pull."""
+MAX_SLOT_EVENTS = 512
+"""Maximum number of user events with the same Lamport time, which is well within the
+1,024 that receivers accept in a push/pull."""
 
 MAX_EVENT_BYTES = 1024 * 1024
 """Maximum total size of all buffered user events."""
 
-MAX_SLOT_QUERIES = 64
-"""Maximum number of queries with the same Lamport time."""
+MAX_SEEN_QUERIES = 32_768
+"""Maximum number of query IDs that are remembered. Queries to named members share a
+Lamport time for up to a second, so the limit is far above what a node can handle in
+that time."""
 
-MAX_UNANSWERED_QUERIES = 512
-"""Maximum number of incoming queries that can be waiting for a local handler."""
+MAX_INCOMING_QUERIES = 2048
+"""Maximum number of incoming queries that can be waiting for a local handler, and of
+responses that are kept in case they have to be sent again."""
 
 Item = TypeVar("Item")
 
@@ -92,8 +94,8 @@ class LamportRing(Generic[Item]):
     """The latest Lamport time of any broadcast event or query. The window ends here and
     not at our clock, because an attacker could advance the clock of this node alone."""
     slot_limit: int
-    """The maximum total size of the items with the same Lamport time."""
-    limit: float = inf
+    """The maximum number of items with the same Lamport time."""
+    limit: int
     """The maximum total size of all items."""
     size: int = 0
     overflows: int = 0
@@ -101,8 +103,8 @@ class LamportRing(Generic[Item]):
     slots: dict[int, tuple[int, dict[Item, int]]] = field(default_factory=dict)
     """For each slot, the Lamport time that occupies it and the size of each item."""
     cutoff: int = field(init=False)
-    """Items at or before this time predate this node's join or restart, and are
-    ignored."""
+    """Items at or before this time are ignored. They predate this node's join or
+    restart, or their slots have been evicted."""
     is_synced: bool = False
     """Whether a push/pull has set the cutoff since this node started. Until then, the
     node cannot tell a new item from one that was sent while it was down."""
@@ -143,8 +145,8 @@ class LamportRing(Generic[Item]):
         """
         Record a new item, and return whether there was room for it.
 
-        If there was not, the caller must drop the item, because a second copy of it
-        would not be recognized as a duplicate.
+        Older slots are evicted to make room. If that is not enough, the caller must
+        drop the item, because a second copy would not be recognized as a duplicate.
         """
         slot = ltime % EVENT_SLOTS
         slot_time, items = self.slots.get(slot, (0, {}))
@@ -152,13 +154,22 @@ class LamportRing(Generic[Item]):
             self.size -= sum(items.values())
             items = {}
             self.slots[slot] = (ltime, items)
-        room = min(self.limit - self.size, self.slot_limit - sum(items.values()))
-        if size > room:
+        if self.size + size > self.limit:
+            self._make_room(size, before=ltime)
+        if self.size + size > self.limit or len(items) >= self.slot_limit:
             self.overflows += 1
             return False
         items[item] = size
         self.size += size
         return True
+
+    def _make_room(self, size: int, before: int) -> None:
+        for ltime in sorted(ltime for ltime, _ in self.slots.values()):
+            if ltime >= before or self.size + size <= self.limit:
+                return
+            _, items = self.slots.pop(ltime % EVENT_SLOTS)
+            self.size -= sum(items.values())
+            self.cutoff = max(self.cutoff, ltime)
 
 
 @dataclass
@@ -190,9 +201,16 @@ class RunningQuery:
     """The members that are expected to reply and have not done so, as an ordered
     set."""
     body: bytes = b""
-    """The encoded query, for resending."""
+    """The encoded query, as it is sent directly to those members."""
     acked: set[NodeName] = field(default_factory=set)
     responded: set[NodeName] = field(default_factory=set)
+
+    @property
+    def awaits_responses(self) -> bool:
+        """Whether the awaited members must respond, and not only ack."""
+        if isinstance(self.purpose, events.QueryRequest):
+            return bool(self.purpose.names)
+        return isinstance(self.purpose, KeyTally)
 
 
 class SerfLayer:
@@ -218,12 +236,20 @@ class SerfLayer:
         self.events = LamportRing[EventContent](
             counter="event-heard",
             newest=counters.get("event-heard", 0),
-            slot_limit=MAX_SLOT_BYTES,
+            slot_limit=MAX_SLOT_EVENTS,
             limit=MAX_EVENT_BYTES,
         )
         self.event_sent_at: dict[int, tuple[int, float]] = {}
         """For each slot of ``events``, its Lamport time and the earliest time at which
         one of its events was sent, on this node's monotonic clock."""
+        self.waiting_events: deque[events.UserEventRequest] = deque()
+        """Local events that wait until the cluster can take them, oldest first."""
+        self.event_turnover = 0
+        """The number of events that this node has received or missed since it last
+        started a push/pull because of them."""
+        self.event_repairs_due = 0
+        """The number of periodic push/pulls that must not be skipped, because gossip
+        may have missed this node with a recent event."""
         self.started_at = 0.0
         """Events that were sent before this time are not delivered."""
         self.has_synced_with_agent = False
@@ -232,13 +258,18 @@ class SerfLayer:
         newest_query = counters.get("query-heard", 0)
         self.query_clock = LamportClock(counter="", value=newest_query + 1)
         self.queries = LamportRing[int](
-            counter="query-heard", newest=newest_query, slot_limit=MAX_SLOT_QUERIES
+            counter="query-heard",
+            newest=newest_query,
+            slot_limit=MAX_SEEN_QUERIES,
+            limit=MAX_SEEN_QUERIES,
         )
         self.unanswered = BoundedDict[QueryId, tuple[Query, float]](
-            MAX_UNANSWERED_QUERIES
+            MAX_INCOMING_QUERIES
         )
         """Incoming queries that a local handler may still answer, with their
         deadlines."""
+        self.responses = BoundedDict[QueryId, bytes](MAX_INCOMING_QUERIES)
+        """The payloads of this node's recent responses."""
         self.running: dict[QueryId, RunningQuery] = {}
         self.key_tasks: dict[object, Query] = {}
         """Key queries that are waiting for the driver to finish a ``KeyTask``."""

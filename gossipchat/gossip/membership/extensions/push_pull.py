@@ -3,7 +3,7 @@ Push/pull: two members exchange their complete state over TCP, and each merges i
 
 A node joins a cluster through a push/pull with a seed. After that, it starts one with a
 random member periodically, but skips it if digests show that there is nothing to learn.
-``heal`` also starts push/pulls.
+``heal`` also starts push/pulls, and so does a rapid stream of user events.
 """
 
 from collections.abc import Hashable, Iterator
@@ -44,6 +44,7 @@ from gossipchat.gossip.wire.memberlist import (
     PushPull,
     State,
 )
+from gossipchat.gossip.wire.serf import EVENT_SLOTS
 
 SCALE_THRESHOLD = 32
 """Cluster size above which the push/pull interval is scaled up, as in memberlist."""
@@ -62,6 +63,10 @@ MAX_CATCH_UPS = 6
 MAX_SKIPPED = 29
 """Maximum number of consecutive periodic push/pulls that are skipped because the
 digests match. Some are still needed, because digests do not cover Serf's intents."""
+
+EVENTS_PER_REPAIR = EVENT_SLOTS // 4
+"""Number of user events after which a node starts a push/pull. It thus has several
+chances to get an event that gossip missed, before newer ones displace the event."""
 
 FOLLOW_UP_DELAY = 1.0
 """Seconds between a join and the follow-up push/pull."""
@@ -464,6 +469,8 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
     # Serf agents send no digests, so a push/pull with one is never skipped.
     partner_has_identity = any(partner.key for partner in partners)
     in_sync = partner_has_identity and recent_digests == {current_digest(state)}
+    # Equal event clocks do not show that no event is missing in between.
+    in_sync = in_sync and not state.serf.event_repairs_due
     # While a group fails or returns, the lists differ anyway, and the links are faster.
     is_changing = state.is_group_failure or state.is_heal_spreading(now)
     is_needless = in_sync or (
@@ -474,6 +481,7 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
         return [Count("push_pulls.skipped"), timer]
 
     state.push_pull.skipped = 0
+    state.serf.event_repairs_due = max(0, state.serf.event_repairs_due - 1)
     effects = [
         start_push_pull(
             state, partner.address, Purpose.ROUTINE, now, expected=partner.name
@@ -481,6 +489,19 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
         for partner in partners
     ]
     return [*effects, timer]
+
+
+def repair_events(state: MembershipState, now: float) -> list[Effect]:
+    """Start a push/pull if events come too fast to wait for the periodic one."""
+    if state.serf.event_turnover < EVENTS_PER_REPAIR:
+        return []
+    state.serf.event_turnover = 0
+    return [
+        start_push_pull(
+            state, partner.address, Purpose.ROUTINE, now, expected=partner.name
+        )
+        for partner in state.members.choose_alive(1)
+    ]
 
 
 def catch_up(state: MembershipState, now: float) -> list[Effect]:

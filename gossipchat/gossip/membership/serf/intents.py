@@ -282,7 +282,10 @@ def continue_leave(state: MembershipState, now: float) -> list[Effect]:
         queue = state.broadcasts.claims
     else:
         return []
-    if queue.has_message_about(state.local.name) and _choose_live(state, 1):
+    # A program may send its last events just before it leaves.
+    has_events = state.broadcasts.events.local_bytes > 0
+    is_sending = has_events or queue.has_message_about(state.local.name)
+    if is_sending and _choose_live(state, 1):
         return []
     return _finish_phase(state, phase, now)
 

@@ -8,7 +8,12 @@ resolve name conflicts. Local handlers answer all other queries.
 
 Gossip occasionally misses a member, which would be serious during a key rotation. After
 each quarter of the timeout, the origin therefore sends the query directly to the
-members that it is still waiting for.
+members that it is still waiting for. A member that has already responded does so again.
+
+A query to named members is sent directly from the start, and finishes as soon as they
+have all responded. It needs no gossip to arrive, but only gossip advances the cluster's
+Lamport clock, which protects against replays. One such query per second is therefore
+gossiped as well, and those in between share a Lamport time.
 """
 
 from collections import Counter
@@ -16,10 +21,13 @@ from collections.abc import Iterable
 from itertools import islice
 from math import ceil, log10
 
+from msgspec.structs import replace
+
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.effects import Count, Notify, RequestCompleted
 from gossipchat.gossip.membership import events
+from gossipchat.gossip.membership.core.pacing import Limit
 from gossipchat.gossip.membership.core.serf_state import (
     KeyTally,
     NameVote,
@@ -56,12 +64,15 @@ MAX_QUERY_BYTES = 1024
 MAX_RESPONSE_BYTES = 1024
 """Serf's limit on the size of an encoded response, including any relay header."""
 
-MAX_RUNNING_QUERIES = 64
-"""Maximum number of this node's own queries in progress. Each one stores the names of
-the members that have replied."""
+MAX_RUNNING_QUERIES = wire.EVENT_SLOTS
+"""Maximum number of this node's own queries in progress. With more, the oldest could
+fall out of the receivers' window of Lamport times before gossip has delivered it."""
 
-MAX_RESENDS = 64
-"""Maximum number of members to which a query is resent directly in each round."""
+MAX_DIRECT_RECIPIENTS = 64
+"""Maximum number of members to which a query is sent directly at one time."""
+
+CLOCK_TICKS = Limit(name="query clock ticks", per_second=1.0, burst=1)
+"""The rate at which queries to named members are gossiped as well."""
 
 MAX_RELAY_FACTOR = 255
 """Largest relay factor that the wire format allows."""
@@ -121,10 +132,10 @@ def start_user_query(
         # Validate the expression now. If it is invalid, no member would ever respond.
         filters.search_regex(expression, "")
 
-    # Responses are optional, so only acks can be expected, and only from a known set.
-    awaited: dict[NodeName, None] = {}
-    if request.acks and not request.tags:
-        awaited = dict.fromkeys(request.names or _live_names(state))
+    # Responses are optional, so they are expected only from members that are named.
+    awaited = dict.fromkeys(request.names)
+    if request.acks and not request.names and not request.tags:
+        awaited = _live_names(state)
     running = RunningQuery(purpose=request, awaited=awaited)
     return _start_query(state, request, running, now)
 
@@ -174,7 +185,10 @@ def handle_response(
             reply = events.QueryReply(
                 sender=response.sender, payload=payload, ack=is_ack
             )
-            return [events.QueryReplyReceived(request_id=request_id, reply=reply)]
+            received = events.QueryReplyReceived(request_id=request_id, reply=reply)
+            if running.awaits_responses and not running.awaited:
+                return [received, *_finish_query(state, query_id)]
+            return [received]
         case NameVote() as vote:
             if not is_ack:
                 _count_vote(state, vote, response, source)
@@ -192,10 +206,13 @@ def _live_names(state: MembershipState) -> dict[NodeName, None]:
 def _start_query(
     state: MembershipState, request: QueryRequest, running: RunningQuery, now: float
 ) -> list[Effect]:
-    """Gossip a query, and also deliver it to this node like any other member."""
+    """Send a query, and also deliver it to this node like any other member."""
     timeout = _query_timeout(state, request.timeout)
     if len(state.serf.running) >= MAX_RUNNING_QUERIES:
-        raise RefusedError("too many queries in progress; wait for one to finish")
+        raise RefusedError(
+            f"too many queries in progress (the limit is {MAX_RUNNING_QUERIES});"
+            " wait for one to finish"
+        )
     query = _build_query(state, request, timeout)
     body = encode_serf(query)
     if len(body) > MAX_QUERY_BYTES:
@@ -205,13 +222,27 @@ def _start_query(
         )
 
     query_id = (query.ltime, query.id)
-    running.body = body
+    direct = replace(query, flags=query.flags | wire.NO_BROADCAST_FLAG)
+    running.body = encode_serf(direct)
     state.serf.running[query_id] = running
     effects: list[Effect] = [
-        after(timeout * quarter / 4, _resend_query, query_id) for quarter in (1, 2, 3)
+        after(timeout * quarter / 4, _send_directly, query_id) for quarter in (1, 2, 3)
     ]
     effects.append(after(timeout, _handle_query_timeout, query_id))
+    if request.names:
+        effects += _send_directly(state, query_id, now)
+    if _can_reach_directly(state, request) and not state.pace.allows(CLOCK_TICKS, now):
+        return effects + handle_query(state, direct, running.body, now)
     return effects + handle_query(state, query, body, now)
+
+
+def _can_reach_directly(state: MembershipState, request: QueryRequest) -> bool:
+    """Return whether a query names only a few live gossipchat nodes."""
+    if not 0 < len(request.names) <= MAX_DIRECT_RECIPIENTS:
+        return False
+    members = map(state.members.get, request.names)
+    # A Serf agent would advance its clock past the Lamport time that we still use.
+    return all(member and member.is_live and member.key for member in members)
 
 
 def _query_timeout(state: MembershipState, requested: float | None) -> float:
@@ -257,23 +288,22 @@ def _record_sender(
     if sender in senders or len(senders) >= state.config.max_members:
         return False
     senders.add(sender)
-    # A key query waits for responses. Every other kind of query waits for acks.
-    awaits_acks = not isinstance(running.purpose, KeyTally)
-    if is_ack == awaits_acks:
+    if is_ack != running.awaits_responses:
         running.awaited.pop(sender, None)
     return True
 
 
-def _resend_query(
+def _send_directly(
     state: MembershipState, query_id: QueryId, now: float
 ) -> list[Effect]:
     running = state.serf.running.get(query_id)
     if running is None:
         return []
     parts = (user_message(running.body),)
+    recipients = state.members.named(islice(running.awaited, MAX_DIRECT_RECIPIENTS))
     return [
         SendPacket(to=member.address, parts=parts)
-        for member in state.members.named(islice(running.awaited, MAX_RESENDS))
+        for member in recipients
         if member.is_live and member is not state.local
     ]
 
@@ -326,25 +356,33 @@ def handle_query(
     if not is_broadcast and query.ltime > seen.newest + wire.EVENT_SLOTS:
         # This query would occupy a slot that later broadcast queries still need.
         return []
-    if not seen.is_new(query.ltime, query.id) or not seen.add(query.ltime, query.id):
-        return []
-
     effects: list[Effect] = []
     if is_broadcast:
+        # This also applies to a duplicate, because a direct copy may have come first.
         effects += clock.witness(query.ltime)
         effects += seen.advance(query.ltime)
+    if not seen.is_new(query.ltime, query.id):
+        return effects if is_broadcast else _repeat_response(state, query)
+    if not seen.add(query.ltime, query.id):
+        return [*effects, Count("dropped.query_limit")]
+
     # With no other live member, the query would stay queued long after its timeout.
     if is_broadcast and state.members.live_count > 1:
         effects += state.broadcasts.put(state.broadcasts.queries, user_message(body))
+    return effects + _handle_new_query(state, query, now)
+
+
+def _handle_new_query(state: MembershipState, query: Query, now: float) -> list[Effect]:
     try:
         is_match = all(
             filters.matches_local_node(state, query_filter, now)
             for query_filter in query.filters
         )
     except UsageError:
-        return [*effects, Count("dropped.filter")]
+        return [Count("dropped.filter")]
     if not is_match:
-        return effects
+        return []
+    effects: list[Effect] = []
     if query.flags & wire.ACK_FLAG:
         effects += _send_response(state, query, None, flags=wire.ACK_FLAG)
     return effects + _dispatch_query(state, query, now)
@@ -358,6 +396,12 @@ def handle_local_response(
     if query is None or now > deadline:
         return [Count("dropped.late_response")]
     return _send_response(state, query, payload)
+
+
+def _repeat_response(state: MembershipState, query: Query) -> list[Effect]:
+    """Send a response again, because the origin is still waiting for it."""
+    payload = state.serf.responses.get((query.ltime, query.id))
+    return [] if payload is None else _send_response(state, query, payload)
 
 
 def _dispatch_query(state: MembershipState, query: Query, now: float) -> list[Effect]:
@@ -408,6 +452,8 @@ def _send_response(
     body = encode_serf(response)
     if len(body) > MAX_RESPONSE_BYTES:
         return [Count("dropped.response_too_long")]
+    if payload is not None:
+        state.serf.responses.put((query.ltime, query.id), payload)
 
     origin = state.local_node.with_default_port(query.source)
     effects: list[Effect] = [SendPacket(to=origin, parts=(user_message(body),))]

@@ -14,6 +14,10 @@ that predate it:
 3. Serf agents state no ages, and the events of a cluster that does not know this node
    were not meant for it. In both cases, this node treats the events that it first
    receives as too old to deliver.
+
+Gossip occasionally misses a member, and a push/pull can repair that only while the
+event is among the 512 newest. A local event therefore waits until sending it endangers
+no earlier one (see ``_may_send_event``), and ``extensions.push_pull`` repairs in time.
 """
 
 from collections.abc import Iterable, Iterator
@@ -27,7 +31,7 @@ from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.coordinates import distance
 from gossipchat.gossip.membership.core.members import SerfStatus
 from gossipchat.gossip.membership.core.pacing import Step
-from gossipchat.gossip.membership.core.state import MembershipState
+from gossipchat.gossip.membership.core.state import LeavePhase, MembershipState, after
 from gossipchat.gossip.membership.events import Effect, Status
 from gossipchat.gossip.membership.serf import queries
 from gossipchat.gossip.membership.serf.intents import handle_intent, merge_intent
@@ -59,6 +63,21 @@ MIN_AGE_MS = 1
 MAX_FORWARDED_AGE = 3.0
 """Seconds after which an event from a push/pull is too old to be sent in a packet. This
 is about as long as gossip takes to spread."""
+
+MAX_WAITING_EVENTS = 16_384
+"""Maximum number of local events that wait to be sent. Further events are refused."""
+
+REPAIR_WINDOW = 3 * wire.EVENT_SLOTS // 4
+"""Number of Lamport times by which senders may run ahead of an event that some member
+may still lack. The rest of Serf's window is a margin for concurrent senders."""
+
+REPAIR_PERIODS = 3
+"""Number of probe periods for which an event stays within ``REPAIR_WINDOW``. That is
+long enough for gossip to finish, and for a paused member to become suspect."""
+
+EVENT_REPAIRS = 2
+"""Number of periodic push/pulls that follow an event. The first may come before gossip
+has finished, or be with a member that gossip has missed too."""
 
 _AgedEvent = tuple[UserEventMessage, float]
 """A user event from a push/pull, and the seconds since it was sent."""
@@ -140,7 +159,7 @@ def _dispatch_request(
 ) -> list[Effect]:
     match request:
         case events.UserEventRequest():
-            return _send_user_event(state, request, now)
+            return _queue_user_event(state, request, now)
         case events.QueryRequest():
             return queries.start_user_query(state, request, now)
         case events.KeysRequest():
@@ -164,11 +183,79 @@ def _relay_response(state: MembershipState, relay: wire.Relay) -> list[Effect]:
 # --- User events ----------------------------------------------------------------------
 
 
-def _send_user_event(
+def _queue_user_event(
     state: MembershipState, request: events.UserEventRequest, now: float
 ) -> list[Effect]:
     if not request.name:
         raise UsageError("an event needs a name")
+    _build_event(state, request)  # Refuse an oversized event before it has waited.
+    waiting = state.serf.waiting_events
+    if len(waiting) >= MAX_WAITING_EVENTS:
+        raise RefusedError(
+            f"{len(waiting)} events are already waiting to be sent; try again later"
+        )
+    waiting.append(request)
+    # If other events are waiting, a timer is already running.
+    return _send_waiting_events(state, now) if len(waiting) == 1 else []
+
+
+def _send_waiting_events(state: MembershipState, now: float) -> list[Effect]:
+    waiting = state.serf.waiting_events
+    effects: list[Effect] = []
+    while waiting and _may_send_event(state, now):
+        request = waiting.popleft()
+        try:
+            effects += _send_user_event(state, request, now)
+        except UsageError as exc:
+            effects.append(
+                RequestRejected(request_id=request.request_id, reason=str(exc))
+            )
+    if waiting:
+        effects.append(after(state.config.gossip_interval, _send_waiting_events))
+    return effects
+
+
+def _may_send_event(state: MembershipState, now: float) -> bool:
+    """Return whether another event, and the earlier ones, would reach every member."""
+    if state.members.live_count == 1:
+        return True
+    if not state.serf.events.is_synced:
+        # This node's clock may be so far behind that the others would ignore the event.
+        return False
+    bytes_per_round = state.config.gossip_nodes * state.broadcasts.max_message_bytes
+    if state.broadcasts.events.local_bytes >= bytes_per_round:
+        return False
+
+    # A suspect may only be paused, in which case it lacks the events since then.
+    suspects = state.members.suspects.values()
+    reachable_at = min((member.changed_at for member in suspects), default=now)
+    settled_at = reachable_at - REPAIR_PERIODS * state.config.probe_interval
+    expiring = state.serf.event_clock.value - REPAIR_WINDOW
+    return not any(
+        ltime <= expiring and sent_at > settled_at
+        for ltime, sent_at in state.serf.event_sent_at.values()
+    )
+
+
+def _send_user_event(
+    state: MembershipState, request: events.UserEventRequest, now: float
+) -> list[Effect]:
+    if state.leave_phase is not LeavePhase.STAYING:
+        raise RefusedError("the event was not sent, because this member is leaving")
+    event, body = _build_event(state, request)
+    effects = _handle_user_event(state, event, body, now, is_local=True)
+    request_id = request.request_id
+    was_delivered = any(isinstance(effect, Notify) for effect in effects)
+    if was_delivered:
+        return [*effects, RequestCompleted(request_id=request_id, result=event.ltime)]
+    reason = "too many recent events; try again later"
+    return [*effects, RequestRejected(request_id=request_id, reason=reason)]
+
+
+def _build_event(
+    state: MembershipState, request: events.UserEventRequest
+) -> tuple[UserEventMessage, bytes]:
+    """Return an event with the next Lamport time, and its encoding."""
     event = UserEventMessage(
         ltime=state.serf.event_clock.value,
         name=request.name,
@@ -183,14 +270,7 @@ def _send_user_event(
             f"the event is too large: {size} bytes including its name and payload"
             f" (at most {limit} bytes fit in a packet)"
         )
-
-    effects = _handle_user_event(state, event, body, now)
-    request_id = request.request_id
-    was_delivered = any(isinstance(effect, Notify) for effect in effects)
-    if was_delivered:
-        return [*effects, RequestCompleted(request_id=request_id, result=event.ltime)]
-    reason = "too many recent events; try again later"
-    return [*effects, RequestRejected(request_id=request_id, reason=reason)]
+    return event, body
 
 
 def _handle_gossiped_event(
@@ -208,6 +288,8 @@ def _handle_user_event(
     body: bytes | None,
     now: float,
     age: float = 0.0,
+    *,
+    is_local: bool = False,
 ) -> list[Effect]:
     """
     Buffer a new user event, and deliver it unless it predates this node's start.
@@ -218,6 +300,7 @@ def _handle_user_event(
         body: The encoded event to gossip, or None if it came from a push/pull.
         now: The current time in seconds.
         age: The seconds since the event was sent, as far as this node knows.
+        is_local: Whether this node is the sender.
     """
     clock = state.serf.event_clock
     seen = state.serf.events
@@ -234,6 +317,8 @@ def _handle_user_event(
     if not seen.add(event.ltime, content, size):
         return [*effects, Count("dropped.event_limit")]
 
+    state.serf.event_turnover += max(1, event.ltime - seen.newest)
+    state.serf.event_repairs_due = EVENT_REPAIRS
     effects += seen.advance(event.ltime)
     sent_at = now - age
     _record_sent_at(state, event.ltime, sent_at)
@@ -243,7 +328,8 @@ def _handle_user_event(
     # With no other live member, the event would stay queued until one returns, and
     # would then look new to that member.
     if body is not None and state.members.live_count > 1:
-        effects += state.broadcasts.put(state.broadcasts.events, user_message(body))
+        queue = state.broadcasts.events
+        effects += state.broadcasts.put(queue, user_message(body), is_local=is_local)
     received = events.UserEventReceived(
         ltime=event.ltime,
         name=event.name,

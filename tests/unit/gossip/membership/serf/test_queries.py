@@ -127,9 +127,9 @@ def push_query_clock(node: Harness, query_ltime: int) -> None:
         ),
         pytest.param(
             [make_query(id=number) for number in range(200)],
-            64,
-            64,
-            id="too-many-with-the-same-time",
+            200,
+            200,
+            id="many-with-the-same-time",
         ),
     ],
 )
@@ -344,15 +344,15 @@ def test_rejection_of_an_oversized_user_event_states_the_exact_limit() -> None:
 
 def test_number_of_concurrent_queries_is_limited() -> None:
     node = b.idle_node(BOB)
-    for request_id in range(64):
+    for request_id in range(512):
         assert not node.handle(QueryRequest(request_id, "load", b"")).of(
             RequestRejected
         )
 
-    assert node.handle(QueryRequest(99, "load", b"")).of(RequestRejected)
+    assert node.handle(QueryRequest(999, "load", b"")).of(RequestRejected)
 
     node.advance(10)
-    assert not node.handle(QueryRequest(100, "load", b"")).of(RequestRejected)
+    assert not node.handle(QueryRequest(1000, "load", b"")).of(RequestRejected)
 
 
 def test_user_event_is_delivered_locally_and_gossiped_with_the_next_lamport_time() -> (

@@ -3,13 +3,18 @@
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.gossip.effects import RequestCompleted, RequestRejected
 from gossipchat.gossip.membership.core.serf_state import (
     CLOCK_RESERVE,
     MIN_LTIME_LIMIT,
     LamportClock,
 )
-from gossipchat.gossip.membership.events import PersistCounter, UserEventReceived
-from gossipchat.gossip.membership.serf.serf import local_state
+from gossipchat.gossip.membership.events import (
+    PersistCounter,
+    UserEventReceived,
+    UserEventRequest,
+)
+from gossipchat.gossip.membership.serf.serf import MAX_WAITING_EVENTS, local_state
 from gossipchat.gossip.wire.serf import (
     EventsAt,
     SerfState,
@@ -132,18 +137,36 @@ def test_event_from_a_push_pull_is_forwardable_only_if_it_is_recent_and_small(
     assert received.forwardable == (message if is_forwardable else None)
 
 
-def test_event_buffer_limits_bytes_per_lamport_time_and_in_total() -> None:
+def test_event_buffer_limits_the_events_with_the_same_lamport_time() -> None:
     node = b.idle_node()
-    payload = bytes(9_000)
 
-    assert delivered(node, *(event(1, payload, name) for name in "abcde")) == [1, 1, 1]
-
-    node.membership.state.serf.events.limit = 100_000
-    assert delivered(node, *(event(ltime, payload) for ltime in range(2, 15)))[-1] == 9
+    assert len(delivered(node, *(event(1, name=str(n)) for n in range(600)))) == 512
     assert set(node.effects.counters()) == {"dropped.event_limit"}
 
-    # Reusing the slot of time 1 frees its bytes.
-    assert delivered(node, event(513, payload)) == [513]
+
+def test_full_event_buffer_evicts_old_events_and_does_not_deliver_them_again() -> None:
+    node = b.idle_node()
+    ring = node.membership.state.serf.events
+    ring.limit = 100_000
+    messages = [event(ltime, bytes(9_000)) for ltime in range(1, 15)]
+
+    assert delivered(node, *messages) == list(range(1, 15))
+    assert ring.size <= ring.limit
+    assert delivered(node, *messages) == []
+
+
+def test_burst_of_local_events_waits_and_is_refused_beyond_a_limit() -> None:
+    node = b.idle_node(BOB)
+
+    for number in range(MAX_WAITING_EVENTS + 10):
+        node.handle(UserEventRequest(number, "e", bytes(1000)))
+
+    accepted = len(node.effects.of(RequestCompleted))
+    rejections = node.effects.of(RequestRejected)
+    assert 0 < accepted < 10
+    assert len(rejections) == 10 - accepted
+    assert "waiting to be sent" in rejections[0].reason
+    assert node.advance(5).of(RequestCompleted)
 
 
 def test_serf_state_omits_the_oldest_events_after_a_flood_of_events() -> None:
