@@ -128,6 +128,9 @@ class Browser:
         # A page that is loaded again does not get the focus until it is clicked.
         focus = {"enabled": True}
         self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)
+        # Otherwise, the offer of notifications would cover the less important banners.
+        denial = {"permission": {"name": "notifications"}, "setting": "denied"}
+        self.driver.execute_cdp_cmd("Browser.setPermission", denial)
         # Each node is a new origin, for which a worker would fetch all files again.
         self._worker_blocker = self.driver.execute_cdp_cmd(
             "Page.addScriptToEvaluateOnNewDocument", {"source": DISABLE_SERVICE_WORKERS}

@@ -402,12 +402,13 @@ def test_rooms_are_created_by_dialog_and_joined_from_room_list(scene: Scene) -> 
     assert "#nowhere" not in [row["room"] for row in anna.stream("rooms")]
 
 
-def test_notifications_are_offered_after_a_mention_and_obey_per_room_settings(
+def test_notifications_are_offered_before_any_mention_and_obey_per_room_settings(
     scene: Scene,
 ) -> None:
     ui, anna, ben, room = scene
-    ui.driver.execute_script(RECORD_NOTIFICATIONS)
     grant(ui, "notifications")
+    ui.open()
+    ui.driver.execute_script(RECORD_NOTIFICATIONS)
 
     def choose(level: str, label: str) -> None:
         open_conversation(ui, room)
@@ -423,11 +424,7 @@ def test_notifications_are_offered_after_a_mention_and_obey_per_room_settings(
         shown = "return notifications.splice(0).map((n) => `${n.title}: ${n.body}`)"
         return list(anna.lab.wait_for(lambda: ui.driver.execute_script(shown)))
 
-    ben.say("no reason to ask yet", room)
-    wait_for_messages(ui, "no reason to ask yet")
-    assert not ui.texts(".notification-offer")
     open_conversation(ui, "lobby")
-    ben.say("@anna now there is", room)
     activate(ui, "Turn on")
     # This browser has no service worker, as with a self-signed certificate.
     ui.wait_for_text("only while this page is open", ".toast")

@@ -35,11 +35,11 @@ export const isSoundOn = preference("sound", /** @type {boolean} */ (false));
 /** On iOS, only an app that has been added to the Home Screen has this interface. */
 export const supportsNotifications = "Notification" in globalThis;
 
+export const NOTIFICATIONS_UNSUPPORTED =
+  "This browser can’t show notifications. On an iPhone or iPad, add this page to the Home Screen, and open it from there.";
+
 /** Why this browser has no push subscription, although the user wants one. */
 export const pushProblem = signal(/** @type {string | null} */ (null));
-
-/** Whether a message has arrived that the user would have been notified about. */
-const hasReasonToOffer = signal(false);
 
 /**
  * The notification for each conversation, in a browser that has no service worker.
@@ -78,15 +78,23 @@ export async function applyPushSettings() {
   }
 }
 
-/** Offers notifications once they would have been useful, rather than on the first visit. */
+/** Offers notifications from the first sign-in until the user answers, so that no alert is missed. */
 export function NotificationOffer() {
-  if (!hasReasonToOffer.value || notificationChoice.value !== "ask") return null;
-  if (!supportsNotifications || Notification.permission === "denied") return null;
+  if (notificationChoice.value !== "ask") return null;
+  const decline = () => (notificationChoice.value = "off");
+  if (!supportsNotifications) {
+    return html`<div class="banner info notification-offer" role="status">
+      <${Icon} name="bell" />
+      <span class="grow">${NOTIFICATIONS_UNSUPPORTED}</span>
+      <${Button} onClick=${decline}>Got it<//>
+    </div>`;
+  }
+  if (Notification.permission === "denied") return null;
   return html`<div class="banner info notification-offer" role="status">
     <${Icon} name="bell" class="ok" />
     <span class="grow">Get notified about mentions and direct messages?</span>
     <${Button} variant="primary" onClick=${enableNotifications}>Turn on<//>
-    <${Button} onClick=${() => (notificationChoice.value = "off")}>No thanks<//>
+    <${Button} onClick=${decline}>No thanks<//>
   </div>`;
 }
 
@@ -155,7 +163,6 @@ function applySettings() {
   stopFollowing();
   const fields = { private_text: showsPrivateText.value };
   stopFollowing = follow("notifications", fields, (notification) => {
-    hasReasonToOffer.value = true;
     if (isSoundOn.value) playSound();
     // If the browser refuses, the badges still work.
     if (areNotificationsOn()) showNotification(notification).catch(() => {});

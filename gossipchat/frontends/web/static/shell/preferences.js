@@ -7,6 +7,7 @@ import {
   enableNotifications,
   isPushOn,
   isSoundOn,
+  NOTIFICATIONS_UNSUPPORTED,
   notificationChoice,
   playSound,
   pushProblem,
@@ -20,9 +21,6 @@ import { Button } from "../ui/button.js";
 import { Checkbox, ErrorMessage, Radio, useAction, useLoaded } from "../ui/controls.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
 import { html, useState } from "../vendor/preact.js";
-
-const UNSUPPORTED =
-  "This browser can’t show notifications. On an iPhone or iPad, add this page to the Home Screen, and open it from there.";
 
 /** @type {Array<[typeof theme.value, string]>} */
 const THEMES = [
@@ -113,7 +111,7 @@ function NotificationSettings() {
 
 /** Take the same path as a real notification, and throw an error that says what went wrong. */
 async function sendTestNotification() {
-  if (!supportsNotifications) throw new Error(UNSUPPORTED);
+  if (!supportsNotifications) throw new Error(NOTIFICATIONS_UNSUPPORTED);
   if (Notification.permission === "denied")
     throw new Error("Your browser is blocking notifications. Allow them in its site settings.");
   if (!areNotificationsOn()) throw new Error("Turn on notifications first.");

@@ -4,6 +4,7 @@ import { request } from "../api/client.js";
 import { commands } from "../conversation/commands.js";
 import { focusComposer } from "../conversation/focus.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
+import { NotificationOffer } from "../conversation/notifications.js";
 import { outbox } from "../conversation/outbox.js";
 import { markAllRead } from "../conversation/reading.js";
 import { openNewMessage, openSearch } from "../conversation/search.js";
@@ -60,7 +61,7 @@ export function Sidebar() {
       <div class="row grow"><${TeamMenu} /></div>
       <${IconButton} icon="edit" label="New message" class="desktop-only" onClick=${openNewMessage} />
     </div>
-    ${isOnlyScreen && networkBanners().find(Boolean)}
+    ${isOnlyScreen && (networkBanners().find(Boolean) ?? NotificationOffer())}
     <button type="button" class="search-button" onClick=${() => openSearch()}>
       <${Icon} name="search" />
       <span class="grow truncate">Search<span class="phone-only"> messages, rooms and people</span></span>
