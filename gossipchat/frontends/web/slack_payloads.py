@@ -10,7 +10,9 @@ never read. An image becomes a link, because nothing is ever fetched.
 import colorsys
 import re
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from io import StringIO
+from itertools import chain, repeat
 
 from gossipchat.base.errors import UsageError
 from gossipchat.chat.model.alerts import MarkStyle
@@ -24,6 +26,7 @@ from gossipchat.frontends.web.slack_text import (
     decode_plain,
     emoji_named,
     mentions_in,
+    unescape,
 )
 
 SHORTENED_NOTE = "This alert was too long, and has been shortened."
@@ -33,9 +36,6 @@ NOTE_FRACTION = 0.04
 
 ENDING_FRACTION = 0.08
 """The part that a long text leaves for the fields, buttons and footer after it."""
-
-MAX_KEY_CHARACTERS = 40
-"""A key is repeated for each element of its array, which multiplies its size."""
 
 _IGNORED_KEYS = re.compile(
     "type|block_id|token|channel|username|icon_emoji|icon_url|mrkdwn|link_names|parse"
@@ -98,7 +98,7 @@ def parse_request(
             _write_payload(writer, content)
         if not writer.length:
             # Outside Slack's blocks, the type may be what the alert is about.
-            _write_field(writer, "", _string(_as_object(content), "type"))
+            writer.write_raw(_string(_as_object(content), "type"))
             _write_unknown(writer, content)
     if writer.is_shortened:
         _write_shortened_note(writer, content)
@@ -129,6 +129,7 @@ def _write_unknown(writer: AlertWriter, content: object) -> None:
 
 def _write_payload(writer: AlertWriter, payload: JsonObject) -> None:
     text = _string(payload, "text")
+    write_text = _writer_for(writer, payload, "text")
     # Slack's first webhooks took the fields of one attachment at the top level.
     is_card = bool(payload.keys() & {"fields", "pretext", "fallback"})
     if text and not is_card and (title := _string(payload, "title")):
@@ -136,17 +137,27 @@ def _write_payload(writer: AlertWriter, payload: JsonObject) -> None:
             writer.write_unstyled(title)
     if _is_fallback_needed(text, payload):
         with writer.leaving_room(ENDING_FRACTION):
-            if payload.get("mrkdwn") is False:
-                writer.write_unstyled(text)
-            else:
-                writer.write_mrkdwn(text)
+            write_text(text)
     _write_blocks(writer, payload)
     if not writer.length:
-        writer.write_mrkdwn(text)
+        write_text(text)
     if is_card:
         _write_card(writer, payload | {"text": "", "blocks": []})
     for attachment in _objects(payload, "attachments"):
         _write_card(writer, attachment)
+
+
+def _writer_for(
+    writer: AlertWriter, parent: JsonObject, part: str
+) -> Callable[[str], None]:
+    """Return how to append a part, such as ``text``, of a payload or an attachment."""
+    # Senders that omit ``mrkdwn_in`` expect formatting everywhere.
+    is_left_out = _get(parent, "mrkdwn_in") is not None and part not in re.findall(
+        r"\w+", _string(parent, "mrkdwn_in")
+    )
+    if is_left_out or _get(parent, "mrkdwn") in (False, "false"):
+        return writer.write_unstyled
+    return writer.write_inline if part == "footer" else writer.write_mrkdwn
 
 
 def _is_fallback_needed(text: str, payload: JsonObject) -> bool:
@@ -160,13 +171,13 @@ def _is_fallback_needed(text: str, payload: JsonObject) -> bool:
 
 def _write_card(writer: AlertWriter, attachment: JsonObject) -> None:
     writer.end_line()
-    writer.write_mrkdwn(_string(attachment, "pretext"))
+    _writer_for(writer, attachment, "pretext")(_string(attachment, "pretext"))
     with writer.block(MarkStyle.CARD, _severity_of(_string(attachment, "color"))):
         start = writer.length
         _write_attachment(writer, attachment)
         if writer.length == start or _has_unknown_block(attachment):
             writer.end_line()
-            writer.write_mrkdwn(_string(attachment, "fallback"))
+            writer.write_unstyled(_string(attachment, "fallback"))
 
 
 def _write_attachment(writer: AlertWriter, attachment: JsonObject) -> None:
@@ -175,25 +186,29 @@ def _write_attachment(writer: AlertWriter, attachment: JsonObject) -> None:
     with writer.block(MarkStyle.HEADING):
         _write_linked(writer, attachment, label="title", url="title_link")
     with writer.leaving_room(ENDING_FRACTION):
-        writer.write_mrkdwn(_string(attachment, "text"))
+        _writer_for(writer, attachment, "text")(_string(attachment, "text"))
+    write_value = _writer_for(writer, attachment, "fields")
     for field in _objects(attachment, "fields"):
         value = _string(field, "value") or _string(field, "text")
-        _write_field(writer, _string(field, "title"), value)
+        with _field(writer, _string(field, "title")):
+            write_value(value)
     _write_blocks(writer, attachment)
     if url := _string(attachment, "image_url"):
         writer.end_line()
         writer.write_link(url, "Image")
     _write_buttons(writer, _objects(attachment, "actions"))
     with writer.block(MarkStyle.FOOTNOTE):
-        writer.write_inline(_string(attachment, "footer"))
+        _writer_for(writer, attachment, "footer")(_string(attachment, "footer"))
 
 
-def _write_field(writer: AlertWriter, label: str, value: str) -> None:
+@contextmanager
+def _field(writer: AlertWriter, label: str) -> Iterator[None]:
+    """Make what is written in the block the value of a field."""
     with writer.block(MarkStyle.FIELD):
         if label:
             with writer.mark(MarkStyle.BOLD):
                 writer.write_unstyled(f"{label.removesuffix(':')}: ")
-        writer.write_mrkdwn(value)
+        yield
 
 
 def _write_linked(
@@ -247,10 +262,12 @@ def _write_header(writer: AlertWriter, block: JsonObject) -> None:
 def _write_section(writer: AlertWriter, block: JsonObject) -> None:
     _write_text(writer, _object(block, "text"))
     for field in _objects(block, "fields"):
-        if labeled := _LABELED_FIELD.fullmatch(_string(field, "text")):
-            _write_field(writer, labeled["label"], labeled["value"])
+        labeled = _LABELED_FIELD.fullmatch(_string(field, "text"))
+        if labeled and _string(field, "type") != "plain_text":
+            with _field(writer, labeled["label"]):
+                writer.write_mrkdwn(labeled["value"])
         else:
-            with writer.block(MarkStyle.FIELD):
+            with _field(writer, label=""):
                 _write_text(writer, field)
     accessory = _object(block, "accessory")
     _write_buttons(writer, [accessory])
@@ -272,7 +289,7 @@ def _write_actions(writer: AlertWriter, block: JsonObject) -> None:
 
 
 def _write_image(writer: AlertWriter, block: JsonObject) -> None:
-    title = decode_plain(_string(_object(block, "title"), "text"))
+    title = _plain_text(_object(block, "title"))
     label = title or _string(block, "alt_text") or "Image"
     writer.write_link(_string(block, "image_url"), label)
 
@@ -309,9 +326,15 @@ _BLOCK_WRITERS: dict[str, Callable[[AlertWriter, JsonObject], None]] = {
 def _write_text(writer: AlertWriter, text: JsonObject) -> None:
     """Append one of Slack's text objects."""
     if _string(text, "type") == "plain_text":
-        writer.write_literal(decode_plain(_string(text, "text")))
+        writer.write_literal(_plain_text(text))
     else:
         writer.write_mrkdwn(_string(text, "text"))
+
+
+def _plain_text(text: JsonObject) -> str:
+    """Decode one of Slack's text objects of the type ``plain_text``."""
+    decode = unescape if text.get("emoji") is False else decode_plain
+    return decode(_string(text, "text"))
 
 
 def _write_buttons(writer: AlertWriter, buttons: list[JsonObject]) -> None:
@@ -319,9 +342,9 @@ def _write_buttons(writer: AlertWriter, buttons: list[JsonObject]) -> None:
     links = [button for button in buttons if _string(button, "url")]
     writer.end_line()
     for index, button in enumerate(links):
-        label = _string(_object(button, "text"), "text")
+        label = _plain_text(_object(button, "text"))
         writer.write(" · " if index else "")
-        writer.write_link(_string(button, "url"), decode_plain(label))
+        writer.write_link(_string(button, "url"), label)
 
 
 def _write_rich_elements(writer: AlertWriter, parent: JsonObject) -> None:
@@ -363,8 +386,11 @@ def _string(parent: JsonObject, key: str) -> str:
     value = _get(parent, key)
     if isinstance(value, bool) and key != "value":
         return ""
-    pairs = _values_in(value)
-    return "\n".join(f"{name}: {text}" if name else text for name, text in pairs)
+    # A list of many short lines would take thirty times their size.
+    lines = StringIO()
+    for name, text in _values_in(value):
+        lines.write(f"\n{name}: {text}" if name else f"\n{text}")
+    return lines.getvalue().removeprefix("\n")
 
 
 def _object(parent: JsonObject, key: str) -> JsonObject:
@@ -390,20 +416,31 @@ def _as_object(value: object) -> JsonObject:
 
 
 def _values_in(content: object) -> Iterator[tuple[str, str]]:
-    """Yield the text of each value in some JSON, with the nearest key above it."""
-    stack = [("", content)]
+    """
+    Yield the text of each value in some JSON, with the nearest key above it.
+
+    Only the first value in an array has the array's key. Repeating the key would make
+    the output many times larger than the input.
+    """
+    stack: list[Iterator[tuple[str, object]]] = [iter([("", content)])]
     while stack:
-        key, value = stack.pop()
-        if isinstance(value, dict):
-            stack += [
-                (_valid_unicode(name[:MAX_KEY_CHARACTERS]), each)
-                for name, each in reversed(value.items())
-                if not _IGNORED_KEYS.fullmatch(name)
-            ]
-        elif isinstance(value, list):
-            stack += [(key, each) for each in reversed(value)]
-        elif value not in (None, ""):
-            yield key, _valid_unicode(str(value))
+        for key, value in stack[-1]:
+            if isinstance(value, dict | list):
+                stack.append(_children(key, value))
+                break
+            if value not in (None, ""):
+                yield _valid_unicode(key), _valid_unicode(str(value))
+        else:
+            stack.pop()
+
+
+def _children(
+    key: str, parent: JsonObject | list[object]
+) -> Iterator[tuple[str, object]]:
+    if isinstance(parent, dict):
+        return (item for item in parent.items() if not _IGNORED_KEYS.fullmatch(item[0]))
+    elements = (each for each in parent if each not in (None, ""))
+    return zip(chain([key], repeat("")), elements, strict=False)
 
 
 def _mentions_in(content: object) -> set[str]:

@@ -29,7 +29,10 @@ _UNESCAPED_IN_URL = re.compile(r"[\s`<>]")
 _BLOCK = re.compile(r"```(?P<code>(?s:.+?))```|(?P<quote>(?:^(?:>|&gt;).*\n?)+)", re.M)
 _QUOTE_PREFIX = re.compile(r"^(?:>|&gt;) ?", re.M)
 
-_EMOJI = re.compile(r"(?<![a-zA-Z0-9]):(?P<emoji>[a-z0-9_+-]++):(?![a-zA-Z0-9])")
+_EMOJI = re.compile(
+    r"(?<![a-zA-Z0-9:])(?P<emoji>(?::[a-z0-9_+-]++:)++)(?![a-zA-Z0-9:])"
+)
+"""One or more names in colons, as opposed to a part of ``Vault::key::read``."""
 
 _MENTION = r"(?:@|!subteam\^)[^<>|\s]{1,100}+|!(?:here|channel|everyone|group)"
 
@@ -63,7 +66,7 @@ _INLINE = re.compile(
     | `(?P<code>[^`\n]++)`
     | (?<![^\s(\["'*_~>]) (?:
           \*\*(?P<doubled>[^\s*][^*\n]*+)(?<!\s)\*\*  # Markdown, as sent to Mattermost
-        | (?<!\*)\*(?P<bold>[^\s*][^*\n]*+)(?<!\s)\*
+        | (?<!\*)\*(?P<bold>[^\s*./][^*\n]*+)(?<!\s)\*  # not a glob such as *.log*
         | (?<!_)_(?P<italic>[^\s_][^_\n]*+)(?<!\s)_
         | ~(?P<strike>[^\s~][^~\n]*+)(?<!\s)~
       ) (?![a-zA-Z0-9/])
@@ -195,6 +198,9 @@ class AlertWriter:
     def write_link(self, url: str, label: str) -> None:
         """Append a link. If it cannot be one, its URL is shown after the label."""
         url = url.strip()
+        if len(url) > self._max_bytes:  # It cannot fit, and escaping it would be slow.
+            self.write(f"{label} ({url})" if label else url)
+            return
         escaped = _UNESCAPED_IN_URL.sub(lambda match: quote(match[0]), url)
         if not url:
             self.write(label)
@@ -270,7 +276,7 @@ class AlertWriter:
                 with self.mark(MarkStyle.CODE):
                     self.write(unescape(found["code"]))
             case "emoji":
-                self.write(emoji_named(found["emoji"]))
+                self.write(_decode_emoji(found))
             case "everyone":
                 self.write_mention(HERE)
             case style:
@@ -321,7 +327,7 @@ def mentions_in(text: str) -> list[str]:
 
 def decode_plain(text: str) -> str:
     """Decode a text that may have entities and emoji, but no other markup."""
-    return _EMOJI.sub(lambda match: emoji_named(match["emoji"]), unescape(text))
+    return _EMOJI.sub(_decode_emoji, unescape(text))
 
 
 def unescape(text: str) -> str:
@@ -335,3 +341,7 @@ def emoji_named(name: str) -> str:
     # Slack says "large_green_circle" and "robot_face" where GitHub's names are shorter.
     shorter = name.removeprefix("large_").removesuffix("_face")
     return table.get(name) or table.get(shorter, f":{name}:")
+
+
+def _decode_emoji(match: re.Match[str]) -> str:
+    return "".join(map(emoji_named, match["emoji"].strip(":").split("::")))

@@ -64,6 +64,7 @@ def bold(text: str) -> Span:
         ("\x1b[01;31m\x1b[Kfrom grep\x1b[m\x1b[K", (Text("from grep"),)),
         ("cut in half \ud83d", (Text("cut in half \ufffd"),)),
         ("<!channel> :fire:", (tree.Here("@here"), Text(" 🔥"))),
+        (":fire::fire:", (Text("🔥🔥"),)),
         ("<#C1|ops> <!date^1^{date}|May 1>", (Text("#ops May 1"),)),
         ("\x1b[31mred\x1b[0m\x02\r\nnext", (Text("red\nnext"),)),
     ],
@@ -80,11 +81,53 @@ def test_mrkdwn_becomes_spans(text: str, expected: Spans) -> None:
         "__init__ at 12:100:30 on fe80::a:b:c, :unknown:",
         "<javascript:alert(1)|click> <nil>",
         "cd ~/a ~/b",
+        "find . -name '*.log*' -path '*/tmp*'",
+        "Vault::key::read failed on 2001:db8::100::1",
         "<!DOCTYPE html> <# note #> @channel-bot",
     ],
 )
 def test_text_that_only_resembles_formatting_is_unchanged(text: str) -> None:
     assert spans_of(alert(text=text)) == (Text(text),)
+
+
+LITERAL = "*tmp*\n> `a` _b_ ~c~"
+
+
+@pytest.mark.parametrize(
+    "payload",
+    [
+        {"text": LITERAL, "mrkdwn": False},
+        {"text": LITERAL, "mrkdwn": "false", "blocks": [{"type": "divider"}]},
+        {"type": LITERAL},
+        {"attachments": [{"text": LITERAL, "mrkdwn_in": ["pretext"]}]},
+        {"attachments": [{"text": LITERAL, "mrkdwn": False}]},
+        {"attachments": [{"pretext": LITERAL, "mrkdwn_in": ["text"]}]},
+        {"attachments": [{"fields": [{"value": LITERAL}], "mrkdwn_in": []}]},
+        {"attachments": [{"footer": LITERAL, "mrkdwn_in": "text"}]},
+        {"attachments": [{"fallback": LITERAL}]},
+        {
+            "blocks": [
+                {"type": "section", "fields": [{"type": "plain_text", "text": LITERAL}]}
+            ]
+        },
+    ],
+)
+def test_text_for_which_the_sender_turned_markup_off_is_unchanged(
+    payload: dict[str, object],
+) -> None:
+    assert alert(**payload).text == LITERAL
+
+
+def test_only_the_parts_in_mrkdwn_in_are_formatted() -> None:
+    attachment = {"pretext": "*a*", "text": "*b* <!here>", "mrkdwn_in": ["pretext"]}
+
+    assert alert(attachments=[attachment]).text == "a\n*b* @here"
+
+
+def test_plain_text_can_turn_emoji_off() -> None:
+    text = {"type": "plain_text", "text": ":fire:", "emoji": False}
+
+    assert alert(blocks=[{"type": "header", "text": text}]).text == ":fire:"
 
 
 def test_attachment_becomes_a_card_and_unused_fields_are_ignored() -> None:
