@@ -19,6 +19,10 @@ from gossipchat.team.person import Person
 CERTIFICATE_FILE = "irc.pem"
 """The file in the data directory that holds the IRC gateway's key and certificate."""
 
+MENTION_LABEL = "[mentions {nick}]"
+"""Starts a message that mentions its reader. Most clients highlight any line that has
+the user's nick, but Irssi has to be told to look for this."""
+
 _FIRST_CERTIFICATE = re.compile(rb"-----BEGIN CERTIFICATE-----([^-]+)-----END")
 
 
@@ -110,9 +114,12 @@ def _describe(settings: IrcSettingsInfo) -> list[str]:
 
 
 def _weechat_commands(settings: IrcSettingsInfo, password: str) -> list[str]:
-    options = ["-tls" if settings.tls else "-notls"]
-    if settings.fingerprint:
-        options.append(f"-tls_fingerprint={settings.fingerprint}")
+    options = []
+    # WeeChat 4 renamed "ssl" to "tls". Each version silently ignores the other's name.
+    for name in ("tls", "ssl"):
+        options.append(f"-{name}" if settings.tls else f"-no{name}")
+        if settings.fingerprint:
+            options.append(f"-{name}_fingerprint={settings.fingerprint}")
     options += [
         f"-nicks={settings.nick}",
         f"-sasl_username={settings.username}",
@@ -130,9 +137,12 @@ def _irssi_commands(settings: IrcSettingsInfo, password: str) -> list[str]:
     # Irssi's flood protection counts the PONGs that confirm messages, so by default it
     # holds back what the user types for as long as a room is busy.
     pacing = "-cmdspeed 1 -cmdmax 10000"
+    # Leaving out the nick makes the rule outlast a rename.
+    label_start = MENTION_LABEL.partition("{nick}")[0]
     return [
         f"/network add -nick {settings.nick} {pacing} -sasl_mechanism PLAIN"
         f" -sasl_username {settings.username} -sasl_password {password} gossip",
         f"/server add -network gossip {tls} {settings.host} {settings.port}",
+        f'/hilight -network gossip -level "PUBLIC ACTIONS NOTICES" "{label_start}"',
         "/connect gossip",
     ]

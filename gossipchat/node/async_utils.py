@@ -106,6 +106,23 @@ class Signal(Generic[T]):
             self._waiters.pop(0).callback(self._result)
 
 
+class Wakeup:
+    """Lets one coroutine sleep until it may have work. No call of ``set`` is lost."""
+
+    def __init__(self) -> None:
+        self._event: Deferred[None] = Deferred()
+
+    def set(self) -> None:
+        """End the current or the next ``wait``."""
+        if not self._event.called:
+            self._event.callback(None)
+
+    async def wait(self) -> None:
+        """Wait for ``set``, unless it has been called since the previous wait."""
+        await self._event
+        self._event = Deferred()
+
+
 class CoalescedCall:
     """A delayed call that runs once, even if it is scheduled again while pending."""
 

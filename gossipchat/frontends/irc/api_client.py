@@ -4,33 +4,15 @@ from collections.abc import Awaitable, Callable
 from inspect import isawaitable
 from typing import Any, TypeVar
 
-from twisted.internet.defer import Deferred
-
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.chat_handlers import HANDLERS
 from gossipchat.api.streams import ItemStream
 from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
+from gossipchat.node.async_utils import Wakeup
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
-
-
-class Wakeup:
-    """Lets one coroutine sleep until it may have work. No call of ``set`` is lost."""
-
-    def __init__(self) -> None:
-        self._event: Deferred[None] = Deferred()
-
-    def set(self) -> None:
-        """End the current or the next ``wait``."""
-        if not self._event.called:
-            self._event.callback(None)
-
-    async def wait(self) -> None:
-        """Wait for ``set``, unless it has been called since the previous wait."""
-        await self._event
-        self._event = Deferred()
 
 
 class ApiClient:

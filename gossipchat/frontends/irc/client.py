@@ -24,6 +24,13 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.people.accounts import Login, SessionKind
 from gossipchat.node.times import iso_time
 
+TLS_REQUIRED = "Other devices must connect with TLS; turn it on in your client"
+
+REVOKED_WITHOUT_TLS = (
+    "Your password was sent without TLS, so it has been revoked; turn on TLS in your"
+    " client, and generate a new password"
+)
+
 
 class Gateway:
     """
@@ -90,8 +97,8 @@ class Registration:
     """What a client has sent so far in order to sign in."""
 
     login: Login | None = None
-    problem: str = "A password is required"
-    """Why there is no ``login``."""
+    problem: str = ""
+    """What was wrong with the client's password."""
     has_nick: bool = False
     has_user: bool = False
     is_negotiating: bool = False
@@ -117,16 +124,27 @@ class IrcClient:
         self._cleanups: list[Unsubscribe] = []
         gateway.clients.add(self)
 
+    @property
+    def sign_in_problem(self) -> str:
+        """Why the client has no ``Registration.login``."""
+        if self.registration.problem:
+            return self.registration.problem
+        return "A password is required" if self.connection.is_secure else TLS_REQUIRED
+
     def check_password(self, password: str) -> bool:
         """
         Check a password, and record the result in ``registration``.
 
-        Passwords have 128 random bits, so there is no need to slow down guesses.
+        Passwords have 128 random bits, so there is no need to slow down guesses. A
+        password that has crossed the network in clear text is revoked.
         """
+        accounts = self.gateway.node.accounts
+        login = accounts.check_token(password, SessionKind.IRC)
         if not self.connection.is_secure:
-            self.registration.problem = "Passwords are accepted only over TLS"
+            if login is not None:
+                accounts.revoke_exposed(login, self.connection.slot.source)
+                self.registration.problem = REVOKED_WITHOUT_TLS
             return False
-        login = self.gateway.node.accounts.check_token(password, SessionKind.IRC)
         if login is None:
             self.registration.problem = "The password is wrong or has been revoked"
             return False

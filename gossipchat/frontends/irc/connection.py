@@ -17,7 +17,6 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import GossipChatError
-from gossipchat.frontends.irc.api_client import Wakeup
 from gossipchat.frontends.irc.client import Gateway, IrcClient
 from gossipchat.frontends.irc.commands.table import run_line
 from gossipchat.frontends.irc.protocol import SERVER_NAME, Reply
@@ -27,7 +26,7 @@ from gossipchat.frontends.preauth_limits import (
     Slot,
     uses_tls,
 )
-from gossipchat.node.async_utils import CoalescedCall
+from gossipchat.node.async_utils import CoalescedCall, Wakeup
 
 log = Logger()
 

@@ -10,12 +10,18 @@ from gossipchat.base.wording import list_names
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.frontends.irc.api_client import ApiClient
 from gossipchat.frontends.irc.channels import Channels
-from gossipchat.frontends.irc.output import STATUS_NICK, Output
+from gossipchat.frontends.irc.output import STATUS_NICK, STATUS_SOURCE, Output
 from gossipchat.frontends.irc.people import KnownPeople
 from gossipchat.frontends.irc.positions import Cursor
 from gossipchat.frontends.irc.protocol import SERVER_NAME, Capability, Reply, is_channel
-from gossipchat.frontends.irc.rendering import render_message, source_of, wrap
+from gossipchat.frontends.irc.rendering import (
+    render_message,
+    source_of,
+    with_highlight,
+    wrap,
+)
 from gossipchat.node.times import iso_time
+from gossipchat.team.person import PersonKind
 
 MAX_NAMES_PER_NOTICE = 10
 
@@ -178,13 +184,15 @@ class MessageRelay:
             if message.kind is MessageKind.ADD and message.is_mention:
                 # The change of membership, which opens the channel, may follow.
                 text = f"{message.nick} added you to {message.room}"
-                return wrap(self._output.empty_notice(None), text)
+                notice = self._output.empty_notice(None)._replace(source=STATUS_SOURCE)
+                return wrap(notice, with_highlight(text, self._highlight(message)))
             return self._render_elsewhere(message) if has_text else []
         if has_text:
             return self._render_text(message, is_old=message.arrived < self._connected)
         text = _describe_event(message)
         if not text or self._is_sender_muted(message):
             return []
+        text = with_highlight(text, self._highlight(message))
         room = message.conversation
         notice = self._output.empty_notice(room if is_channel(room) else None)
         return wrap(notice._replace(tags={"time": message.time}), text)
@@ -200,7 +208,13 @@ class MessageRelay:
             target = self._output.nick
         needs_time = is_old and Capability.SERVER_TIME not in self._output.capabilities
         note = _readable_time(message.time) if needs_time else ""
-        return render_message(message, target, web_url=self._web_url(), note=note)
+        return render_message(
+            message,
+            target,
+            web_url=self._web_url(),
+            note=note,
+            highlight=self._highlight(message),
+        )
 
     def _render_elsewhere(self, message: schema.Message) -> list[Reply]:
         """Render a message without a channel as a notice, if it concerns the person."""
@@ -211,9 +225,26 @@ class MessageRelay:
             return []
         note = f"in {message.room}"
         replies = render_message(
-            message, self._output.nick, web_url=self._web_url(), note=note
+            message,
+            self._output.nick,
+            web_url=self._web_url(),
+            note=note,
+            highlight=self._highlight(message),
         )
         return [reply._replace(command="NOTICE", is_action=False) for reply in replies]
+
+    def _highlight(self, message: schema.Message) -> str:
+        """Return the client's nick if a message has to be labeled as a mention."""
+        own = self._people.get(self._people.own_id)
+        # A bot would no longer find its commands at the start of the text.
+        is_bot = own is not None and own.kind is PersonKind.BOT
+        # Every client draws attention to a PRIVMSG to its user.
+        is_private = (
+            not is_channel(message.conversation)
+            and message.kind is not MessageKind.NOTICE
+        )
+        needs_label = message.is_mention and not is_bot and not is_private
+        return self._output.nick if needs_label else ""
 
     def _is_sender_muted(self, message: schema.Message) -> bool:
         # A muted room is still relayed, as the client decides what to notify about.

@@ -1,6 +1,7 @@
 """Translate a written message into IRC lines."""
 
 from gossipchat.api import schema
+from gossipchat.api.irc_settings import MENTION_LABEL
 from gossipchat.base.wording import format_size
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS
@@ -54,7 +55,12 @@ def source_of(person: PersonId, nick: str) -> str:
 
 
 def render_message(
-    message: schema.Message, target: str, *, web_url: str | None, note: str = ""
+    message: schema.Message,
+    target: str,
+    *,
+    web_url: str | None,
+    note: str = "",
+    highlight: str = "",
 ) -> list[Reply]:
     """
     Render a written message or an edit. Only the first line has the message's ID.
@@ -64,8 +70,13 @@ def render_message(
         target: The channel, or the nick of the recipient.
         web_url: The address of the web UI, which serves attachments, if it is on.
         note: Text to show in brackets with the message.
+        highlight: The reader's nick, if their client should highlight the message.
     """
     text = _annotate(message, _content_of(message, web_url), note)
+    # Every client highlights a PRIVMSG that is addressed as "nick:".
+    is_addressed = message.kind is MessageKind.SAY and text.startswith(f"{highlight}:")
+    if not is_addressed:
+        text = with_highlight(text, highlight)
     line = Reply(
         "NOTICE" if message.kind is MessageKind.NOTICE else "PRIVMSG",
         [target],
@@ -82,6 +93,15 @@ def render_message(
     if replies:
         replies[0] = replies[0]._replace(tags=tags)
     return replies
+
+
+def with_highlight(text: str, nick: str) -> str:
+    """
+    Make a client highlight a text, unless the nick is empty.
+
+    A client only searches for its nick, and so would miss ``@here``, for example.
+    """
+    return f"{MENTION_LABEL.format(nick=nick)} {text}" if nick else text
 
 
 def wrap(line: Reply, text: str) -> list[Reply]:
@@ -127,8 +147,7 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
     if message.thread:
         notes.append("thread")
     if message.quote:
-        # Few clients display the reply tag. The quote also has the nick of the
-        # parent's sender, whose client highlights it.
+        # Few clients display the reply tag.
         notes.append(f"re {message.quote.text}")
     if not notes:
         return text

@@ -38,4 +38,5 @@ def test_irc_client_settings_for_remote_access_pin_the_certificate() -> None:
     certificate = x509.load_pem_x509_certificate(path.read_bytes())
     assert settings.fingerprint == certificate.fingerprint(SHA256()).hex()
     assert (settings.host, settings.tls) == ("2001:db8::1", True)
-    assert f"-tls_fingerprint={settings.fingerprint}" in settings.text
+    for name in ("tls", "ssl"):  # WeeChat 4 and WeeChat 3
+        assert f"-{name} -{name}_fingerprint={settings.fingerprint}" in settings.text

@@ -56,14 +56,18 @@ async def authenticate(client: IrcClient, request: IrcRequest) -> None:
     output = client.output
     registration = client.registration
     argument = request.params[0]
-    if registration.is_in_sasl:
+    if not client.connection.is_secure:
+        # Never ask for the password here. A client may have sent it without waiting.
+        client.check_password(_password_in(argument))
+        output.numeric(Numeric.ERR_SASLFAIL, client.sign_in_problem)
+    elif registration.is_in_sasl:
         registration.is_in_sasl = False
         if client.check_password(_password_in(argument)):
             nick = output.nick
             output.numeric(Numeric.RPL_LOGGEDIN, "*", nick, "You are now logged in")
             output.numeric(Numeric.RPL_SASLSUCCESS, "SASL authentication successful")
         else:
-            output.numeric(Numeric.ERR_SASLFAIL, registration.problem)
+            output.numeric(Numeric.ERR_SASLFAIL, client.sign_in_problem)
     elif argument.upper() == "PLAIN":
         registration.is_in_sasl = True
         output.send(Reply("AUTHENTICATE", ["+"], source=""))
@@ -85,7 +89,7 @@ async def complete_if_ready(client: IrcClient) -> None:
     ):
         return
     if registration.login is None:
-        text = f"{registration.problem}; see `gossipchat irc --new-password`"
+        text = f"{client.sign_in_problem}; see `gossipchat irc --new-password`"
         client.output.numeric(Numeric.ERR_PASSWDMISMATCH, text)
         client.connection.disconnect(text)
         return

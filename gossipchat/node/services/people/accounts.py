@@ -62,6 +62,9 @@ LINK_LIFETIME_MS = 60 * 60 * 1000
 MAX_IDLE_MS = 90 * 24 * 60 * 60 * 1000
 """Milliseconds without use after which a session expires."""
 
+EXPOSURE_WARNING_MS = 7 * 24 * 60 * 60 * 1000
+"""Milliseconds for which a person is told that their IRC password was exposed."""
+
 RECORD_USE_INTERVAL = 24 * 3600.0
 """Seconds between calls of ``Accounts.record_use_of_connected``."""
 
@@ -120,6 +123,15 @@ class SignInLink(NamedTuple):
     """Whether the link, like an invite, ends with its creator only until it is used."""
 
 
+class ExposedPassword(Struct, frozen=True, kw_only=True):
+    """An IRC password that was revoked because a client had sent it in clear text."""
+
+    person: PersonId
+    source: str
+    """The address from which it came."""
+    revoked_ms: int
+
+
 class _StoredSession(Struct, frozen=True, kw_only=True):
     session: Session
     token_hash: bytes
@@ -128,6 +140,7 @@ class _StoredSession(Struct, frozen=True, kw_only=True):
 class _Credentials(Struct, kw_only=True):
     version: Literal[1]
     sessions: list[_StoredSession] = []
+    exposed: list[ExposedPassword] = []
 
 
 class Accounts:
@@ -170,6 +183,7 @@ class Accounts:
         saved = _read_credentials(self._path)
         self._sessions = {row.session.id: row.session for row in saved.sessions}
         self._tokens = {row.token_hash: row.session.id for row in saved.sessions}
+        self._exposed = {each.person: each for each in saved.exposed}
         revocations.add_issuer(self)
 
     @deferred
@@ -269,6 +283,7 @@ class Accounts:
     ) -> Deferred[str]:
         """Create a session for an IRC client, and return its generated password."""
         session = self._new_session(person, SessionKind.IRC, label, creator)
+        self._exposed.pop(person, None)
         return self._issue_token(session)
 
     def check_token(self, token: str, kind: SessionKind) -> Login | None:
@@ -356,6 +371,21 @@ class Accounts:
             )
         await self._revocations.revoke([session.id])
 
+    def revoke_exposed(self, login: Login, source: str) -> None:
+        """Revoke an IRC password that came from another host without encryption."""
+        self._exposed[login.person] = ExposedPassword(
+            person=login.person, source=source, revoked_ms=self._wall_ms()
+        )
+        self._try_to_save(revoking=[login.session])
+
+    def exposed_passwords(self) -> list[ExposedPassword]:
+        """Return the recent results of ``revoke_exposed`` that await a new password."""
+        return [
+            each
+            for each in self._exposed.values()
+            if abs(self._wall_ms() - each.revoked_ms) < EXPOSURE_WARNING_MS
+        ]
+
     @deferred
     async def sign_out(self, person: PersonId) -> None:
         """Revoke all of a person's sessions and sign-in links."""
@@ -408,6 +438,7 @@ class Accounts:
                 _StoredSession(session=self._sessions[session_id], token_hash=key)
                 for key, session_id in self._tokens.items()
             ],
+            exposed=self.exposed_passwords(),
         )
         return self._in_thread(write_json, self._path, credentials, sync=True)
 

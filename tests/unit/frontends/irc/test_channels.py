@@ -200,7 +200,7 @@ def test_group_gets_a_channel_with_its_first_message(server: Server) -> None:
 
     lines = client.receive()
     assert texts(lines, "353") == ["alice bert cara"]
-    assert texts(lines) == ["hello"]
+    assert texts(lines) == ["[mentions alice] hello"]
     client.send(f"PRIVMSG {group.id} :hi")
     assert bert.node.stored_messages[-1].text == "hi"
 

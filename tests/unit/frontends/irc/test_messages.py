@@ -58,6 +58,35 @@ def test_only_a_leading_nick_with_a_colon_becomes_a_mention(
     assert texts(reader.receive()) == [typed]
 
 
+@pytest.mark.parametrize(
+    ("sent", "shown"),
+    [
+        ("@here disk full", "[mentions alice] @here disk full"),
+        ("ask @alice", "[mentions alice] ask @alice"),
+        ("@alice: look", "alice: look"),
+        ("ask `@alice`", "ask `@alice`"),
+    ],
+)
+def test_mention_is_labeled_unless_every_client_highlights_it(
+    server: Server, sent: str, shown: str
+) -> None:
+    server.node.remote("bert")
+    client = server.sign_in()
+
+    server.receive_remote("bert", sent)
+
+    assert texts(client.receive()) == [shown]
+
+
+def test_bot_gets_its_mentions_without_a_label(server: Server) -> None:
+    bot = server.sign_in("cron")
+    bot.send("JOIN #lobby")
+
+    server.sign_in().send("PRIVMSG #lobby :@cron deploy")
+
+    assert texts(bot.receive()) == ["@cron deploy"]
+
+
 def test_only_mentions_arrive_from_a_room_that_the_person_is_not_in(
     server: Server,
 ) -> None:
@@ -68,7 +97,7 @@ def test_only_mentions_arrive_from_a_room_that_the_person_is_not_in(
         server.node.receive_message("#ops", "bert", text)
 
     (line,) = client.receive()
-    assert line.endswith(" NOTICE alice :[in #ops] ask @alice")
+    assert line.endswith(" NOTICE alice :[mentions alice] [in #ops] ask @alice")
 
 
 def test_reply_quotes_its_parent_and_cannot_leave_its_conversation(

@@ -63,11 +63,35 @@ def test_client_without_an_irc_password_can_neither_read_nor_write(
     assert server.stored_texts == []
 
 
-def test_password_from_another_host_is_refused_without_tls(server: Server) -> None:
-    client = FakeClient(server, "192.0.2.1").sign_in(server.new_password())
+def test_client_on_another_host_is_not_asked_for_its_password_without_tls(
+    server: Server,
+) -> None:
+    (refusal,) = FakeClient(server, "192.0.2.1").send("AUTHENTICATE PLAIN")
 
-    assert commands(client.welcome) == ["464", "ERROR"]
-    assert "TLS" in client.welcome[0]
+    assert commands([refusal]) == ["904"]
+    assert "must connect with TLS" in refusal
+
+
+@pytest.mark.promise("sessions")
+@pytest.mark.parametrize("method", ["pass", "pass with nick", "sasl"])
+def test_password_from_another_host_without_tls_is_revoked_and_its_owner_is_told(
+    server: Server, method: str
+) -> None:
+    password = server.new_password()
+    other = server.new_password()
+
+    lines = login_lines(method, password)
+    replies = FakeClient(server, "192.0.2.1").send(*lines, *REGISTER)
+
+    assert commands(replies)[-2:] == ["464", "ERROR"]
+    assert "has been revoked" in replies[-1]
+    assert FakeClient(server).sign_in(password).is_closed
+    assert not FakeClient(server).sign_in(other).is_closed
+    server.node.restart()
+    (exposed,) = server.node.accounts.exposed_passwords()
+    assert (exposed.person, exposed.source) == (server.node.owner.id, "192.0.2.1")
+    server.new_password()
+    assert server.node.accounts.exposed_passwords() == []
 
 
 def test_password_that_is_revoked_during_registration_does_not_sign_in(
