@@ -66,12 +66,19 @@ class SingleRequestChannel(HTTPChannel):
 
     def __init__(self, handle: RequestHandler) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
-        self.requestFactory = partial(_BodilessRequest, handle)
+        self.requestFactory = partial(_BodilessRequest, self._handle_request)
+        self._handle = handle
+        self._is_handled = False
         self.consume_body: Callable[[bytes], None] = lambda _: None
         self._head = bytearray()
         self._unread_post_bytes: float = 0
         self._is_finished = False
         self._is_aborted = False
+
+    @property
+    def unhandled_head(self) -> bytes:
+        """The start of the request, unless it has been passed to the handler."""
+        return b"" if self._is_handled else bytes(self._head)
 
     def connectionMade(self) -> None:
         """Set up the connection, or abort it if the client has already reset it."""
@@ -126,18 +133,24 @@ class SingleRequestChannel(HTTPChannel):
         request.responseHeaders.setRawHeaders(b"connection", [b"close"])
         return False
 
+    def _handle_request(self, request: Any) -> None:
+        self._is_handled = True
+        self._handle(request)
+
     def _receive_head(self, data: bytes) -> bytes:
         """Parse the part of the data that precedes the body, and return the rest."""
         # The empty line may have started in the previous read.
         overlap = self._head[-len(_END_OF_HEAD) :]
         before, end, body = (bytes(overlap) + data).partition(_END_OF_HEAD)
         part = (before + end)[len(overlap) :]
-        if len(self._head) + len(part) > MAX_HEAD_BYTES:
+        self._head += part[: MAX_HEAD_BYTES + 1]
+        if len(self._head) > MAX_HEAD_BYTES:
             self._abort()
             return b""
-        self._head += part
+        if not end:
+            return b""  # Twisted would scan all of its buffer again for each fragment.
         try:
-            super().dataReceived(part)  # type: ignore[no-untyped-call]
+            super().dataReceived(bytes(self._head))  # type: ignore[no-untyped-call]
         except ValueError:
             # HTTPChannel raises this for a Content-Length of thousands of digits.
             self._abort()

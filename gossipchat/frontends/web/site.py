@@ -109,11 +109,22 @@ COMMON_HEADERS = {
 }
 """The headers that are sent with every response."""
 
+PROXY_HEADERS = (b"forwarded", b"x-forwarded-for", b"x-real-ip")
+"""The headers in which a reverse proxy names its client."""
+
 INVALID_HOST = (
     "Invalid Host header. Use localhost, 127.0.0.1 or [::1], or start the node with"
     " --web-url if it is behind a reverse proxy."
 )
 HTTPS_REQUIRED = "Other devices must use HTTPS."
+ALERT_WITH_INVALID_HOST = (
+    "the Host header is invalid; use 127.0.0.1 or HTTPS, or start the node with"
+    " --web-url if it is behind a reverse proxy"
+)
+ALERT_WITHOUT_HTTPS = (
+    "other hosts must use HTTPS; the secret URL has crossed the network unencrypted, so"
+    " consider replacing the webhook"
+)
 ADDRESS_REQUIRED = "Use this computer's loopback address instead of localhost."
 INVALID_ORIGIN = "Cross-origin WebSocket connections are not allowed."
 METHOD_NOT_ALLOWED = "Only GET and HEAD requests are supported."
@@ -154,7 +165,7 @@ class WebSite:
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
-        return _HttpConnection(self._handle, slot)
+        return _HttpConnection(self._handle, self._webhooks.handle_unreadable, slot)
 
     def stop(self) -> None:
         """Cancel the queued work of connections that have closed."""
@@ -168,12 +179,20 @@ class WebSite:
         is_encrypted = uses_tls(connection.transport)
         is_local = is_loopback(connection.transport.getPeer().host)
         host = _host_of(request)
+        is_alert = request.path.startswith(WEBHOOK_PREFIX)
         if host is None or (is_local and not is_encrypted and not self._is_ours(host)):
-            send_text(request, 403, INVALID_HOST)
-        elif not is_local and not is_encrypted:
-            _require_https(request, host)
-        else:
+            if is_alert:
+                self._webhooks.refuse(request, connection.slot, ALERT_WITH_INVALID_HOST)
+            else:
+                send_text(request, 403, INVALID_HOST)
+        elif is_local or is_encrypted:
             self._route(connection, request, host)
+        elif is_alert:
+            # Many programs take a redirect for success, and the alert would be lost.
+            self._webhooks.refuse(request, connection.slot, ALERT_WITHOUT_HTTPS)
+        else:
+            request.setHeader(b"location", f"https://{host}/".encode())
+            send_text(request, 307, HTTPS_REQUIRED)
 
     def _route(self, connection: _HttpConnection, request: Any, host: str) -> None:
         if request.path.startswith(WEBHOOK_PREFIX):
@@ -218,12 +237,8 @@ class WebSite:
         elif len(origins) != 1 or origins[0] not in own_origins:
             send_text(request, 403, INVALID_ORIGIN)
         else:
-            # A reverse proxy connects from loopback too, but for a public origin.
-            origin_host = origins[0].partition(b"://")[2].decode()
-            is_local = is_loopback(connection.transport.getPeer().host)
-            connection.upgrade(
-                request, self._context, is_local=is_local and is_local_host(origin_host)
-            )
+            is_local = _is_from_this_computer(connection, request, origins[0])
+            connection.upgrade(request, self._context, is_local=is_local)
 
 
 class _StaticFile:
@@ -328,8 +343,12 @@ class _HttpConnection(Protocol):
     transport: Any
 
     def __init__(
-        self, handle: Callable[[_HttpConnection, Any], None], slot: Slot
+        self,
+        handle: Callable[[_HttpConnection, Any], None],
+        handle_unreadable: Callable[[bytes], None],
+        slot: Slot,
     ) -> None:
+        self._handle_unreadable = handle_unreadable
         self._channel: Any = SingleRequestChannel(partial(handle, self))
         self.slot = slot
         self._socket: ApiSocket | None = None
@@ -358,16 +377,22 @@ class _HttpConnection(Protocol):
             self._socket.receive_frames(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self.slot.release()  # This tells the request's handler not to respond.
         self._channel.connectionLost(reason)
+        if head := self._channel.unhandled_head:
+            self._handle_unreadable(head)
 
 
-def _require_https(request: Any, host: str) -> None:
-    if request.path.startswith(WEBHOOK_PREFIX):
-        # Many programs take a redirect for success, and the alert would be lost.
-        send_text(request, 403, HTTPS_REQUIRED)
-    else:
-        request.setHeader(b"location", f"https://{host}/".encode())
-        send_text(request, 307, HTTPS_REQUIRED)
+def _is_from_this_computer(
+    connection: _HttpConnection, request: Any, origin: bytes
+) -> bool:
+    # A reverse proxy connects from loopback too, but for a public origin. A client that
+    # is not a browser can forge the origin, but cannot remove the proxy's own headers.
+    return (
+        is_loopback(connection.transport.getPeer().host)
+        and is_local_host(origin.partition(b"://")[2].decode())
+        and not any(map(request.requestHeaders.hasHeader, PROXY_HEADERS))
+    )
 
 
 def _host_of(request: Any) -> str | None:

@@ -3,6 +3,9 @@ Receive alerts at ``/hooks/SECRET``.
 
 The secret is the only credential, so the path must never be logged. The status tells a
 sender what to do: after 429 and 503 it should retry, and after any other error not.
+
+Most senders only log the status. Every request that has a valid secret and posts
+nothing therefore ends in ``WebhookRoutes._report``, whatever went wrong.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ from math import ceil
 from typing import Any, NamedTuple
 
 import h11
-from twisted.internet.defer import Deferred, DeferredLock, DeferredQueue
+from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -32,6 +35,7 @@ from gossipchat.chat.model.bodies import Notice
 from gossipchat.frontends.http import send_response, send_text
 from gossipchat.frontends.preauth_limits import Slot
 from gossipchat.frontends.web.slack_payloads import parse_request
+from gossipchat.node.async_utils import Wakeup
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.webhooks import URL_PATH, Webhook
 
@@ -53,12 +57,17 @@ BYTES_PER_WAITING = 128 * 1024
 RETRY_DELAY = 5.0
 """Seconds after which a sender should retry if the node cannot store its alert."""
 
-UNKNOWN_WEBHOOK = "There is no such webhook. It may have been removed."
+UNKNOWN_WEBHOOK = "there is no such webhook; it may have been removed"
+
+INTERNAL_ERROR = "an internal error occurred, which the node's log describes"
+
+UNFINISHED = "the request was malformed, or the connection ended in the middle of it"
 
 
 class _Refusal(NamedTuple):
     status: HTTPStatus
-    text: str
+    reason: str
+    """A clause for the sender and for the team. It must not quote the request."""
     retry_after: float | None = None
 
 
@@ -82,31 +91,53 @@ class WebhookRoutes:
         """Read a request's body, and answer ``ok`` once its alert is on disk."""
         posting = Deferred.fromCoroutine(self._post(request, slot))
         posting.addErrback(_refusal_for)
-        posting.addCallback(_respond, request, slot)
+        posting.addCallback(self._finish, request, slot)
+
+    def refuse(self, request: Any, slot: Slot, reason: str) -> None:
+        """Answer a request that came over an unacceptable connection."""
+        self._finish(_Refusal(HTTPStatus.FORBIDDEN, reason), request, slot)
+
+    def handle_unreadable(self, head: bytes) -> None:
+        """Account for a connection that has ended without a complete, valid head."""
+        method, _, rest = head.partition(b" ")
+        self._report(method, target=rest.partition(b" ")[0], reason=UNFINISHED)
+
+    def _finish(self, refusal: _Refusal | None, request: Any, slot: Slot) -> None:
+        if refusal is not None:
+            # Even a request to retry counts, because many senders never do.
+            self._report(request.method, target=request.uri, reason=refusal.reason)
+        if not slot.is_released:  # Otherwise, the sender has disconnected.
+            _respond(request, refusal)
+
+    def _report(self, method: bytes, *, target: bytes, reason: str) -> None:
+        path, _, query = target.partition(b"?")
+        # People open the URL to try it, and other chat programs to show a preview.
+        is_visit = method in (b"GET", b"HEAD", b"OPTIONS") and not query
+        webhook = self._find(path)
+        if webhook is not None and not is_visit:
+            self._webhooks.record_refusal(webhook, reason)
+
+    def _find(self, path: bytes) -> Webhook | None:
+        return self._webhooks.find(path.removeprefix(WEBHOOK_PREFIX).rstrip(b"/"))
 
     async def _post(self, request: Any, slot: Slot) -> _Refusal | None:
         if request.method != b"POST":
             request.setHeader(b"allow", b"POST")
-            return _Refusal(HTTPStatus.METHOD_NOT_ALLOWED, "Use POST to send an alert.")
-        secret = request.path.removeprefix(WEBHOOK_PREFIX).rstrip(b"/")
-        webhook = self._webhooks.find(secret)
+            return _Refusal(HTTPStatus.METHOD_NOT_ALLOWED, "the method must be POST")
+        if self._find(request.path) is None:
+            return _Refusal(HTTPStatus.NOT_FOUND, UNKNOWN_WEBHOOK)
+        body = await self._read_body(request)
+        # The webhook may have been removed while the body was arriving.
+        webhook = self._find(request.path)
         if webhook is None:
             return _Refusal(HTTPStatus.NOT_FOUND, UNKNOWN_WEBHOOK)
-        try:
-            body = await self._read_body(request)
-            # The webhook may have been removed while the body was arriving.
-            if self._webhooks.find(secret) is None:
-                return _Refusal(HTTPStatus.NOT_FOUND, UNKNOWN_WEBHOOK)
-            await self._parse_and_post(webhook, request, body, slot)
-        except GossipChatError as exc:
-            # Even a request to retry counts, because many senders never do.
-            self._webhooks.record_refusal(webhook, str(exc))
-            raise
+        await self._parse_and_post(webhook, request, body, slot)
         return None
 
     async def _read_body(self, request: Any) -> bytes:
         received = _RawBody()
         request.channel.consume_body = received.feed
+        request.notifyFinish().addBoth(lambda _: received.close())
         parser = _body_parser(request)
         body = bytearray()
         while True:
@@ -151,21 +182,33 @@ class _RawBody:
     """The bytes after a request's headers, up to ``MAX_POST_BYTES``."""
 
     def __init__(self) -> None:
-        self._pieces: DeferredQueue[bytes] = DeferredQueue()
+        self._unread = bytearray()
         self._size = 0
+        self._is_closed = False
+        self._changed = Wakeup()
 
     def feed(self, data: bytes) -> None:
+        self._size += len(data)
         if self._size <= MAX_POST_BYTES:
-            self._size += len(data)
-            self._pieces.put(data)
+            self._unread += data
+        self._changed.set()
+
+    def close(self) -> None:
+        self._is_closed = True
+        self._changed.set()
 
     async def read(self) -> bytes:
-        data = await self._pieces.get()
-        if self._size > MAX_POST_BYTES:
-            raise TooLargeError(
-                f"the request is too large (at most {MAX_POST_BYTES // MIB} MiB)"
-            )
-        return data
+        while self._size <= MAX_POST_BYTES:
+            if self._unread:
+                data = bytes(self._unread)
+                self._unread.clear()
+                return data
+            if self._is_closed:
+                raise UsageError(UNFINISHED)
+            await self._changed.wait()
+        raise TooLargeError(
+            f"the request is too large (at most {MAX_POST_BYTES // MIB} MiB)"
+        )
 
 
 def _body_parser(request: Any) -> h11.Connection:
@@ -183,8 +226,8 @@ def _refusal_for(failure: Failure) -> _Refusal:
     error = failure.value
     if not isinstance(error, GossipChatError):
         log.failure("could not post an alert", failure=failure)
-        return _Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, "Internal error.")
-    text = f"Not posted: {error}."
+        return _Refusal(HTTPStatus.INTERNAL_SERVER_ERROR, INTERNAL_ERROR)
+    text = str(error)
     if isinstance(error, RateLimitError):
         return _Refusal(HTTPStatus.TOO_MANY_REQUESTS, text, error.retry_after)
     if isinstance(error, StoreError):
@@ -196,13 +239,11 @@ def _refusal_for(failure: Failure) -> _Refusal:
     return _Refusal(HTTPStatus.BAD_REQUEST, text)
 
 
-def _respond(refusal: _Refusal | None, request: Any, slot: Slot) -> None:
-    if slot.is_released:
-        return  # The sender has disconnected.
+def _respond(request: Any, refusal: _Refusal | None) -> None:
     if refusal is None:
         # Senders compare the whole body, so it has no line break.
         send_response(request, b"text/plain", b"ok")
         return
     if refusal.retry_after is not None:
         request.setHeader(b"retry-after", b"%d" % ceil(refusal.retry_after))
-    send_text(request, refusal.status, refusal.text)
+    send_text(request, refusal.status, f"Not posted: {refusal.reason}.")

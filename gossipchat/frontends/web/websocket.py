@@ -246,6 +246,10 @@ class ApiSocket:
     async def _sign_in(self, sign_in: SignIn) -> None:
         accounts = self._context.node.accounts
         login = accounts.check_token(sign_in.token or "", SessionKind.BROWSER)
+        if login and accounts.is_local(login.session) and not self._is_local:
+            # A browser keeps a token for one origin, so this is a copy. Refusing it
+            # here guards every request that is only for the node's own computer.
+            login = None
         link = accounts.redeem_link(sign_in.link or "")
         # A browser that is already signed in as the link's person keeps its session.
         if link is not None and (login is None or login.person != link.person):

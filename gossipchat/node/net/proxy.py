@@ -200,7 +200,7 @@ class _Tunnel(Protocol, ClientFactory):
         self._proxy = proxy
         self._target = target
         self._connector: IConnector | None = None
-        self._response = b""
+        self._response = bytearray()
         self._is_finished = False
 
     def open(self) -> None:
@@ -229,8 +229,10 @@ class _Tunnel(Protocol, ClientFactory):
         self.transport.write("\r\n".join([*lines, "", ""]).encode("ascii"))
 
     def dataReceived(self, data: bytes) -> None:
+        # The empty line may have started in the previous read.
+        unsearched = self._response[-3:] + data
         self._response += data
-        if b"\r\n\r\n" not in self._response:
+        if b"\r\n\r\n" not in unsearched:
             if len(self._response) > MAX_RESPONSE_BYTES:
                 self._fail("sent a response that is too long")
             return

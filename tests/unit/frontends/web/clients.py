@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any, TypeVar
@@ -62,6 +62,7 @@ class WebSocketClient:
         address: The IP address to connect to.
         tls: Whether to use HTTPS, without verifying the certificate.
         token: A session token to sign in with. The response is left to be received.
+        headers: Further headers for the handshake.
     """
 
     def __init__(
@@ -72,11 +73,12 @@ class WebSocketClient:
         address: str = "127.0.0.1",
         tls: bool = False,
         token: str | None = None,
+        headers: Sequence[tuple[bytes, bytes]] = (),
     ) -> None:
         host = host or f"{address}:{port}"
         if origin is None:
             origin = f"https://{host}" if tls else f"http://{host}"
-        headers = [(b"Origin", origin.encode())] if origin else []
+        headers = [(b"Origin", origin.encode()), *headers] if origin else [*headers]
         self.socket = socket.create_connection((address, port), timeout=20)
         if tls:
             # A default context would load the system's certificates, which is slow.

@@ -265,6 +265,33 @@ async def test_only_a_browser_on_the_nodes_computer_gets_lasting_powers(
 
 
 @pytest.mark.promise("sessions")
+@pytest.mark.parametrize(
+    "options",
+    [
+        {"origin": "https://chat.example.com"},
+        {"headers": [(b"X-Forwarded-For", b"192.0.2.1")]},
+    ],
+    ids=["public origin", "forged origin"],
+)
+async def test_local_browsers_token_is_refused_from_elsewhere(
+    web: WebServer, options: dict[str, Any]
+) -> None:
+    proxy = web.make_frontend("tcp:0", public_url="https://chat.example.com/")
+    proxy.startService()
+    owner = web.node.people.owner
+    token = await web.node.accounts.create_browser_token(owner, "", is_local=True)
+
+    copy = await with_websocket(
+        web.port, WebSocketClient.receive, token=token, **options
+    )
+    original = await with_websocket(web.port, WebSocketClient.receive, token=token)
+    await proxy.stopService()
+
+    assert copy == {"refused": "sign_in_required"}
+    assert original["start_command"]
+
+
+@pytest.mark.promise("sessions")
 @pytest.mark.parametrize("how", ["revoke", "remove"])
 async def test_ending_a_session_disconnects_the_tab_and_drops_its_queued_requests(
     web: WebServer, how: str

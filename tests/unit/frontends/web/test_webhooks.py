@@ -3,7 +3,7 @@
 import json
 import socket
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from http.client import HTTPConnection, HTTPResponse
 from pathlib import Path
@@ -23,6 +23,7 @@ from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
+from gossipchat.frontends.http import MAX_HEAD_BYTES
 from gossipchat.frontends.web.webhooks import MAX_POST_BYTES
 from gossipchat.node.services.webhooks import REFUSAL_WARNING_DURATION, WEBHOOKS_FILE
 from testbed.team_builder import TeamBuilder
@@ -189,6 +190,63 @@ async def test_refused_alerts_are_counted_and_their_room_is_told_once_a_minute(
     assert len(hooks.node.webhooks.warnings()) == 2
     hooks.node.clock.advance(REFUSAL_WARNING_DURATION)
     assert hooks.node.webhooks.warnings() == []
+
+
+_HEAD = "POST {path} HTTP/1.1\r\nHost: localhost\r\n"
+
+
+@pytest.mark.promise("durability")
+@pytest.mark.parametrize(
+    ("sent", "reason"),
+    [
+        (_HEAD + "Content-Length: 9\r\n\r\nhalf", "connection ended"),
+        (_HEAD + "Content-Le", "connection ended"),
+        (_HEAD + "no colon\r\n\r\n", "malformed"),
+        (_HEAD + "Content-Length: x\r\n\r\n", "malformed"),
+        (_HEAD + "Cookie: " + "x" * MAX_HEAD_BYTES + "\r\n\r\n", "malformed"),
+        (_HEAD + "Transfer-Encoding: chunked\r\n\r\nx\r\n", "chunks are invalid"),
+        (_HEAD.replace("localhost", "db1") + "\r\n", "Host header"),
+        (_HEAD.replace("POST", "PUT") + "\r\n", "must be POST"),
+        ("GET {path}?text=down HTTP/1.1\r\nHost: localhost\r\n\r\n", "must be POST"),
+    ],
+    ids=range(9),
+)
+async def test_any_failed_request_with_a_valid_secret_is_counted_once(
+    hooks: Hooks, sent: str, reason: str
+) -> None:
+    path = urlsplit(hooks.added["url"]).path
+    await fetch(hooks.port, path)  # Opening the URL does not count.
+
+    await deferToThread(_send_and_close, hooks.port, sent.format(path=path))
+
+    (listed,) = hooks.api.call("webhooks")["webhooks"]
+    assert listed["refused"] == 1
+    assert reason in listed["problem"]
+
+
+def _send_and_close(port: int, request: str) -> None:
+    with socket.create_connection(("127.0.0.1", port), 20) as sender, suppress(OSError):
+        sender.sendall(request.encode())
+        sender.shutdown(socket.SHUT_WR)
+        while sender.recv(4096):
+            pass
+
+
+async def test_alert_that_is_lost_to_a_bug_is_counted(hooks: Hooks) -> None:
+    writes = stall_requests(hooks.node)
+    posting = hooks.post("hello")
+    while not writes:
+        await deferLater(reactor, 0.01)
+
+    with capturedLogs() as events:
+        writes[0].errback(ZeroDivisionError())
+        response, _ = await posting
+    (logged,) = (event for event in events if "log_failure" in event)
+    logged["expected"] = True
+
+    assert response.status == 500
+    (listed,) = hooks.api.call("webhooks")["webhooks"]
+    assert listed["refused"] == 1 and "internal error" in listed["problem"]
 
 
 async def test_wrong_secret_is_refused_before_the_body_is_sent(hooks: Hooks) -> None:
