@@ -45,6 +45,8 @@ from gossipchat.node.member.changes import ChangeTracker
 from gossipchat.node.member.driver import Driver
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.log_events import LogOutput
+from gossipchat.node.monitoring.warning_list import WarningList
+from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.peer import CHAT, REPLICATION, ROUTES, Peer
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.messaging.person_view import PersonView
@@ -339,7 +341,8 @@ class InlineMember(RunningMember):
         """Create the driver for a peer, and forget the services of an earlier run."""
         self.observers = Watchers()
         self._changes = ChangeTracker(self.observers.notify)
-        self.warning_sources.clear()
+        self.warnings.stop()
+        self.warnings = WarningList(self.reactor, wall_ms)
         self.memory_sources.clear()
         self.peer = peer
         self.driver = FakeDriver(

@@ -29,8 +29,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
 
 from gossipchat.base.errors import GossipChatError, RefusedError
-from gossipchat.base.status import MemoryStatus, NodeStatus, StatusWarning, StoreStatus
+from gossipchat.base.status import MemoryStatus, NodeStatus, StoreStatus
 from gossipchat.base.types import Address, AuthorKey, NodeName, room_name
+from gossipchat.base.warnings import Problem
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.machine import Chat
@@ -238,18 +239,17 @@ class FakeMember(InlineMember):
             frontends=dict(self.frontends),
             members={status.value: len(self._names_with(status)) for status in Status},
             unreachable=self._names_with(Status.DEAD),
-            delivery_problem=self._node.delivery_problem,
             linked=tuple(name for name in alive if name != self.name),
             entries=self._node.stored_messages[-1].n
             if self._node.stored_messages
             else 0,
             store=StoreStatus(bytes=4096),
             memory={usage.name: MemoryStatus.of(usage) for usage in memory},
-            warnings=self._node.warnings,
-            uptime_s=self._node.uptime_s,
+            links=len(alive) - 1,
+            uptime_s=1.5,
             is_leaving=self.is_leaving,
         )
-        return succeed(status.with_interruptions(self.interruptions()).assessed())
+        return succeed(status.with_warnings(self.warnings.list()))
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """Report the status now and whenever a member changes."""
@@ -309,6 +309,7 @@ class FakeNode(InlineNode):
         team: TeamBuilder | None = None,
     ) -> None:
         self._nick = nick
+        self._problems: list[Problem] = []
         self._log = CompleteLog()
         self.clock: Any = reactor or InlineReactor()
         super().__init__(
@@ -319,7 +320,6 @@ class FakeNode(InlineNode):
             person=team.person(name) if team else None,
         )
         self.wall_ms = 1_700_000_000_000
-        self.uptime_s = 1.5
         self._cluster: dict[str, FakeNode] = {name: self}
         """This node and those that ``remote`` has connected to it. They share this."""
         self._published: list[Batch] = []
@@ -329,8 +329,6 @@ class FakeNode(InlineNode):
         self.replies: list[QueryReply] = []
         """The replies that every query receives."""
         self.member_listings = 0
-        self.warnings: tuple[StatusWarning, ...] = ()
-        self.delivery_problem: str | None = None
 
         # Attributes that tests inspect.
         self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_STORED)
@@ -367,6 +365,7 @@ class FakeNode(InlineNode):
             self.store.scrubber.on_erased = lambda erased: node._batches_erased(erased)
         self.store.trimmer.enforce(StoreConfig(), on_floor=_ignore)
         self._start()
+        self.member.warnings.add_source(self._problems.copy)
 
     def _make_peer(self, stored: StoredState) -> Any:
         chat = self._make_chat(stored, self._log, self.name)
@@ -555,6 +554,11 @@ class FakeNode(InlineNode):
         self.member._member_watchers.notify(member)
         if member.name in self._cluster and member.name != self.name:
             self._identify(member)
+
+    def warn(self, *problems: Problem) -> None:
+        """Replace the problems of the previous call, and report the new status."""
+        self._problems[:] = problems
+        self.update_member(self.member.by_name[self.name])
 
     def _count_restart(self, *, is_alone: bool) -> None:
         self.restarts += 1

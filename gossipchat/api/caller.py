@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 
 from gossipchat.api import schema
 from gossipchat.api.cluster_caller import ClusterCaller
@@ -14,6 +13,7 @@ from gossipchat.base.system.platforms import command_for
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import OnlineSession
 from gossipchat.store.messages.rows import Level
@@ -116,12 +116,12 @@ class Caller(ClusterCaller):
             or self.member.key
         )
 
-    def visible_status(self, status: schema.NodeStatus) -> schema.NodeStatus:
-        """Return the status with the interruptions as they concern this person."""
-        with suppress(RefusedError):  # A server has no person, and so no view.
-            interruptions = self.node.interruptions.current(self.view)
-            status = status.with_interruptions(interruptions)
-        return super().visible_status(status)
+    def _warning_reader(self) -> WarningReader:
+        is_owner = self.access >= schema.Access.OWNER
+        try:
+            return self.node.interruptions.reader(self.view, is_owner=is_owner)
+        except RefusedError:  # A server has no person, and so no view.
+            return super()._warning_reader()
 
     def require_own_computer(self, action: str, command: str) -> None:
         """Refuse a session on another device something that would outlast it."""

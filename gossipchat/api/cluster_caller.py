@@ -9,6 +9,7 @@ from gossipchat.api.requests.base import Access
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.status import NodeStatus
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.monitoring.warning_list import WarningReader
 
 if TYPE_CHECKING:
     from gossipchat.node.services.team.enrollment import Enrollment
@@ -78,7 +79,10 @@ class ClusterCaller:
 
     def visible_status(self, status: NodeStatus) -> NodeStatus:
         """Return the node's status as this client may see it."""
-        return status.as_seen_by(is_owner=self.access >= Access.OWNER)
+        return status.with_warnings(self.member.warnings.list(self._warning_reader()))
+
+    def _warning_reader(self) -> WarningReader:
+        return WarningReader(is_owner=self.access >= Access.OWNER)
 
     def require(self, access: Access, action: str) -> None:
         """Raise ``RefusedError`` unless the connection has the rights for an action."""

@@ -1,15 +1,13 @@
 """A node's status, as both the library and the client API report it."""
 
-from enum import StrEnum
+from collections.abc import Iterable
 
-from msgspec import Struct, field
+from msgspec import field
 from msgspec.structs import replace
 
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import NodeName, Result
-
-FIRST_CONTACT_SECONDS = 10.0
-"""Time that a node gets to find the other members, before their absence is reported."""
+from gossipchat.base.warnings import Severity as Severity
 
 
 class StoreStatus(Result, frozen=True, kw_only=True):
@@ -51,53 +49,51 @@ class MemoryStatus(Result, frozen=True, kw_only=True):
         )
 
 
-class StatusWarning(Struct, frozen=True, omit_defaults=True):
-    """A problem that the node's operator should know about."""
+class StatusWarning(Result, frozen=True, kw_only=True):
+    """Something that is wrong. docs/reference/warnings.md explains each ``code``."""
 
-    member: NodeName | None
-    """The member concerned, or None if the warning is not about a specific member."""
-    text: str
-    is_for_owner: bool = False
-    """Whether only the node's owner may see the warning."""
-    is_refusal: bool = False
-    """Whether the problem makes the node refuse messages, so that it is not healthy."""
-    is_about_clock: bool = False
-    """Whether the problem is that clocks disagree."""
-
-
-class InterruptionKind(StrEnum):
-    """The cause of an ``Interruption``."""
-
-    SERVER = "server"
-    """A server is unreachable."""
-    WEBHOOK = "webhook"
-    """Someone's computer with a webhook is unreachable. Laptops are closed every day,
-    so clients show this only in the webhook's rooms."""
-    PUSH = "push"
-    """A push service has not accepted the person's latest notification."""
-
-
-class Interruption(Result, frozen=True, kw_only=True):
-    """A reason why alerts or notifications cannot arrive."""
-
-    kind: InterruptionKind
-    name: str = ""
-    """The server or computer that is unreachable."""
-    rooms: tuple[str, ...] = ()
-    """The names of the rooms that its webhooks post to."""
+    code: str
+    severity: Severity
+    since_ms: int
+    """When the problem began, or was first noticed, in Unix milliseconds."""
+    member: NodeName | None = None
+    """The member concerned, or None if the warning is not about a single member."""
+    members: tuple[NodeName, ...] = ()
+    """The members concerned, if there are several."""
+    id: str
+    """Identifies the warning for as long as it lasts, even if its text changes."""
     summary: str
-    """A sentence that gives the cause."""
-    effect: str
-    """Sentences that say what has stopped, or what to do."""
+    """What is wrong, without final punctuation. ``text`` starts with it."""
+    text: str
+    """What is wrong and what has stopped. It is not escaped."""
+    advice: str
+    """What to do."""
+    rooms: tuple[str, ...] = ()
+    """The names of the rooms whose alerts cannot arrive."""
+    is_room_only: bool = False
+    """Whether a client that shows one room should leave this out in other rooms."""
+    is_quiet: bool = False
+    """Whether a screen should list this without a banner."""
 
     @property
-    def text(self) -> str:
-        """The summary and the effect."""
-        return f"{self.summary} {self.effect}"
+    def is_critical(self) -> bool:
+        """Whether the warning makes the node unhealthy."""
+        return self.severity is Severity.CRITICAL
+
+    @property
+    def detail(self) -> str:
+        """The part of ``text`` that follows the summary."""
+        return self.text.removeprefix(self.summary)[1:].strip()
+
+    @property
+    def line(self) -> str:
+        """The text with a label, as a terminal shows it."""
+        label = "Note" if self.severity is Severity.INFO else "Warning"
+        return f"{label}: {self.text}"
 
     def is_shown_in(self, room: str | None) -> bool:
-        """Return whether to show this in a room or, for None, outside of any."""
-        return self.kind is not InterruptionKind.WEBHOOK or room in self.rooms
+        """Return whether to show this in a room or, for None, in a view of them all."""
+        return not self.is_room_only or room is None or room in self.rooms
 
 
 class TeamStatus(Result, frozen=True, kw_only=True):
@@ -134,22 +130,9 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     is_leaving: bool = False
     """Whether the node is leaving the cluster."""
     healthy: bool = False
-    """True if the store works, the node is ``reachable`` and has a relay if it needs
-    one, the device is not removed, every server is online, and ``unreachable``,
-    ``behind``, ``refusals``, ``silent_seeds`` and ``delivery_problem`` are empty."""
-    interruptions: tuple[Interruption, ...] = ()
-    """Why alerts or notifications cannot arrive, the most important reason first."""
-    delivery_problem: str | None = None
-    """The text of the warning, with the likely cause, if members with chat are alive
-    but none of this node's links has worked for 30 seconds."""
-    failing_links: tuple[str, ...] = ()
-    """The live members to which this node's links have been failing for 30 seconds.
-    Messages may still reach them through other members."""
+    """Whether none of the ``warnings`` is critical."""
     unreachable: tuple[str, ...] = ()
     """The members that this node considers dead."""
-    reachable: bool = True
-    """False if other members are alive but their packets do not reach this node, so
-    that they are likely to consider it dead."""
     relayed: bool = False
     """Whether this node cannot accept connections, and therefore uses relays."""
     relays: tuple[str, ...] = ()
@@ -158,8 +141,6 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     """The number of relayed members that have a link to this node."""
     proxy: str | None = None
     """The proxy's HOST:PORT, if the latest connection to a public address used it."""
-    silent_seeds: tuple[str, ...] = ()
-    """The node's seeds, until it has made contact with another member."""
     links: int = 0
     linked: tuple[str, ...] = ()
     """The members with which this node replicates directly. ``links`` counts them."""
@@ -173,8 +154,7 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     files: FilesUsage = FilesUsage()
     memory: dict[str, MemoryStatus] = field(default_factory=dict)
     warnings: tuple[StatusWarning, ...] = ()
-    refusals: tuple[str, ...] = ()
-    """The texts of the warnings that say why the node is refusing messages."""
+    """Everything that is wrong, the most important first."""
     frontends: dict[str, str] = field(default_factory=dict)
     """The addresses of ``socket``, ``irc``, ``web`` and ``metrics``, where enabled."""
     uptime_s: float
@@ -183,83 +163,51 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     team: TeamStatus | None = None
     """None outside a team. Nodes that are in contact have the same fingerprints."""
 
-    @property
-    def is_starting(self) -> bool:
-        """Whether the node may not have had time to find the members that are up."""
-        return self.uptime_s < FIRST_CONTACT_SECONDS
-
-    @property
-    def lost_servers(self) -> list[Interruption]:
-        """The interruptions that are caused by an unreachable server."""
-        kind = InterruptionKind.SERVER
-        return [each for each in self.interruptions if each.kind is kind]
-
-    def with_interruptions(self, found: tuple[Interruption, ...]) -> "NodeStatus":
-        """Return a copy with interruptions, unless it is too early to tell."""
-        return self if self.is_starting else replace(self, interruptions=found)
-
-    def assessed(self) -> "NodeStatus":
-        """Return a copy with ``healthy``, ``refusals`` and ``links`` worked out."""
-        refusals = tuple(
-            f"{warning.member} {warning.text}" if warning.member else warning.text
-            for warning in self.warnings
-            if warning.is_refusal
-        )
-        problems = (
-            refusals,
-            self.delivery_problem,
-            self.unreachable,
-            self.lost_servers,
-            self.behind,
-            self.silent_seeds,
-            not self.store.ok,
-            not self.reachable,
-            self.relayed and not self.relays,
-            self.team is not None and self.team.removed,
-        )
-        return replace(
-            self, healthy=not any(problems), refusals=refusals, links=len(self.linked)
-        )
-
-    def as_seen_by(self, *, is_owner: bool) -> "NodeStatus":
-        """Return the status without the owner-only warnings, unless ``is_owner``."""
-        shown = [each for each in self.warnings if is_owner or not each.is_for_owner]
-        return replace(self, warnings=tuple(shown))
+    def with_warnings(self, warnings: tuple[StatusWarning, ...]) -> "NodeStatus":
+        """Return a copy with a list of warnings, and the ``healthy`` that follows."""
+        is_healthy = not any(each.is_critical for each in warnings)
+        return replace(self, warnings=warnings, healthy=is_healthy)
 
 
-class DeliveryNotices:
-    """Tell a client that can only append when messages stop arriving, and resume."""
+class WarningNotices:
+    """Tell a client that can only append when each warning begins and ends."""
 
     def __init__(self) -> None:
-        self._shown: list[str] = []
-        self._interruptions: dict[str, Interruption] = {}
+        self._shown: dict[str, StatusWarning] = {}
 
-    def update(self, status: NodeStatus, room: str | None = None) -> list[str]:
-        """Return the lines to show for a new status or room. They are not escaped."""
-        return self._update_interruptions(status, room) + self._update_delivery(status)
+    def update(
+        self, status: NodeStatus, shown: Iterable[StatusWarning] | None = None
+    ) -> list[str]:
+        """
+        Return the lines to show for a new status. They are not escaped.
 
-    def _update_interruptions(self, status: NodeStatus, room: str | None) -> list[str]:
-        is_removed = status.team is not None and status.team.removed
-        if status.is_starting or status.is_leaving or is_removed:
-            return []  # The node cannot tell, which does not mean that all is well.
-        previous = self._interruptions
-        current = {each.summary: each for each in status.interruptions}
-        self._interruptions = {
-            summary: each for summary, each in current.items() if each.is_shown_in(room)
-        }
-        new = [each for key, each in self._interruptions.items() if key not in previous]
-        ended = [each for key, each in previous.items() if key not in current]
-        return [
-            *(f"Warning: {each.text}" for each in new),
-            *(f"Resolved: {each.summary}" for each in ended),
-        ]
-
-    def _update_delivery(self, status: NodeStatus) -> list[str]:
+        Args:
+            status: The node's status.
+            shown: The warnings to announce, if not all of them.
+        """
+        if status.is_leaving:
+            return []  # The node no longer looks, which does not mean that all is well.
         previous = self._shown
-        self._shown = list(filter(None, [status.delivery_problem, *status.refusals]))
-        if self._shown or not previous:
-            return [f"Warning: {text}" for text in self._shown if text not in previous]
-        # The warning also ends when the members that it was about go offline.
-        if not status.links or status.members["alive"] <= 1:
-            return ["The warning has ended, but no other member is connected."]
-        return ["Messages are getting through again."]
+        listed = status.warnings if shown is None else shown
+        self._shown = {each.id: each for each in listed}
+        new = [
+            each.line
+            for id, each in self._shown.items()
+            if id not in previous or previous[id].text != each.text
+        ]
+        remaining = {each.id for each in status.warnings}
+        ended = [each for id, each in previous.items() if id not in remaining]
+        # A critical warning also ends when a worse one takes its place.
+        is_replaced = any(
+            each.is_critical and id not in previous for id, each in self._shown.items()
+        )
+        resolved = [
+            f"Resolved: {each.summary}."
+            for each in ended
+            if not (each.is_critical and is_replaced)
+        ]
+        return new + resolved
+
+    def reset(self) -> None:
+        """Start over after losing the node, which needs time to find problems again."""
+        self._shown = {}

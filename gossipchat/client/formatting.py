@@ -12,7 +12,7 @@ import re
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from functools import lru_cache
 from itertools import accumulate
 
@@ -20,7 +20,8 @@ from msgspec.structs import asdict, replace
 
 from gossipchat.api import schema
 from gossipchat.base.types import escape_invisible
-from gossipchat.base.wording import format_duration, format_size, list_names, pluralize
+from gossipchat.base.warnings import REFERENCE_PAGE
+from gossipchat.base.wording import format_duration, format_size, pluralize
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
@@ -42,9 +43,6 @@ MAX_REACTION_CHARACTERS = 32
 MAX_STACKED_MARKS = 4
 """Maximum number of consecutive combining marks. Terminals draw a taller stack over the
 neighboring rows, or spill it into further columns."""
-
-MAX_LISTED_MEMBERS = 5
-"""Maximum number of unreachable members that a one-line summary lists by name."""
 
 STATUS_LABELS = {"suspect": "not responding"}
 """Labels for the member statuses whose names in the API are protocol jargon."""
@@ -551,11 +549,12 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     if status.unreachable:
         rows.append(("unreachable", ", ".join(status.unreachable)))
     if status.healthy:
-        rows.append(("healthy", "no members are dead and no entries are missing"))
-    rows += [("interrupted", each.text) for each in status.interruptions]
+        rows.append(("healthy", "messages are getting through"))
     for warning in status.warnings:
-        prefix = f"{escape_invisible(warning.member)}: " if warning.member else ""
-        rows.append(("warning", prefix + warning.text))
+        rows.append((warning.severity, warning.text))
+        rows.append(("", format_advice(warning)))
+    if status.warnings:
+        rows.append(("help", f"{REFERENCE_PAGE} explains each warning by its [code]"))
 
     uptime = format_duration(status.uptime_s)
     heading = f"{escape_controls(status.name)} has been up for {uptime}"
@@ -594,33 +593,14 @@ def _format_memory(tables: dict[str, schema.MemoryStatus]) -> str:
 
 def format_health_problems(status: schema.NodeStatus) -> str:
     """Explain in one line why a node is not healthy."""
-    problems = []
-    if status.team is not None and status.team.removed:
-        problems.append("this device has been removed from the team")
-    if status.delivery_problem:
-        problems.append(status.delivery_problem)
-    if not status.reachable:
-        problems.append("other members are not reaching this node")
-    if status.relayed and not status.relays:
-        problems.append("no relay is connected")
-    if status.silent_seeds:
-        problems.append(f"no seed has responded ({', '.join(status.silent_seeds)})")
+    critical = [each for each in status.warnings if each.is_critical]
+    return escape_controls(" ".join(f"[{each.code}] {each.text}" for each in critical))
 
-    if status.unreachable:
-        names = list_names(status.unreachable, MAX_LISTED_MEMBERS)
-        problems.append(f"cannot reach {names}")
-    problems += [
-        f"the server {each.name} is unreachable" for each in status.lost_servers
-    ]
 
-    missing_count = sum(status.behind.values())
-    if missing_count:
-        problems.append(f"missing entries: {missing_count}")
-    if not status.store.ok:
-        problems.append("cannot write to disk")
-    else:
-        problems += map(escape_controls, status.refusals)
-    return "; ".join(problems)
+def format_advice(warning: schema.StatusWarning) -> str:
+    """Say since when a warning applies and what to do, and give its code."""
+    since = datetime.fromtimestamp(warning.since_ms / 1000, UTC).isoformat()
+    return f"[{warning.code}] Since {format_time(since)}. {warning.advice}"
 
 
 def format_info(info: schema.NodeInfo) -> list[str]:

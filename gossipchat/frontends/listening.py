@@ -1,6 +1,7 @@
 """Listen on the port of a frontend, such as the web UI or the IRC gateway."""
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ def listen_for_frontend(
     endpoint: str | None,
     default_port: int,
     data_dir: Path,
-    warnings: dict[str, str],
+    on_fallback: Callable[[str], None],
     default_interface: str | None = None,
 ) -> Any:
     """
@@ -40,7 +41,7 @@ def listen_for_frontend(
         endpoint: A Twisted server endpoint such as ``tcp:8080``, or None.
         default_port: The port to try if ``endpoint`` is None.
         data_dir: The directory in which the usual port is saved.
-        warnings: The node's active warnings.
+        on_fallback: Called with the text of that warning.
         default_interface: The address to listen on if ``endpoint`` is None, instead of
             loopback. Its default port is tried again at every start.
 
@@ -75,8 +76,7 @@ def listen_for_frontend(
         _save_port(port_file, port)
     if usual not in (None, actual):
         text = describe_fallback(factory.logPrefix(), usual, actual)
-        warnings[frontend] = f"{text}, or choose another with --{frontend} tcp:PORT"
-        log.warn("{text}", text=warnings[frontend])
+        on_fallback(f"{text}, or choose another with --{frontend} tcp:PORT")
     return port
 
 

@@ -79,7 +79,7 @@ class MetricsFrontend(Service):
             endpoint=self._endpoint,
             default_port=0,
             data_dir=self._data_dir,
-            warnings={},
+            on_fallback=lambda text: log.warn("{text}", text=text),
         )
         address: Any = self._port.getHost()
         scheme = "https" if self._endpoint.startswith("ssl:") else "http"

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 from msgspec import Struct
 
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.base.warnings import WarningKind
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import ValidRanges
 from gossipchat.gossip.log.device_limits import DeviceLimits
@@ -162,15 +163,14 @@ class WarningRaised(Struct, frozen=True):
 
     member: NodeName
     message: str
-    kind: str = ""
-    """Identifies the warning for ``WarningCleared``. Empty if it is never cleared."""
+    kind: WarningKind
 
 
 class WarningCleared(Struct, frozen=True):
     """An earlier ``WarningRaised`` with the same member and kind no longer applies."""
 
     member: NodeName
-    kind: str
+    kind: WarningKind
 
 
 class RoundTrip(Struct, frozen=True):

@@ -23,6 +23,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, split_host_port
+from gossipchat.base.warnings import SUBSCRIPTION_ENDED
 from gossipchat.gossip.membership.events import (
     DeclaredDead,
     KeysResult,
@@ -533,8 +534,7 @@ class BaseCluster(ABC):
                 return
             unsubscribe()
             warning = f"a subscription to broadcasts has ended: {item}"
-            log.error("{warning}", warning=warning)
-            self._running().warnings.local["broadcasts"] = warning
+            self._running().warnings.add(SUBSCRIPTION_ENDED.problem(warning))
 
         def unsubscribe() -> None:
             stop_reading()

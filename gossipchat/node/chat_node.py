@@ -26,6 +26,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.replication.events import BatchesErased
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.attachments.file_links import FileLinks
 from gossipchat.node.services.attachments.file_service import (
@@ -58,6 +59,7 @@ from gossipchat.node.services.team.hosting import Hosting
 from gossipchat.node.services.team.invites import InviteManager
 from gossipchat.node.services.team.servers import Servers
 from gossipchat.node.services.team.team_admin import TeamAdmin
+from gossipchat.node.services.warning_notifications import WarningNotifications
 from gossipchat.node.services.webhooks import Webhooks
 from gossipchat.node.web_access import WebAccess
 from gossipchat.store.messages.reader import Reader
@@ -100,7 +102,8 @@ class ChatNode:
         servers: The team's servers.
         host_requests: Asks other nodes of the team to do something, and answers them.
         webhooks: The secret URLs at which other programs post alerts.
-        interruptions: Says when alerts or notifications cannot arrive.
+        interruptions: Finds out when alerts or notifications cannot arrive.
+        warning_notifications: Notifies people of warnings that last.
         team_admin: Changes the team's roster. It is None outside a team.
         host: Runs the devices that this node hosts. It is None outside a team.
         hosting: Arranges hosted devices for our user. It is None outside a team.
@@ -213,16 +216,17 @@ class ChatNode:
             StoredRevocationFeed(member, storage), self._reactor
         )
         self._follow_devices()
-        member.warning_sources.append(self.revocations.warnings)
+        member.warnings.add_source(self.revocations.warnings)
         self.people = PeopleService(
             member.peer.chat,
             member.driver.feed,
             self._reactor.seconds,
             member.peer.name_of,
         )
+        member.warnings.add_source(member.peer.chat.people.trust.warnings)
         self.people.watch(PersonChanged, self._person_changed)
         self.servers = Servers(member, self.people)
-        member.warning_sources.append(self.servers.warnings)
+        member.warnings.add_source(self.servers.warnings)
         self.host_requests = HostRequests(member)
         self.accounts = Accounts(
             data_dir=member.settings.data,
@@ -268,7 +272,7 @@ class ChatNode:
             self.team_admin = TeamAdmin(
                 member, member.peer.team, self.people, self._reactor, storage
             )
-            member.warning_sources.append(self.team_admin.warnings)
+            member.warnings.add_source(self.team_admin.warnings)
             member.resources.on_close(self.team_admin.stop)
             self.hosting = Hosting(
                 member, self.people, self.servers, self.host_requests, self.team_admin
@@ -286,7 +290,7 @@ class ChatNode:
         self.member.resources.add_job(self.revocations.run)
         self.file_service.start()
         self.webhooks.start()
-        self.interruptions.start()
+        self.warning_notifications.start()
         self.outages.start()
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
@@ -361,19 +365,21 @@ class ChatNode:
         self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
         self.webhooks.serve(self.host_requests)
         self.interruptions = Interruptions(
-            member,
-            people=self.people,
-            servers=self.servers,
-            push=self.push,
-            views=self._views_to_notify,
+            member, people=self.people, servers=self.servers, push=self.push
         )
-        member.interruptions = self.interruptions.current
-        member.resources.on_close(self.interruptions.stop)
+        member.warnings.add_source(self.interruptions.problems)
+        member.warnings.operator = self.interruptions.reader
+        self.warning_notifications = WarningNotifications(
+            member, readers=self._readers_to_notify
+        )
+        member.resources.on_close(self.warning_notifications.stop)
 
-    def _views_to_notify(self) -> list[PersonView]:
+    def _readers_to_notify(self) -> list[tuple[PersonView, WarningReader]]:
         with suppress(RefusedError):
             self.view(self.people.owner)  # No client may have connected yet.
-        return list(self._views.values())
+        return [
+            (view, self.interruptions.reader(view)) for view in self._views.values()
+        ]
 
     def _open_host(self) -> None:
         self.host = Host(self)
@@ -381,7 +387,7 @@ class ChatNode:
         for person in dict.fromkeys([self.people.owner, *people]):
             self._share_preferences(person)
         shared = self._shared_preferences
-        self.member.warning_sources.append(shared[self.people.owner].warnings)
+        self.member.warnings.add_source(shared[self.people.owner].warnings)
         self.member.resources.on_close(self._stop_sharing_preferences)
 
     def _stop_sharing_preferences(self) -> None:

@@ -27,6 +27,7 @@ from pathlib import Path
 from random import Random
 
 from gossipchat.base.types import AuthorKey, EntryId, RoomName, batched
+from gossipchat.base.warnings import Audience
 from gossipchat.chat.model.bodies import Invitation, Kick, MessageKind, Say
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
@@ -381,7 +382,11 @@ class AgingTeam:
                 client.nick, self._read_everything(client)
             )
         ]
-        found += [text for source in node.member.warning_sources for text in source()]
+        found += [
+            each.detail
+            for each in node.member.warnings.problems()
+            if each.kind.audience is Audience.OWNER
+        ]
         return [f"{node.name}: {problem}" for problem in found]
 
     # --- Writing ----------------------------------------------------------------------

@@ -205,6 +205,10 @@ class NodeProcess(MemberProcess):
     def entries(self) -> int:
         return int(self.status()["entries"])
 
+    def warning_codes(self) -> list[str]:
+        """Return the codes of the node's warnings, the most important first."""
+        return [warning["code"] for warning in self.status()["warnings"]]
+
     def links(self) -> int:
         return int(self.status()["links"])
 

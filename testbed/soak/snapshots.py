@@ -10,6 +10,13 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.base.errors import GossipChatError
+from gossipchat.base.warnings import (
+    KINDS,
+    MESSAGES_REFUSED,
+    OLDER_VERSION,
+    STORE_FAILING,
+    TABLE_FULL,
+)
 from gossipchat.client.connection import Client
 from testbed.soak.history import MARKER_PATTERN, Snapshot
 from testbed.soak.team import Device
@@ -23,6 +30,8 @@ from testbed.soak.users import (
     row_of,
 )
 from testbed.sqlite_pages import without_unused_space
+
+REFUSALS = (MESSAGES_REFUSED, OLDER_VERSION, STORE_FAILING, TABLE_FULL)
 
 DOWNLOAD_COUNT = 4
 """Number of files that each device downloads. If it downloaded all of them, no file
@@ -76,7 +85,9 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
     return replace(
         _with_files(snapshot, device, outbox, messages, seed),
         members=members,
-        refusals=status.refusals,
+        refusals=tuple(
+            each.text for each in status.warnings if KINDS[each.code] in REFUSALS
+        ),
         version=version,
         stored_markers=_markers_in(device.node.data_dir.rglob("*")),
         logged_markers=_markers_in([device.node.log]),

@@ -17,6 +17,7 @@ from tools.generate.promises_page import (
 )
 from tools.generate.requests_page import render_requests_page
 from tools.generate.settings_page import render_settings_page
+from tools.generate.warnings_page import render_warnings_page
 
 PACKAGE = ROOT / "gossipchat"
 DOCS = ROOT / "docs"
@@ -61,6 +62,11 @@ def test_commands_page_matches_the_code() -> None:
 def test_requests_page_matches_the_code() -> None:
     """If this fails, regenerate the page as described in requests_page.py."""
     assert read(DOCS / "reference" / "requests.md") == render_requests_page()
+
+
+def test_warnings_page_matches_the_declarations() -> None:
+    """If this fails, regenerate the page as described in warnings_page.py."""
+    assert read(DOCS / "reference" / "warnings.md") == render_warnings_page()
 
 
 def test_promises_page_matches_the_markers_on_the_tests() -> None:

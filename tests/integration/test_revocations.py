@@ -555,7 +555,7 @@ class RevocationTests(NodeTestCase):
                     str(caught.exception), "no (session|open|account|webhook)"
                 )
         self.assertEqual(await self.working(), WRITTEN_FIRST)
-        self.assertIn("may be lost", self.anna.revocations.warnings()[0])
+        self.assertIn("may be lost", self.anna.revocations.warnings()[0].detail)
 
         self.anna.storage.store.transactions.before_commit = save_roster
         for obstacle in obstacles:

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.status import FIRST_CONTACT_SECONDS
 from gossipchat.base.types import Address
+from gossipchat.base.warnings import RESTART_SECONDS
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOK_ROOMS, ServerProfile
@@ -24,11 +24,10 @@ def team() -> InlineTeam:
     builder.add_server("monitor")
     team = InlineTeam(builder)
     for node in team.nodes.values():
-        node.uptime_s = FIRST_CONTACT_SECONDS
         node.member.frontends["web"] = "http://127.0.0.1:8080/"
         report(node, Status.ALIVE, *team.nodes.values())
         node.webhooks.start()
-        node.interruptions.start()
+        start_watching(node)
     request = AddWebhook(destination=Destination(name="#ops"), nick="alerts")
     team["anna"].host_requests.ask(team["monitor"].key, request)
     team.run()
@@ -40,29 +39,37 @@ def report(node: TeamNode, status: Status, *others: TeamNode) -> None:
         node.update_member(replace(node.make_member(other.name, status), key=other.key))
 
 
+def start_watching(node: TeamNode) -> None:
+    node.member.warnings.start()
+    node.warning_notifications.start()
+
+
 def shown(node: TeamNode) -> list[tuple[str, list[str]]]:
-    interruptions = node.api.call("status")["interruptions"]
-    return [(each["kind"], each["rooms"]) for each in interruptions]
+    warnings = node.api.call("status")["warnings"]
+    return [(each["code"], each["rooms"]) for each in warnings]
 
 
 @pytest.mark.parametrize("status", [Status.DEAD, Status.LEFT])
-def test_lost_server_is_shown_at_once_and_notifies_once_after_a_minute(
+def test_lost_server_is_shown_after_seconds_and_notifies_once_after_a_minute(
     team: InlineTeam, status: Status
 ) -> None:
     bert = team["bert"]
     phone = Phone(bert)
-    for seconds, expected in [(55, []), (55, []), (200, [LOST]), (62, [LOST])]:
+    for seconds, expected in [(40, []), (40, []), (200, [LOST]), (56, [LOST])]:
         report(bert, Status.ALIVE, team["monitor"])
+        assert phone.after(4) == []
         assert shown(bert) == []
         report(bert, status, team["monitor"])
-        assert shown(bert) == [("server", ["#ops"])]
+        assert shown(bert) == []
+        assert phone.after(int(RESTART_SECONDS)) == []
+        assert shown(bert) == [("server_unreachable", ["#ops"])]
         assert not bert.api.call("status")["healthy"]
         assert phone.after(seconds) == expected
 
     bert.restart()
-    bert.interruptions.start()
+    start_watching(bert)
     assert Phone(bert).after(100) == []
-    assert shown(bert) == [("server", ["#ops"])]
+    assert shown(bert) == [("server_unreachable", ["#ops"])]
 
 
 def test_laptop_that_is_offline_or_asleep_notifies_nobody_but_a_lone_server_does(
@@ -120,14 +127,15 @@ def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see
 
     report(bert, Status.LEFT, anna)
 
-    assert shown(bert) == [("webhook", ["#lobby"])]
     assert phone.after(100) == []
+    assert shown(bert) == [("webhook_host_unreachable", ["#lobby"])]
+    report(bert, Status.LEFT, anna)  # A fake node reports its status only now.
     assert "NOTICE #lobby :Warning: The computer anna" in str(irc.receive())
     anna.api.call("remove_webhook", webhook=public["id"])
     anna.api.call("input", room="&board", text="/invite bert")
     team.run()
     bert.api.call("join", room="&board")
-    assert shown(bert) == [("webhook", ["&board"])]
+    assert shown(bert) == [("webhook_host_unreachable", ["&board"])]
 
 
 def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) -> None:
@@ -146,5 +154,5 @@ def test_computer_says_that_a_server_cannot_notify_its_persons_phone(
     team["hub"].people.announce(ServerProfile(failing_push=failing))
     team.run()
 
-    assert shown(team["bert"]) == [("push", [])]
+    assert shown(team["bert"]) == [("push_failing", [])]
     assert shown(team["anna"]) == []

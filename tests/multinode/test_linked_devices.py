@@ -14,6 +14,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import EntryId, Reference, RoomName
+from gossipchat.base.warnings import Audience
 from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.core.events import SharePreferences
 from gossipchat.chat.core.shared_items import (
@@ -55,7 +56,11 @@ def is_handover(batch: Batch) -> bool:
 
 
 def warnings_of(device: Device) -> list[str]:
-    return [text for source in device.member.warning_sources for text in source()]
+    return [
+        each.detail
+        for each in device.member.warnings.problems()
+        if each.kind.audience is Audience.OWNER
+    ]
 
 
 def exchange_through(carrier: Device, devices: list[Device]) -> None:

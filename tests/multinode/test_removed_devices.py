@@ -504,8 +504,7 @@ def test_removed_device_that_an_admin_makes_primary_gets_no_earlier_messages(
 
     assert team["carl"].texts("@bert") == ["secret"]
     assert tablet.texts("@bert") == []
-    sources = team["carl"].member.warning_sources
-    assert any("has undone a removal" in text for each in sources for text in each())
+    assert "has undone a removal" in str(team["carl"].member.warnings.list())
 
 
 # --- Discarding -----------------------------------------------------------------------

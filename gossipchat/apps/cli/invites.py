@@ -19,7 +19,6 @@ from gossipchat.api import schema
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.tui.background_node import BackgroundNode, connect_or_start
-from gossipchat.apps.tui.network import describe_warning
 from gossipchat.base.errors import (
     ConfirmationNeededError,
     NodeStoppedError,
@@ -259,8 +258,8 @@ def _print_warnings(client: Client) -> None:
     address in the code.
     """
     for warning in client.request(schema.StatusRequest()).warnings:
-        if warning.member is None:
-            _tell(describe_warning(warning))
+        if warning.member is None and warning.severity is not schema.Severity.INFO:
+            _tell(warning.line)
 
 
 def _confirm(explanation: str, command: str) -> None:

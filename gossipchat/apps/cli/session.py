@@ -40,7 +40,7 @@ class NodeSession(Struct, frozen=True):
         request: schema.StreamRequest[Item],
         format_item: Callable[[Item], str | None],
         include: Callable[[Item], bool] | None = None,
-        on_status: Callable[[schema.NodeStatus], None] | None = None,
+        on_status: Callable[[schema.NodeStatus | None], None] | None = None,
     ) -> None:
         """
         Send a streaming request, and print each item as it arrives.
@@ -52,7 +52,8 @@ class NodeSession(Struct, frozen=True):
             request: The request.
             format_item: Converts an item to text, or returns None to hide it.
             include: Selects the items to print. The default is all of them.
-            on_status: Called with the node's status and each change to it.
+            on_status: Called with the node's status and each change to it, and with
+                None when the node stops.
         """
         while True:
             if isinstance(request, schema.TailRequest) and request.follow:
@@ -70,6 +71,8 @@ class NodeSession(Struct, frozen=True):
                 if not _is_following(request):
                     raise
                 print_note(str(exc))
+                if on_status is not None:
+                    on_status(None)
                 self.client.wait_for_node()
 
     def print_table(

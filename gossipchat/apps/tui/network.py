@@ -2,31 +2,16 @@
 Summarize the state of the network and the team, for the status bar and the banner.
 
 None of this is posted into a conversation. It describes the present, so it disappears
-as soon as it is no longer true. The web UI's ``network/devices.js`` has the same rules.
+as soon as it is no longer true. The web UI's ``network/devices.js`` is its counterpart.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from datetime import datetime, timedelta
-from itertools import pairwise
+from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
 from gossipchat.api import schema
-from gossipchat.apps.tui.views import ALIVE, DEAD, LEFT, SUSPECT
-from gossipchat.base.types import escape_invisible
-from gossipchat.base.wording import list_names
-from gossipchat.client.formatting import format_time
-
-SAME_FAILURE = timedelta(seconds=10)
-"""Devices that stop responding within this time of each other have probably been cut
-off by the same network failure."""
-
-
-REMOVED_BANNER = (
-    "This device was removed from the team, and can't send or receive messages. To"
-    " rejoin, ask for a new invite and run `gossipchat accept`."
-)
+from gossipchat.apps.tui.views import ALIVE, LEFT, SUSPECT
 
 
 class Device(NamedTuple):
@@ -54,11 +39,12 @@ class NetworkSummary:
         servers: The team's servers.
         is_team: Whether the roster decides which devices exist. The ``members`` stream
             does not report the members that a node forgets, such as removed devices.
+        partitioned: The names of the members that the node's partition warning lists.
 
     Attributes:
         devices: The devices, including those that are offline, but not the servers.
         servers: The team's servers.
-        partitioned: The members behind a partition, in the order they were lost.
+        partitioned: The members behind a partition.
     """
 
     def __init__(
@@ -68,6 +54,7 @@ class NetworkSummary:
         servers: Iterable[schema.ServerInfo],
         *,
         is_team: bool,
+        partitioned: Container[str] = (),
     ) -> None:
         # Bots list the device of the person who hosts them.
         self._owners = [each for each in people if each.kind is schema.PersonKind.OWNER]
@@ -77,10 +64,11 @@ class NetworkSummary:
         server_ids = server_names.keys()
         self.devices = [each for key, each in devices.items() if key not in server_ids]
         self.servers = [each for key, each in devices.items() if key in server_ids]
-        self._connected = {key for key, each in devices.items() if each.is_connected}
-        self.partitioned = _find_partitioned(
-            each.member for each in devices.values() if each.member is not None
-        )
+        self.partitioned = [
+            each.member
+            for each in devices.values()
+            if each.member is not None and each.name in partitioned
+        ]
 
     @property
     def members(self) -> list[schema.MemberInfo]:
@@ -101,53 +89,6 @@ class NetworkSummary:
         """Return whether any of a person's devices is behind a partition."""
         lost = {member.id for member in self.partitioned}
         return any((device.host or device.id) in lost for device in person.devices)
-
-    @property
-    def lost_names(self) -> set[str]:
-        """The people, devices and servers that are behind a partition."""
-        lost = {member.name for member in self.partitioned}
-        connected = {
-            person.id
-            for person in self._owners
-            for device in person.devices
-            if (device.host or device.id) in self._connected
-        }
-        # Name the device if its owner can still be reached on another one.
-        names = {
-            name if owner is None or owner.id in connected else owner.nick
-            for name, owner, _ in self.devices
-            if name in lost
-        }
-        # This adds the people who are hosted on a lost server or computer.
-        names.update(
-            person.nick
-            for person in self._owners
-            if self.is_partitioned(person) and person.id not in connected
-        )
-        names.update(
-            f"the server {name}" for name, _, _ in self.servers if name in lost
-        )
-        return names
-
-    def describe_partition(self, effect: str = "") -> str | None:
-        """
-        Return the banner text that names who is unreachable because of a partition.
-
-        ``effect`` says what has stopped. Returns None if there is no partition.
-        """
-        if not self.partitioned:
-            return None
-        names = self.lost_names
-        time = format_time(self.partitioned[0].since)
-        effect = effect or "They'll catch up when they're back."
-        return f"Lost contact with {list_names(names)} at {time}. {effect}"
-
-
-def describe_warning(warning: schema.StatusWarning) -> str:
-    """Format a warning from the node's status, naming the member that it concerns."""
-    member = warning.member
-    label = f"Warning ({escape_invisible(member)})" if member else "Warning"
-    return f"{label}: {warning.text}"
 
 
 def _roster_devices(
@@ -179,27 +120,3 @@ def _match_members(
         owner = roster[key].owner if key in roster else None
         devices[key] = Device(name=member.name, owner=owner, member=member)
     return devices
-
-
-def _find_partitioned(members: Iterable[schema.MemberInfo]) -> list[schema.MemberInfo]:
-    """
-    Return the members that failed together, and so seem to be behind a partition.
-
-    A closed laptop and a partitioned one look the same from here. One such device is an
-    everyday event, so only several at once count as a partition.
-    """
-    lost = [
-        member
-        for member in members
-        if member.status == DEAD and member.cause == "unresponsive"
-    ]
-    together = {}
-    for earlier, later in pairwise(sorted(lost, key=_lost_at)):
-        if _lost_at(later) - _lost_at(earlier) < SAME_FAILURE:
-            together[earlier.name] = earlier
-            together[later.name] = later
-    return list(together.values())
-
-
-def _lost_at(member: schema.MemberInfo) -> datetime:
-    return datetime.fromisoformat(member.since)

@@ -8,7 +8,7 @@ from gossipchat.api import schema
 from gossipchat.apps.tui.notices import notice
 from gossipchat.apps.tui.requests import PendingRequest, Send
 from gossipchat.apps.tui.session import ChatSession
-from gossipchat.base.status import DeliveryNotices
+from gossipchat.base.status import WarningNotices
 from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.formatting import (
     escape_controls,
@@ -33,9 +33,6 @@ MAX_SEARCH_RESULTS = 20
 MAX_QUOTE_LENGTH = 40
 """Maximum number of characters that are quoted from the target of a reaction."""
 
-PARTITION_BEGAN = "Lost contact with several devices. Type /cluster to see which."
-PARTITION_ENDED = "Contact has been restored."
-
 
 class PlainSession(ChatSession):
     """A chat session whose output is a sequence of lines. See ``take_output``."""
@@ -54,9 +51,7 @@ class PlainSession(ChatSession):
         any of its messages has been displayed."""
         self._buffered: deque[schema.Message] | None = None
         """Live messages that are waiting for the backlog. None once it has loaded."""
-        self._shown_warnings: list[str] = []
-        self._delivery_notices = DeliveryNotices()
-        self._is_partition_shown = False
+        self._warning_notices = WarningNotices()
 
     @property
     def prompt(self) -> str:
@@ -91,23 +86,12 @@ class PlainSession(ChatSession):
         super()._handle_partition(partition)
 
     def _show_new_problems(self) -> None:
-        """Print any new warnings, and a notice when a partition begins or ends."""
-        if not self.is_connected or self._team is None:
-            # A node that restarts forgets the partition, even if it has not ended.
-            self._is_partition_shown = False
+        """Say which warnings have begun or ended."""
+        if self.node_status is None:
+            self._warning_notices.reset()
             return
-        warnings = self.warnings
-        new = [warning for warning in warnings if warning not in self._shown_warnings]
-        if self.node_status is not None and not self.is_removed:
-            changes = self._delivery_notices.update(self.node_status, self.current.name)
-            new += [line for line in changes if line not in warnings]
-        self._show_all(map(notice, new))
-        self._shown_warnings = warnings
-
-        is_partitioned = bool(self.network.partitioned)
-        if is_partitioned != self._is_partition_shown and not self.is_removed:
-            self._is_partition_shown = is_partitioned
-            self.show(notice(PARTITION_BEGAN if is_partitioned else PARTITION_ENDED))
+        changes = self._warning_notices.update(self.node_status, self.warnings)
+        self._show_all(map(notice, changes))
 
     def _load_current(self) -> None:
         self._backlog_numbers.clear()

@@ -313,7 +313,7 @@ def cluster_status(network: NetworkSummary, missing_count: int, columns: int) ->
         columns: The width of the screen.
     """
     if network.partitioned:
-        return [("bar error", f" {len(network.lost_names)} unreachable ")]
+        return [("bar error", f" {len(network.partitioned)} unreachable ")]
     if network.suspect_names:
         return [("bar unread", _list_suspects(network.suspect_names, columns))]
     if missing_count:

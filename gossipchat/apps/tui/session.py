@@ -23,18 +23,18 @@ from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS, strip_invisible
 from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft, ReplyTarget
-from gossipchat.apps.tui.network import REMOVED_BANNER, NetworkSummary, describe_warning
+from gossipchat.apps.tui.network import NetworkSummary
 from gossipchat.apps.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.apps.tui.outbox import InputQueue, Outgoing
 from gossipchat.apps.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.apps.tui.transfers import BackgroundTransfers
-from gossipchat.apps.tui.views import ALIVE, SUSPECT, PeopleView, PrivateRoomsView
+from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
 from gossipchat.base.errors import GossipChatError, NodeStoppedError
 from gossipchat.base.types import escape_invisible, is_blank
+from gossipchat.base.warnings import PARTITION
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
-from gossipchat.team.person import Role
 
 LOBBY = schema.ConversationInfo(
     id=ConversationId("#lobby"), name="#lobby", kind=schema.ConversationKind.PUBLIC
@@ -183,6 +183,7 @@ class ChatSession(ABC):
     def handle_disconnect(self) -> None:
         """Tell the user that the node has stopped, and let them keep typing."""
         self.is_connected = False
+        self.node_status = None
         self.stop_waiting()
         if self._has_command_failed:
             # The node would have refused the next message because a command failed, but
@@ -241,6 +242,12 @@ class ChatSession(ABC):
                 self.people.by_id.values(),
                 self._team.servers if self._team else (),
                 is_team=bool(self._team and self._team.id),
+                partitioned={
+                    name
+                    for warning in self.warnings
+                    if warning.code == PARTITION.code
+                    for name in warning.members
+                },
             )
         return self._network
 
@@ -250,33 +257,10 @@ class ChatSession(ABC):
         return self._team is not None and self._team.is_removed
 
     @property
-    def warnings(self) -> list[str]:
-        """
-        The texts of the warnings to show the user, not yet escaped for the terminal.
-
-        Partitions are reported separately.
-        """
-        if self.is_removed:
-            return [REMOVED_BANNER]
-        status = self.node_status
-        if status is None:
-            return []
-        # A node warns about itself when nobody responds. That happens whenever the last
-        # colleague closes their laptop, and the status bar already shows it. The member
-        # list can be newer than the warning, so use the counts that came with it.
-        connected = status.members.get(ALIVE, 0) + status.members.get(SUSPECT, 0)
-        is_alone = connected <= 1 < len(self.network.devices)
-        warnings = [
-            f"Warning: {each.text}"
-            for each in status.interruptions
-            if each.is_shown_in(self.current.name)
-        ]
-        warnings += self._describe_leave_requests()
-        return warnings + [
-            describe_warning(warning)
-            for warning in status.warnings
-            if not (is_alone and warning.member == status.name)
-        ]
+    def warnings(self) -> list[schema.StatusWarning]:
+        """The node's warnings that apply to this conversation."""
+        listed = self.node_status.warnings if self.node_status else ()
+        return [each for each in listed if each.is_shown_in(self.current.name)]
 
     def list_people(self) -> list[schema.PersonInfo]:
         """List everyone for display: online first, then offline, then the user."""
@@ -293,18 +277,6 @@ class ChatSession(ABC):
         if person.reachable or self.network.is_partitioned(person):
             return person
         return replace(person, online=False)
-
-    def _describe_leave_requests(self) -> list[str]:
-        team = self._team
-        if team is None or team.role not in (Role.OWNER, Role.ADMIN):
-            return []
-        return [
-            f"{person.nick} has asked to leave the team. To review their changes and"
-            f" remove them, run `gossipchat team remove {person.nick}`."
-            for person in self.people.others
-            if person.id in team.leaving
-            and (team.role is Role.OWNER or person.role is Role.MEMBER)
-        ]
 
     # --- The node's streams -----------------------------------------------------------
 
@@ -356,6 +328,7 @@ class ChatSession(ABC):
 
     def _handle_status(self, status: schema.NodeStatus) -> None:
         self.node_status = status
+        self._network = None
 
     def _handle_team(self, team: schema.TeamInfo) -> None:
         self._team = team

@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 from gossipchat.api import schema
 from gossipchat.base.errors import UsageError
-from gossipchat.base.status import DeliveryNotices, Interruption, NodeStatus
+from gossipchat.base.status import NodeStatus, StatusWarning, WarningNotices
 from gossipchat.base.types import BoundedDict
-from gossipchat.base.wording import list_names
+from gossipchat.base.warnings import ALONE
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.frontends.irc.api_client import ApiClient
 from gossipchat.frontends.irc.channels import Channels
@@ -22,8 +22,6 @@ from gossipchat.frontends.irc.rendering import (
 )
 from gossipchat.node.times import iso_time
 from gossipchat.team.person import PersonKind
-
-MAX_NAMES_PER_NOTICE = 10
 
 MAX_ANNOUNCED_NICKS = 256
 
@@ -265,84 +263,40 @@ class MessageRelay:
 
 
 class HealthNotices:
-    """Tell a client of delivery problems, including those that it connects during."""
+    """Tell a client of warnings, including those that it connects during."""
 
     def __init__(
         self, output: Output, channels: Channels, resumes_at: int | None
     ) -> None:
         self._output = output
         self._channels = channels
-        self._interruptions: tuple[Interruption, ...] = ()
-        self._channel_warnings: set[tuple[str, str]] = set()
-        self._delivery = DeliveryNotices()
-        self._is_cut_off = False
-        self._cut_off_channels: set[str] = set()
-        self._unreachable: set[str] = set()
+        self._status: NodeStatus | None = None
+        self._notices = WarningNotices()
+        self._channel_notices: dict[str, WarningNotices] = {}
         self._resumes_at = resumes_at or 0
         self._announced: set[int] = set()
         self._revisions: dict[str, int] = {}
 
     async def handle_status(self, status: NodeStatus) -> None:
         """Handle an item of ``watch_status``."""
-        for text in self._delivery.update(status):
+        self._status = status
+        for text in self._notices.update(status):
             self._output.notice(text)
-        if not status.is_leaving:
-            self._interruptions = status.interruptions
-            self._is_cut_off = self._is_cut_off_in(status)
-            self._warn_in_channels()
-        unreachable = set(status.unreachable)
-        if lost := unreachable - self._unreachable:
-            names = list_names(lost, MAX_NAMES_PER_NOTICE)
-            self._output.notice(
-                f"Cannot reach {names}. Messages will sync once the connection returns."
-            )
-        if gone := self._unreachable - unreachable:
-            # The member has either come back or been forgotten.
-            names = list_names(gone, MAX_NAMES_PER_NOTICE)
-            self._output.notice(f"No longer waiting for {names}.")
-        self._unreachable = unreachable
-
-    def _is_cut_off_in(self, status: NodeStatus) -> bool:
-        if status.delivery_problem:
-            return True
-        if status.members["alive"] > 1:
-            return False
-        has_lost_everyone = bool(status.unreachable) and not status.members["suspect"]
-        # Forgetting the unreachable members does not end the isolation.
-        return has_lost_everyone or self._is_cut_off
+        self._warn_in_channels()
 
     def _warn_in_channels(self) -> None:
         """Explain a channel's silence there, since few people watch server notices."""
-        self._warn_of_isolation()
-        self._warn_of_lost_alerts()
-
-    def _warn_of_isolation(self) -> None:
-        joined = set(self._channels.joined)
-        current = joined if self._is_cut_off else set()
-        for room in sorted(current - self._cut_off_channels):
-            self._output.notice(
-                "Warning: Your node is cut off from all others. Messages will sync once"
-                " it reconnects.",
-                room,
-            )
-        for room in sorted((self._cut_off_channels - current) & joined):
-            self._output.notice("Your node has reconnected.", room)
-        self._cut_off_channels = current
-
-    def _warn_of_lost_alerts(self) -> None:
-        joined = self._channels.joined
-        current = {
-            (room, each.summary)
-            for each in self._interruptions
-            for room in each.rooms
-            if room in joined
+        status = self._status
+        if status is None:
+            return
+        self._channel_notices = {
+            room: self._channel_notices.get(room) or WarningNotices()
+            for room in sorted(self._channels.joined)
         }
-        for room, summary in sorted(current - self._channel_warnings):
-            self._output.notice(f"Warning: {summary} Its alerts cannot arrive.", room)
-        for room, summary in sorted(self._channel_warnings - current):
-            if room in joined:
-                self._output.notice(f"Resolved: {summary}", room)
-        self._channel_warnings = current
+        for room, notices in self._channel_notices.items():
+            shown = [each for each in status.warnings if _silences(each, room)]
+            for text in notices.update(status, shown):
+                self._output.notice(text, room)
 
     async def handle_conversation(self, conversation: schema.ConversationInfo) -> None:
         """Say that messages have been discarded, since IRC cannot take them back."""
@@ -379,6 +333,13 @@ class HealthNotices:
                     f" arrived in {each.name}.",
                     each.id if each.id in self._channels.joined else None,
                 )
+
+
+def _silences(warning: StatusWarning, room: str) -> bool:
+    """Return whether a warning means that a channel may be missing messages."""
+    if warning.is_quiet:
+        return warning.code == ALONE.code  # A channel has no status bar to show it.
+    return room in warning.rooms or (warning.is_critical and not warning.is_room_only)
 
 
 def _describe_event(message: schema.Message) -> str:

@@ -18,6 +18,7 @@ from twisted.logger import Logger
 
 from gossipchat.api.irc_settings import CERTIFICATE_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.frontends.listening import listen_for_frontend
 from gossipchat.frontends.preauth_limits import (
     ConnectionSlots,
@@ -109,7 +110,9 @@ class IrcFrontend(Service):
             endpoint=self._endpoint,
             default_port=DEFAULT_PORT,
             data_dir=self._data_dir,
-            warnings=self._node.member.warnings.local,
+            on_fallback=lambda text: self._node.member.warnings.add(
+                PORT_CHANGED.problem(text, subject="irc")
+            ),
         )
         address: Any = self._port.getHost()
         host = f"[{address.host}]" if ":" in address.host else address.host

@@ -32,6 +32,7 @@ from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.warnings import PORT_CHANGED, Problem
 from gossipchat.frontends.listening import (
     describe_fallback,
     has_fixed_port,
@@ -144,7 +145,7 @@ class WebFrontend(Service):
         """
         super().startService()  # type: ignore[no-untyped-call]
         member = self._node.member
-        member.warning_sources.append(lambda: list(self._warnings.values()))
+        member.warnings.add_source(self._problems)
         # Behind a reverse proxy, a server needs no public port of its own.
         is_public = member.settings.server and self._public_url is None
         try:
@@ -155,7 +156,7 @@ class WebFrontend(Service):
                 endpoint=self._endpoint,
                 default_port=SERVER_PORT if is_public else DEFAULT_PORT,
                 data_dir=self._data_dir,
-                warnings=self._warnings,
+                on_fallback=partial(self._warn, "web"),
                 default_interface=member.bound.host if is_public else None,
             )
         except RefusedError as exc:
@@ -253,6 +254,7 @@ class WebFrontend(Service):
     def stopService(self) -> Deferred[None]:
         """Stop listening, and wait until every connection is closed."""
         super().stopService()  # type: ignore[no-untyped-call]
+        self._warnings.clear()
         closed = self.factory.close_all()
         call_if_overdue(
             self._reactor, closed, SHUTDOWN_GRACE_PERIOD, self.factory.abort_all
@@ -266,8 +268,13 @@ class WebFrontend(Service):
         return DeferredList(stopping).addCallback(lambda _: self.factory.stop_site())
 
     def _warn(self, kind: str, text: str) -> None:
-        log.warn("{text}", text=text)
         self._warnings[kind] = text
+
+    def _problems(self) -> list[Problem]:
+        return [
+            PORT_CHANGED.problem(text, subject=kind)
+            for kind, text in self._warnings.items()
+        ]
 
     def _warn_if_moved(self) -> None:
         """Warn during this run if people may rely on the previous run's address."""

@@ -15,6 +15,7 @@ from typing import get_args
 
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import Address, AuthorKey, NodeName
+from gossipchat.base.warnings import MEMBER_IGNORED
 from gossipchat.gossip import effects as shared
 from gossipchat.gossip.effects import (
     Count,
@@ -570,7 +571,7 @@ class Membership:
         member = state.members.get(name)
         if member is not None and member.is_live:
             message = "is still alive; only dead or departed members can be forgotten"
-            return [Notify(WarningRaised(member=name, message=message))]
+            return [Notify(WarningRaised(name, message, kind=MEMBER_IGNORED))]
         if member is state.local:
             return []
         return intents.broadcast_prune(state, name) + reaping.remove_member(state, name)

@@ -12,6 +12,7 @@ It only reports. Repairing the links is the job of ``overlay``.
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey, NodeName
+from gossipchat.base.warnings import LINK_FAILING
 from gossipchat.gossip.effects import (
     MemberIdentified,
     Notify,
@@ -45,7 +46,7 @@ FAULT_LIFETIME = 26.0
 """Seconds without a new fault after which we have evidently stopped dialing a member,
 and so know nothing about it. This exceeds the longest backoff plus the longest dial."""
 
-WARNING_KIND = "link"
+WARNING_KIND = LINK_FAILING
 
 LIKELY_CAUSES = {
     LinkFault.REJECTED: (

@@ -22,6 +22,7 @@ from random import Random
 
 from msgspec.structs import replace
 
+from gossipchat.base import warnings
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip import effects as shared
 from gossipchat.gossip.effects import DeviceRoster, DevicesChanged
@@ -397,7 +398,7 @@ class Routing:
                 return relays.schedule_review(state, now)
             case shared.LinkMade() if state.opening is not None:
                 relays.record_link(state, state.opening, now)
-            case shared.WarningRaised(member=name, kind="udp"):
+            case shared.WarningRaised(member=name, kind=warnings.UDP_BLOCKED):
                 return self._udp_failed(name, now)
             case shared.Started() if state.is_relayed:
                 state.had_relay_at = now

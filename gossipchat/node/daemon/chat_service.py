@@ -63,7 +63,6 @@ class ChatService(MemberService):
                     node.servers.keep_announcing,
                     self._public_url,
                     self._can_store,
-                    node.storage.capacity_warnings,
                     node.push.failing_people,
                 )
         elif member.settings.server:

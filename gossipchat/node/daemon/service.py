@@ -18,8 +18,10 @@ from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import AddressUnavailableError, GossipChatError, UsageError
 from gossipchat.base.types import Address
+from gossipchat.base.warnings import Problem
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.config.settings import (
     ALL_INTERFACES,
@@ -272,9 +274,10 @@ class MemberService(Service):
                 f"port {plan.address.port} is in use, so this node listens on port"
                 f" {member.bound.port} instead"
             )
-            self._warn_at_startup(text)
             if plan.is_established:
-                member.warnings.local["port"] = text
+                self._add_warning(warnings.PORT_CHANGED.problem(text))
+            else:
+                self._warn_at_startup(text)
         if member.settings.lacks_key:
             text = (
                 f"listening on {member.bound} without an encryption key, so anyone who"
@@ -282,8 +285,7 @@ class MemberService(Service):
                 " if the cluster has no key yet, give every member the same keyring"
                 " (`gossipchat keygen --write`), or pass --open to hide this warning"
             )
-            self._warn_at_startup(text)
-            member.warnings.local["unencrypted"] = text
+            self._add_warning(warnings.UNENCRYPTED.problem(text))
 
     def _warn_if_open_to_local_users(self) -> None:
         settings = self.member.settings
@@ -297,11 +299,11 @@ class MemberService(Service):
     def _warn_if_advertise_is_missing(self, configured: NodeSettings) -> None:
         text = track_advertise_option(configured)
         if text is not None:
-            self._warn_at_startup(text)
-            # The text names a path on this host, which only the owner needs to see.
-            # The terminal UI shows one warning at a time, and the reminder about the
-            # recovery key must not hide this one.
-            self.member.warning_sources.insert(0, lambda: [text])
+            self._add_warning(warnings.ADDRESS_WRONG.problem(text))
+
+    def _add_warning(self, problem: Problem) -> None:
+        self.member.warnings.add(problem)
+        self._startup_warnings.append(problem.detail)
 
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)

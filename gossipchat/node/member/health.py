@@ -2,39 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.task import deferLater
 
+from gossipchat.base import warnings
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import (
-    Interruption,
     MemoryStatus,
     NodeStatus,
-    StatusWarning,
     TeamStatus,
 )
 from gossipchat.base.system.platforms import shell_command
 from gossipchat.base.types import Address, AuthorKey
+from gossipchat.base.warnings import Problem
+from gossipchat.base.wording import list_names
 from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.replication.events import LinkOpened
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.member.driver import Driver
 from gossipchat.node.member.joining import Joining
-from gossipchat.node.member.saved_state import MemberStorage, StorageReport
+from gossipchat.node.member.saved_state import MemberStorage
 from gossipchat.node.monitoring.log_events import EventLog
 from gossipchat.node.monitoring.status import (
-    OLDER_VERSION_KIND,
-    ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
+    UndecodablePackets,
     local_network_warnings,
     memory_warnings,
     name_contributor,
     team_warnings,
 )
+from gossipchat.node.monitoring.warning_list import WarningList
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.transport import Transport
 from gossipchat.node.peer import Peer
@@ -52,8 +53,8 @@ NO_RELAY_WARNING = (
 )
 
 OLDER_VERSION_WARNING = (
-    "is running an older gossipchat release with an unsupported format, so no messages"
-    " are exchanged with it; upgrade it"
+    "it is running an older gossipchat release with an unsupported format, so no"
+    " messages are exchanged with it; upgrade it"
 )
 
 
@@ -64,10 +65,8 @@ class ObservedMember(Protocol):
     transport: Transport
     peer: Peer
     driver: Driver
-    warnings: ActiveWarnings
+    warnings: WarningList
     memory_sources: list[Callable[[], MemoryUsage]]
-    warning_sources: list[Callable[[], list[str]]]
-    interruptions: Callable[[], tuple[Interruption, ...]]
     frontends: dict[str, str]
     is_leaving: bool
 
@@ -110,6 +109,10 @@ class Health:
             name_of=self._peer.name_of,
             on_warning=member.handle_event,
         )
+        self._undecodable = UndecodablePackets(self._reactor.seconds)
+        member.warnings.add_source(self._problems)
+        member.warnings.add_source(storage.problems)
+        member.warnings.changes.add(self._event_log.write)
         self._opened_at = self._reactor.seconds()
         self._started_ms = wall_ms()
 
@@ -126,6 +129,7 @@ class Health:
                 # A team has no key or label to get wrong, so its users are not warned
                 # of what port scanners send. An unknown key is normal after a rotation.
                 if self._peer.team is None:
+                    self._undecodable.record(event)
                     self._member.handle_event(event)
                 elif not event.unknown_key:
                     self._event_log.write(event)
@@ -154,7 +158,7 @@ class Health:
         replication = self._peer.replication
         routing = self._peer.routing
         team = self._peer.team
-        linked = [self._peer.name_of(key) for key in replication.links()]
+        linked = list(filter(None, map(self._peer.name_of, replication.links())))
         memory = self._memory_usage()
         counts_by_status = membership.count_by_status()
         status = NodeStatus(
@@ -163,29 +167,25 @@ class Health:
             id=member.key.hex(),
             members={each.value: count for each, count in counts_by_status.items()},
             is_leaving=member.is_leaving,
-            delivery_problem=self._delivery_problem(),
-            failing_links=tuple(sorted(replication.health.failing_members())),
             unreachable=tuple(membership.dead_names()),
-            reachable=self._inbound.is_reachable,
             relayed=routing.is_relayed,
             relays=routing.relay_names(),
             relay_clients=routing.client_count(),
             proxy=self._proxy_in_use(),
-            silent_seeds=tuple(sorted(self._joining.seeds.unreached)),
-            linked=tuple(sorted(name for name in linked if name)),
+            links=len(linked),
+            linked=tuple(sorted(linked)),
             entries=replication.entries,
             behind={key.hex(): missing for key, missing in stored.behind.items()},
             backfill=stored.backfill,
             store=stored.store,
             files=stored.files,
             memory={usage.name: MemoryStatus.of(usage) for usage in memory},
-            warnings=self._list_warnings(stored, memory),
             frontends=dict(member.frontends),
             uptime_s=round(self._reactor.seconds() - self._opened_at, 3),
             counts=dict(sorted({**member.driver.counts, **stored.counts}.items())),
             team=None if team is None else _team_status(team),
         )
-        return status.with_interruptions(member.interruptions()).assessed()
+        return status.with_warnings(member.warnings.list())
 
     async def metrics(self) -> str:
         """Return the member's metrics in Prometheus's text format."""
@@ -217,40 +217,33 @@ class Health:
             ]
         await self._wait_for_first_contact()
         await self._wait_for_name_check()
-        return [*self._name_warnings(), *self._reachability_warnings()]
+        unreachable = [problem.detail for problem in self._reachability_problems()]
+        return [*self._name_warnings(), *unreachable]
 
-    def _list_warnings(
-        self, stored: StorageReport, memory: Sequence[MemoryUsage]
-    ) -> tuple[StatusWarning, ...]:
-        refusals = [
-            StatusWarning(member=None, text=text, is_refusal=True)
-            for text in stored.refusals
-        ]
-        general = self._member.warnings.list(
-            *team_warnings(self._peer.team),
-            *local_network_warnings(
-                is_lan_unroutable=self._transport.is_lan_unroutable
-            ),
-            *self._reachability_warnings(),
-            *stored.warnings,
+    def _problems(self) -> Iterator[Problem]:
+        yield from team_warnings(self._peer.team)
+        yield from local_network_warnings(
+            is_lan_unroutable=self._transport.is_lan_unroutable
         )
-        for_owner = [
-            StatusWarning(member=None, text=text, is_for_owner=True)
-            for source in self._member.warning_sources
-            for text in source()
-        ]
-        problem = self._delivery_problem()
-        delivery = [StatusWarning(member=None, text=problem)] if problem else []
-        return (*delivery, *refusals, *memory_warnings(memory), *general, *for_owner)
+        yield from memory_warnings(self._memory_usage())
+        yield from self._undecodable.problems()
+        if self._member.is_leaving:
+            return
+        yield from self._joining.seeds.warnings()
+        yield from self._reachability_problems()
+        yield from self._dead_members()
+        if problem := self._peer.replication.health.problem:
+            yield warnings.NOT_DELIVERING.problem(problem)
 
-    def _delivery_problem(self) -> str | None:
-        return (
-            self._peer.replication.health.problem if self._expects_contact() else None
-        )
-
-    def _expects_contact(self) -> bool:
-        is_removed = self._peer.team is not None and self._peer.team.is_removed
-        return not self._member.is_leaving and not is_removed
+    def _dead_members(self) -> Iterator[Problem]:
+        dead = self._peer.membership.dead_names()
+        if dead and not self._joining.has_live_peers():
+            yield warnings.ALONE.problem(
+                "no other member is responding; check this host's network connection"
+                " and whether the other nodes are running"
+            )
+        if dead and self._peer.team is None:
+            yield warnings.MEMBERS_DEAD.problem(f"cannot reach {list_names(dead)}")
 
     async def _wait_for_first_contact(self) -> None:
         """Right after a join, wait to find out whether members can reach this node."""
@@ -277,19 +270,17 @@ class Health:
             f" {membership.name}; to choose a name, restart it with --name NAME"
         ]
 
-    def _reachability_warnings(self) -> list[str]:
-        if not self._expects_contact():
-            return []
+    def _reachability_problems(self) -> Iterator[Problem]:
         if self._peer.routing.is_relayed:
-            return [] if self._peer.routing.relay_names() else [NO_RELAY_WARNING]
-        if self._inbound.is_reachable:
-            return []
-        address = self._member.address
-        return [
-            f"other members are not reaching this node at {address} and may"
-            " consider it dead; if they are running, allow UDP and TCP to that port, or"
-            " restart the node with a listen or advertise address that they can reach"
-        ]
+            if not self._peer.routing.relay_names():
+                yield warnings.NO_RELAY.problem(NO_RELAY_WARNING)
+        elif not self._inbound.is_reachable:
+            yield warnings.NOT_REACHABLE.problem(
+                f"other members are not reaching this node at {self._member.address}"
+                " and may consider it dead; if they are running, allow UDP and TCP to"
+                " that port, or restart the node with a listen or advertise address"
+                " that they can reach"
+            )
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:
         tables = [*self._peer.memory_usage()]
@@ -308,12 +299,14 @@ class Health:
         if link.is_older:
             self._member.handle_event(
                 WarningRaised(
-                    member=name, message=OLDER_VERSION_WARNING, kind=OLDER_VERSION_KIND
+                    member=name,
+                    message=OLDER_VERSION_WARNING,
+                    kind=warnings.OLDER_VERSION,
                 )
             )
         else:
             self._member.handle_event(
-                WarningCleared(member=name, kind=OLDER_VERSION_KIND)
+                WarningCleared(member=name, kind=warnings.OLDER_VERSION)
             )
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.types import Address, NodeName, split_host_port
+from gossipchat.base.warnings import ADDRESS_WRONG
 from gossipchat.gossip.effects import WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import Status
@@ -47,7 +48,6 @@ class Joining:
         driver: Runs those state machines.
         local: The member's addresses.
         resources: Runs the jobs.
-        warnings: The member's active warnings, to which unreachable seeds are added.
         on_warning: Called when a problem with the member's address begins or ends.
         joined: The signal to fire when the member has joined.
 
@@ -65,7 +65,6 @@ class Joining:
         driver: Driver,
         local: LocalAddress,
         resources: Resources,
-        warnings: dict[str, str],
         on_warning: Callable[[WarningRaised | WarningCleared], None],
         joined: Signal[None],
     ) -> None:
@@ -87,7 +86,6 @@ class Joining:
             resolve=self._resolve_seed,
             request_join=self._request_join,
             is_live_at=self._has_live_member_at,
-            warnings=warnings,
             has_peers=self.has_live_peers,
             is_own_address=local.is_own,
             on_own_seed=self._own_seed_found,
@@ -254,7 +252,7 @@ class Joining:
             return
         name = self._peer.membership.name
         self._on_warning(
-            WarningRaised(member=name, message=LOOPBACK_WARNING, kind="listen")
+            WarningRaised(member=name, message=LOOPBACK_WARNING, kind=ADDRESS_WRONG)
         )
 
     def _has_live_member_at(self, address: Address) -> bool:

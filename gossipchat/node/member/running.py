@@ -23,7 +23,7 @@ from twisted.logger import Logger
 from gossipchat import __version__
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.base.status import Interruption, NodeStatus
+from gossipchat.base.status import NodeStatus
 from gossipchat.base.system.platforms import cpu_architecture
 from gossipchat.base.types import Address, NodeName, hash_arguments
 from gossipchat.gossip.effects import LeaveRequest, MemberForgotten, Started
@@ -49,7 +49,8 @@ from gossipchat.node.member.local_address import LocalAddress
 from gossipchat.node.member.resources import Resources
 from gossipchat.node.member.saved_state import MemberStorage, Remembered
 from gossipchat.node.monitoring.log_events import LogOutput
-from gossipchat.node.monitoring.status import ActiveWarnings, StatusWatch
+from gossipchat.node.monitoring.status import StatusWatch
+from gossipchat.node.monitoring.warning_list import WarningList
 from gossipchat.node.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.node.net.proxy import Proxy
 from gossipchat.node.net.transport import Transport
@@ -103,10 +104,7 @@ class RunningMember:
         resources: The background jobs, and what ``close`` releases.
         team_device: The member's place in its team, or None outside a team.
         lock_descriptor: The open file that locks the data directory.
-        warnings: The warnings in the status.
-        warning_sources: Functions that return further warnings, which only the node's
-            owner sees.
-        interruptions: Returns the interruptions for the status. Chat sets this.
+        warnings: The list of warnings, to which components add their problems.
         memory_sources: The ``usage`` method of each table outside the state machines.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         log: The process's log. Only a standalone node has one.
@@ -132,9 +130,7 @@ class RunningMember:
         self.resources = Resources()
         self.team_device: TeamDevice | None = None
         self.lock_descriptor: int | None = None
-        self.warnings = ActiveWarnings(reactor.seconds)
-        self.warning_sources: list[Callable[[], list[str]]] = []
-        self.interruptions: Callable[[], tuple[Interruption, ...]] = tuple
+        self.warnings = WarningList(reactor, wall_ms)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
         self.frontends = {"irc": "none", "web": "none"}
         self._storage = storage
@@ -218,7 +214,6 @@ class RunningMember:
             driver=self.driver,
             local=self._local,
             resources=self.resources,
-            warnings=self.warnings.local,
             on_warning=self.handle_event,
             joined=self.joined,
         )
@@ -232,6 +227,8 @@ class RunningMember:
         """Start the protocol and look for other members, once the reactor runs."""
         self.driver.feed(Started())
         self.resources.start_jobs()
+        self.warnings.start()
+        self.resources.on_close(self.warnings.stop)
         self.joining.check_joined()
 
     @deferred
@@ -250,6 +247,7 @@ class RunningMember:
         if not self.is_leaving:
             self.is_leaving = True
             self.resources.cancel_jobs()
+            self.warnings.stop()
             call_later = self.transport.call_later
             joins_finished = self.joining.seeds.stop(JOIN_GRACE)
             call_later(LEAVE_TIMEOUT, self.left.fire, None)

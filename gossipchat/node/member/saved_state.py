@@ -8,7 +8,7 @@ same interface.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -17,6 +17,7 @@ from twisted.internet.defer import Deferred, succeed
 
 from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.base.types import AuthorKey, DurationHistogram, NodeName
+from gossipchat.base.warnings import Problem
 from gossipchat.gossip.membership.events import PersistMember
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing.machine import Routing
@@ -55,8 +56,6 @@ class StorageReport(Struct, frozen=True, kw_only=True):
     backfill: BackfillProgress | None = None
     store: StoreStatus = StoreStatus()
     files: FilesUsage = FilesUsage()
-    warnings: tuple[str, ...] = ()
-    refusals: tuple[str, ...] = ()
 
 
 class MemberStorage(Protocol):
@@ -81,6 +80,9 @@ class MemberStorage(Protocol):
 
     def report(self) -> Deferred[StorageReport]:
         """Return the log's part of the member's status."""
+
+    def problems(self) -> Iterable[Problem]:
+        """Return what is wrong with the log."""
 
     def wait_for_delivery(self, max_wait: float) -> Deferred[None]:
         """Wait until the reachable members have this member's recent messages."""
@@ -126,6 +128,10 @@ class MemberFileStorage:
     def report(self) -> Deferred[StorageReport]:
         """Return an empty report."""
         return succeed(StorageReport())
+
+    def problems(self) -> Iterable[Problem]:
+        """Return nothing."""
+        return ()
 
     def wait_for_delivery(self, max_wait: float) -> Deferred[None]:
         """Return at once, because this member sends no messages."""

@@ -18,8 +18,10 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.types import Address, NodeName
+from gossipchat.base.warnings import Problem
 from gossipchat.gossip.effects import WarningCleared, WarningRaised
 from gossipchat.gossip.membership.events import JoinClusterRequest
 from gossipchat.gossip.wire.memberlist import NO_NAME
@@ -62,8 +64,6 @@ class Seeds(Struct):
     """Starts a join. The result must be reported by calling ``join_finished``."""
     is_live_at: Callable[[Address], bool]
     """Returns whether a live member, including this node, has the given address."""
-    warnings: dict[str, str]
-    """The node's active warnings. Each unreachable seed has an entry."""
     has_peers: Callable[[], bool]
     """Returns whether any other member is live."""
     is_own_address: Callable[[Address], bool] = lambda address: False
@@ -74,6 +74,8 @@ class Seeds(Struct):
     """Decides whether to retry a lost seed, which other members are retrying too."""
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. ``member_seen`` clears this set."""
+    _errors: dict[str, str] = field(default_factory=dict)
+    """Describes the latest failure of each seed that is unreachable."""
     _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _has_joined: bool = False
@@ -194,7 +196,7 @@ class Seeds(Struct):
         """
         deadline = self.reactor.seconds() + max_wait
         while self.unreached and self.reactor.seconds() < deadline:
-            if not self._pending and self.unreached <= self.warnings.keys():
+            if not self._pending and self.unreached <= self._errors.keys():
                 break
             await deferLater(self.reactor, FIRST_ATTEMPT_POLL_INTERVAL)
         return self.problems()
@@ -202,9 +204,16 @@ class Seeds(Struct):
     def problems(self) -> list[str]:
         """Describe the problem with each seed that has not responded."""
         return [
-            self.warnings.get(seed, f"seed {seed} has not responded yet")
+            self._errors.get(seed, f"seed {seed} has not responded yet")
             for seed in sorted(self.unreached)
         ]
+
+    def warnings(self) -> Iterator[Problem]:
+        """Warn if the node has not joined, or if a seed is unavailable."""
+        if self.unreached:
+            yield warnings.NOT_JOINED.problem("; ".join(self.problems()))
+        for seed, error in self._errors.items():
+            yield warnings.SEED_UNAVAILABLE.problem(error, subject=seed)
 
     def stop(self, grace: float = 0) -> Deferred[Any]:
         """
@@ -231,7 +240,7 @@ class Seeds(Struct):
             addresses = await self.resolve(host, port)
         except GossipChatError as exc:
             error = str(exc)
-            is_repeat = error in self.warnings.get(seed, "")
+            is_repeat = error in self._errors.get(seed, "")
             if not is_repeat:
                 log.warn(
                     "cannot join through {seed}: {error}; retrying",
@@ -258,14 +267,14 @@ class Seeds(Struct):
     ) -> None:
         # A seed with several addresses needs to be reachable at only one of them.
         if error is None or any(self.is_live_at(address) for address in addresses):
-            self.warnings.pop(seed, None)
+            self._errors.pop(seed, None)
             self.unreached.discard(seed)
         elif self._has_joined:
-            self.warnings[seed] = (
+            self._errors[seed] = (
                 f"seed {seed} is unavailable, but this node has already joined: {error}"
             )
         else:
-            self.warnings[seed] = f"cannot join through seed {seed}: {error}"
+            self._errors[seed] = f"cannot join through seed {seed}: {error}"
 
     def _retry_delays(self) -> Iterator[float]:
         delay = MIN_RETRY_DELAY
@@ -376,6 +385,8 @@ async def watch_bound_address(
     while True:
         await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
         if is_local_address(bound.host):
-            on_warning(WarningCleared(member=name, kind="listen"))
+            on_warning(WarningCleared(member=name, kind=warnings.ADDRESS_WRONG))
         else:
-            on_warning(WarningRaised(member=name, message=message, kind="listen"))
+            on_warning(
+                WarningRaised(member=name, message=message, kind=warnings.ADDRESS_WRONG)
+            )

@@ -20,7 +20,6 @@ from gossipchat.node.async_utils import deferred
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir import team_files
 from gossipchat.node.member.driver import Driver
-from gossipchat.node.monitoring.status import REMOVED_WARNING
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.transport import Transport
 from gossipchat.node.team_peer import TeamPeer
@@ -102,8 +101,6 @@ class TeamDevice:
             return
         if is_on_roster:
             log.info("this device is part of the team again")
-        else:
-            log.warn(REMOVED_WARNING)
 
     @deferred
     async def close(self) -> None:

@@ -29,7 +29,8 @@ from zope.interface import implementer
 
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import LOG_LEVELS, Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import LinkLost, LinkMade, MemberForgotten, WarningRaised
+from gossipchat.base.warnings import Severity
+from gossipchat.gossip.effects import LinkLost, LinkMade, MemberForgotten
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
     Joined,
@@ -37,9 +38,10 @@ from gossipchat.gossip.membership.events import (
     MemberChanged,
     Status,
 )
-from gossipchat.gossip.replication.events import DeliveryChanged, ForkSeen
-from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
+from gossipchat.gossip.replication.events import ForkSeen
+from gossipchat.gossip.routing.events import ReachabilityChanged
 from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.node.monitoring.warning_list import WarningChange
 
 log = Logger("gossipchat")
 
@@ -82,18 +84,6 @@ STATUS_PHRASES = {
     Status.LEFT: "has left",
 }
 
-UDP_BLOCKED_WARNING = (
-    "no UDP packets are reaching this node, so it sends its packets over TCP links; for"
-    " the fastest failure detection, allow UDP to its port"
-)
-
-COPIED_KEY_WARNING = (
-    "another process has signed messages with this node's identity. If this host was"
-    " restored from a snapshot, no action is needed, and a restart clears this warning."
-    " Otherwise it was cloned or its key was stolen: stop one of the two copies, or"
-    " move its identity.json aside. Messages from both are kept"
-)
-
 
 class EventLog:
     """
@@ -135,10 +125,10 @@ class EventLog:
                 self._log_join(address)
             case JoinFailed(address, reason):
                 self._warn_once(_join_subject(address), f"{reason}; retrying")
-            case ReachabilityChanged() | UdpChanged() | DeliveryChanged():
-                self._log_network_change(event)
-            case WarningRaised(name, message):
-                self._warn_once(f"member {str(name)!r}", message)
+            case ReachabilityChanged():
+                self._write(LogLevel.info, _describe_reachability(event))
+            case WarningChange():
+                self._log_warning(event)
             case events.PacketRejected(source, reason):
                 # The text after the colon quotes the packet. A sender could vary it
                 # endlessly, so it is ignored when looking for repeats.
@@ -148,9 +138,7 @@ class EventLog:
                     reason=reason.partition(":")[0],
                     is_spoofable=True,
                 )
-            case ForkSeen(is_local=True):
-                self._warn_once("identity conflict", COPIED_KEY_WARNING)
-            case ForkSeen(feed, seq):
+            case ForkSeen(feed, seq, is_local=False):
                 self._warn_once(
                     f"author {feed.author.hex()[:8]}/{feed.epoch}",
                     f"signed two different entries with sequence number {seq}; its host"
@@ -202,16 +190,15 @@ class EventLog:
             self._write(_level_of(status), text)
         self._unlogged.clear()
 
-    def _log_network_change(
-        self, change: ReachabilityChanged | UdpChanged | DeliveryChanged
-    ) -> None:
-        if isinstance(change, ReachabilityChanged):
-            self._write(LogLevel.info, _describe_reachability(change))
-        elif isinstance(change, DeliveryChanged):
-            level = LogLevel.warn if change.problem else LogLevel.info
-            self._write(level, change.problem or "the delivery warning has ended")
-        elif change.is_blocked:
-            self._warn_once("network", UDP_BLOCKED_WARNING)
+    def _log_warning(self, change: WarningChange) -> None:
+        warning = change.warning
+        if change.has_ended:
+            self._write(LogLevel.info, f"[{warning.code}] ended: {warning.summary}")
+        else:
+            level = (
+                LogLevel.info if warning.severity is Severity.INFO else LogLevel.warn
+            )
+            self._write(level, f"[{warning.code}] {warning.text}")
 
     def _log_join(self, address: Address) -> None:
         """Log the first join, and any join through a seed that had been failing."""

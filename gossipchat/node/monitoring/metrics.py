@@ -20,6 +20,7 @@ from prometheus_client.core import (
 from gossipchat import __version__
 from gossipchat.base.status import NodeStatus, TeamStatus
 from gossipchat.base.types import DURATION_BOUNDS, DurationHistogram
+from gossipchat.base.warnings import KINDS
 
 PREFIX = "gossipchat_"
 
@@ -57,11 +58,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield from self._membership_metrics()
         yield from self._network_metrics()
         yield from self._memory_metrics()
-        yield _single(
-            "warnings",
-            "Number of warnings shown by `gossipchat status`.",
-            len(self.status.warnings),
-        )
+        yield self._warnings()
         yield _single(
             "reactor_stall_seconds_total",
             "Total duration of process stalls longer than 0.2 s.",
@@ -71,6 +68,17 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             yield from self._team_metrics(self.status.team)
         if self.commit_durations is not None:
             yield from self._storage_metrics(self.commit_durations)
+
+    def _warnings(self) -> Metric:
+        family = GaugeMetricFamily(
+            PREFIX + "warnings",
+            "Number of warnings shown by `gossipchat status`.",
+            labels=["code", "severity"],
+        )
+        counts = Counter(warning.code for warning in self.status.warnings)
+        for code, kind in KINDS.items():
+            family.add_metric([code, kind.severity], counts[code])
+        return family
 
     def _count(self, name: str) -> int:
         return self.status.counts.get(name, 0)
@@ -214,26 +222,6 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
                 outcome: self._count(f"batches.{outcome}")
                 for outcome in ("sent", "accepted", "duplicate")
             },
-        )
-        yield _single(
-            "store_up",
-            "1 if the database is accepting writes, otherwise 0.",
-            status.store.ok,
-        )
-        yield _single(
-            "delivery_up",
-            "0 if members are alive but no link has worked for 30 s, otherwise 1.",
-            status.delivery_problem is None,
-        )
-        yield _single(
-            "links_failing",
-            "Number of live members to which links have been failing for 30 s.",
-            len(status.failing_links),
-        )
-        yield _single(
-            "refusing_messages",
-            "1 if the node is refusing any messages, otherwise 0.",
-            bool(status.refusals),
         )
         yield _single(
             "store_size_bytes", "Size of the database on disk.", status.store.bytes

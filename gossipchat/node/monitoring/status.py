@@ -1,22 +1,29 @@
-"""The warnings in a node's status, and subscriptions to the status."""
+"""The checks behind a node's warnings, and subscriptions to its status."""
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
+from gossipchat.base import warnings
 from gossipchat.base.memory import MIB, MemoryUsage
-from gossipchat.base.status import NodeStatus, StatusWarning
-from gossipchat.base.types import AuthorKey, FileUsage, NodeName, escape_invisible
+from gossipchat.base.status import NodeStatus
+from gossipchat.base.types import (
+    AuthorKey,
+    BoundedDict,
+    FileUsage,
+    NodeName,
+    escape_invisible,
+)
+from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import format_duration, list_names
 from gossipchat.gossip.effects import (
     LinkLost,
-    MemberForgotten,
     WarningCleared,
     WarningRaised,
 )
@@ -24,32 +31,24 @@ from gossipchat.gossip.membership.events import (
     MemberChanged,
     PacketReceived,
     PacketRejected,
-    Status,
     StreamReceived,
 )
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.gossip.replication.events import (
-    ForkSeen,
     FrameReceived,
     FramesReceived,
     LinkOpened,
 )
-from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.gossip.wire.frames import Routed
 from gossipchat.gossip.wire.memberlist import Ping
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
-from gossipchat.node.monitoring.log_events import (
-    COPIED_KEY_WARNING,
-    UDP_BLOCKED_WARNING,
-)
 from gossipchat.node.net.connections import ClockOffsetMeasured
 
 if TYPE_CHECKING:
     from gossipchat.team.sync.machine import TeamMachine
 
-MAX_WARNINGS = 100
-"""Maximum number of warnings about members. The same limit applies separately to
-warnings about hosts that send undecodable packets."""
+MAX_UNDECODABLE_HOSTS = 100
+"""Maximum number of hosts that are remembered for sending undecodable packets."""
 
 LASTING_TABLES = ("people", "private_rooms")
 """The tables whose refused data is not fetched again, so that a node is not healthy
@@ -60,15 +59,6 @@ MAX_CONTRIBUTOR_CHARACTERS = 64
 
 LIMIT_WARNING_FRACTION = 0.8
 """The part of a limit at which ``limit_warnings`` announces it."""
-
-
-OLDER_VERSION_KIND = "version"
-"""The kind of the warning about a member whose messages this version cannot read."""
-
-REMOVED_WARNING = (
-    "this device has been removed from the team, so it no longer exchanges messages"
-    " with the others; its history is still available. To rejoin, ask for a new invite"
-)
 
 LOCAL_NETWORK_WARNING = (
     'sending to the local network fails with "no route to host"; on macOS 15 and later,'
@@ -110,9 +100,6 @@ MAX_CLOCK_ERROR = 10.0
 """Seconds by which two clocks may differ without a warning. Hosts that use NTP are
 within one second of each other."""
 
-CLOCK_KIND = "clock"
-"""The kind of the warning about clocks that disagree."""
-
 CLOCK_ADVICE = "correct whichever clock is wrong"
 
 MAX_SILENT_PERIODS = 2.5
@@ -133,27 +120,31 @@ WRONG_KEY_REASON = (
 )
 
 
-def team_warnings(team: TeamMachine | None) -> list[str]:
-    """Return warnings if this device was removed, or cannot read or save the roster."""
-    warnings = []
-    if team is not None and team.is_removed:
-        warnings.append(REMOVED_WARNING)
-    if team is not None and team.unreadable_signers:
+def team_warnings(team: TeamMachine | None) -> Iterator[Problem]:
+    """Warn if this device was removed, or cannot read or save the roster."""
+    if team is None:
+        return
+    if team.is_removed:
+        yield warnings.DEVICE_REMOVED.problem(
+            "it can't send or receive messages, but its history is still available. To"
+            " rejoin, ask for a new invite and run `gossipchat accept`"
+        )
+    if team.unreadable_signers:
         signer = min(team.unreadable_signers).hex()[:8]
-        warnings.append(
+        yield warnings.ROSTER_UNREADABLE.problem(
             f"the key {signer} has signed a change to the team that this version of"
             " gossipchat cannot read, so this device may still admit people who were"
             " removed; upgrade gossipchat"
         )
-    if team is not None and team.write_error:
-        warnings.append(
+    if team.write_error:
+        yield warnings.STATE_UNSAVED.problem(
             f"{team.write_error}; until this is fixed, this device cannot change the"
-            " team, and forgets others' changes when it restarts"
+            " team, and forgets others' changes when it restarts",
+            subject="roster",
         )
-    return warnings
 
 
-def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
+def local_network_warnings(*, is_lan_unroutable: bool) -> list[Problem]:
     """
     Return a warning if macOS may be denying this node access to the local network.
 
@@ -161,7 +152,9 @@ def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
     host" (Apple's TN3179), which can also mean that the other host is down.
     """
     is_macos = sys.platform == "darwin"
-    return [LOCAL_NETWORK_WARNING] if is_macos and is_lan_unroutable else []
+    if not (is_macos and is_lan_unroutable):
+        return []
+    return [warnings.LOCAL_NETWORK_DENIED.problem(LOCAL_NETWORK_WARNING)]
 
 
 def name_contributor(
@@ -174,9 +167,8 @@ def name_contributor(
     return usage._replace(largest=name_of(key) or f"node {key.hex()[:8]}")
 
 
-def memory_warnings(tables: Iterable[MemoryUsage]) -> list[StatusWarning]:
-    """Return a warning for each memory limit that is dropping data."""
-    warnings = []
+def memory_warnings(tables: Iterable[MemoryUsage]) -> Iterator[Problem]:
+    """Warn of each memory limit that is dropping data."""
     for usage in tables:
         if not usage.is_exhausted:
             continue
@@ -187,27 +179,30 @@ def memory_warnings(tables: Iterable[MemoryUsage]) -> list[StatusWarning]:
         if usage.largest is not None:
             name = escape_invisible(str(usage.largest)[:MAX_CONTRIBUTOR_CHARACTERS])
             warning += f"; the largest contributor is {name}"
-        is_refusal = usage.name in LASTING_TABLES
-        warnings.append(StatusWarning(member=None, text=warning, is_refusal=is_refusal))
-    return warnings
+        is_lasting = usage.name in LASTING_TABLES
+        kind = warnings.TABLE_FULL if is_lasting else warnings.MEMORY_LIMIT
+        yield kind.problem(warning, subject=usage.name)
 
 
 def refusal_warnings(
     refusals: Iterable[RefusedAuthor], name_of: Callable[[AuthorKey], str]
-) -> list[str]:
+) -> list[Problem]:
     """Return one warning for each reason for which authors' entries are refused."""
     names_by_reason: dict[RefusalReason, set[str]] = {}
     for author, reason in refusals:
         names_by_reason.setdefault(reason, set()).add(name_of(author))
     return [
-        REFUSAL_WARNINGS[reason].format(names=list_names(names))
+        warnings.MESSAGES_REFUSED.problem(
+            REFUSAL_WARNINGS[reason].format(names=list_names(names)),
+            subject=reason.name,
+        )
         for reason, names in names_by_reason.items()
     ]
 
 
 def removed_author_warnings(
     refusals: Iterable[RefusedAuthor], name_of: Callable[[AuthorKey], str]
-) -> list[str]:
+) -> list[Problem]:
     """
     Return a warning if the history of removed devices exceeds this node's limits.
 
@@ -217,154 +212,115 @@ def removed_author_warnings(
     if not names:
         return []
     return [
-        f"some old messages from removed devices of {list_names(names)} are not"
-        " fetched, because they exceed this node's limits; if you need them, raise"
-        " replication.allowance_bytes and restart"
+        _near_limit(
+            "removed",
+            f"some old messages from removed devices of {list_names(names)} are not"
+            " fetched, because they exceed this node's limits; if you need them, raise"
+            " replication.allowance_bytes and restart",
+        )
     ]
 
 
 def limit_warnings(
     *, feed_limit_used: float, own_allowance_used: float, room_limit_used: float
-) -> list[str]:
-    """Return a warning for each limit that fills up over the years, and is close."""
-    warnings = []
+) -> Iterator[Problem]:
+    """Warn of each limit that fills up over the years, and is close."""
     if feed_limit_used >= LIMIT_WARNING_FRACTION:
-        warnings.append(
+        yield _near_limit(
+            "feeds",
             "the number of feeds is close to replication.max_feeds; raise it and"
-            " restart, or this node will refuse the messages of new devices"
+            " restart, or this node will refuse the messages of new devices",
         )
     if own_allowance_used >= LIMIT_WARNING_FRACTION:
-        warnings.append(
+        yield _near_limit(
+            "allowance",
             "you have used most of your allowance, beyond which other nodes pause your"
             " messages; this node's bots and webhooks count toward it. Send less, or"
-            " raise replication.allowance_bytes on every node"
+            " raise replication.allowance_bytes on every node",
         )
     if room_limit_used >= LIMIT_WARNING_FRACTION:
-        warnings.append(
+        yield _near_limit(
+            "rooms",
             "this node is close to its limit on private rooms and groups, beyond which"
-            " it ignores invitations to new ones; use the existing ones where you can"
+            " it ignores invitations to new ones; use the existing ones where you can",
         )
-    return warnings
 
 
-def file_warnings(usage: FileUsage) -> list[str]:
+def file_warnings(usage: FileUsage) -> list[Problem]:
     """Return a warning if attachments are expiring on this node, or soon will."""
     if not usage.is_nearly_full:
         return []
     return [
-        f"attachments take up most of files.max_bytes ({usage.max_bytes / MIB:,.0f}"
-        " MiB); at the limit, this node deletes old ones, and a file is lost once its"
-        " last copy is deleted. Save the files that you need, or raise the limit"
+        _near_limit(
+            "files",
+            f"attachments take up most of files.max_bytes ({usage.max_bytes / MIB:,.0f}"
+            " MiB); at the limit, this node deletes old ones, and a file is lost once"
+            " its last copy is deleted. Save the files that you need, or raise the"
+            " limit",
+        )
     ]
 
 
-def retention_warnings(*, is_nearly_full: bool, is_limit_too_low: bool) -> list[str]:
+def retention_warnings(
+    *, is_nearly_full: bool, is_limit_too_low: bool
+) -> list[Problem]:
     """Return a warning if ``max_bytes`` is deleting messages, or soon will."""
     if is_limit_too_low:
         return [
-            "this node is deleting every message, even new ones, because the data that"
-            " never expires, such as room keys and names, exceeds store.max_bytes;"
-            " raise that limit and restart the node"
+            _near_limit(
+                "store",
+                "this node is deleting every message, even new ones, because the data"
+                " that never expires, such as room keys and names, exceeds"
+                " store.max_bytes; raise that limit and restart the node",
+            )
         ]
     if not is_nearly_full:
         return []
     return [
-        "the database is close to store.max_bytes; beyond it, this node deletes the"
-        " oldest messages"
+        _near_limit(
+            "store",
+            "the database is close to store.max_bytes; beyond it, this node deletes the"
+            " oldest messages",
+        )
     ]
 
 
-class _UndecodableSender(Struct, frozen=True):
-    last_seen: float
-    warning: str
+def _near_limit(limit: str, detail: str) -> Problem:
+    return warnings.NEAR_LIMIT.problem(detail, subject=limit)
 
 
-class ActiveWarnings:
+class UndecodablePackets:
     """
-    The warnings in a node's status. Each is listed once, for as long as it applies.
+    Warn about the hosts that have recently sent packets that cannot be decoded.
 
     Args:
         now: Returns the current time in seconds.
-
-    Attributes:
-        local: Warnings about this node, by kind. Other components add and remove their
-            own entries.
     """
 
     def __init__(self, now: Callable[[], float]) -> None:
-        self.local: dict[str, str] = {}
         self._now = now
-        self._by_member: dict[tuple[NodeName, str], str] = {}
-        self._undecodable: dict[str, _UndecodableSender] = {}
+        self._last_seen = BoundedDict[tuple[str, bool], float](MAX_UNDECODABLE_HOSTS)
+        """When each host last sent one, with or without an unknown key."""
 
-    def handle_event(self, event: object) -> None:
-        """Add or remove the warnings that an event affects."""
-        match event:
-            case WarningRaised(name, message, kind):
-                key = (name, kind or message)
-                if key in self._by_member or len(self._by_member) < MAX_WARNINGS:
-                    self._by_member[key] = message
-            case WarningCleared(name, kind):
-                self._by_member.pop((name, kind), None)
-            case MemberChanged(member) if member.status is Status.LEFT:
-                self._clear_member(member.name)
-            case MemberForgotten(name):
-                self._clear_member(name)
-            case UdpChanged(is_blocked=True):
-                self.local["udp"] = UDP_BLOCKED_WARNING
-            case UdpChanged() | ReachabilityChanged():
-                self.local.pop("udp", None)
-            case ForkSeen(is_local=True):
-                self.local["key"] = COPIED_KEY_WARNING
-            case PacketRejected(is_stalled=False):
-                self._record_undecodable(event)
+    def record(self, packet: PacketRejected) -> None:
+        """Record a packet that was rejected."""
+        if not packet.is_stalled:
+            self._last_seen.put((packet.source.host, packet.unknown_key), self._now())
 
-    def list(self, *extra: str) -> tuple[StatusWarning, ...]:
-        """Return the ``extra`` warnings about this node, then the active warnings."""
-        self._expire_undecodable()
-        warnings = [
-            StatusWarning(member=None, text=text)
-            for text in (*extra, *self.local.values())
-        ]
-        for (name, kind), text in self._by_member.items():
-            is_refusal = kind == OLDER_VERSION_KIND
-            warnings.append(
-                StatusWarning(
-                    member=name,
-                    text=text,
-                    is_refusal=is_refusal,
-                    is_about_clock=kind == CLOCK_KIND,
-                )
-            )
-        for sender in self._undecodable.values():
-            warnings.append(StatusWarning(member=None, text=sender.warning))
-        return tuple(warnings)
-
-    def _clear_member(self, name: NodeName) -> None:
-        self._by_member = {
-            key: text for key, text in self._by_member.items() if key[0] != name
-        }
-
-    def _record_undecodable(self, packet: PacketRejected) -> None:
-        host = packet.source.host
-        if host not in self._undecodable:
-            self._expire_undecodable()
-            if len(self._undecodable) >= MAX_WARNINGS:
-                return
-        # The packet's own reason quotes the sender, who may be a stranger.
-        reason = WRONG_KEY_REASON if packet.unknown_key else "the node's log says why"
-        self._undecodable[host] = _UndecodableSender(
-            last_seen=self._now(),
-            warning=f"cannot decode packets from {host}: {reason}",
-        )
-
-    def _expire_undecodable(self) -> None:
+    def problems(self) -> Iterator[Problem]:
+        """Yield one problem for the hosts with a wrong key, and one for the others."""
         cutoff = self._now() - UNDECODABLE_WARNING_TTL
-        self._undecodable = {
-            host: sender
-            for host, sender in self._undecodable.items()
-            if sender.last_seen >= cutoff
-        }
+        hosts_by_reason: dict[str, list[str]] = {}
+        for (host, has_wrong_key), last_seen in self._last_seen.items():
+            # The packet's own reason quotes the sender, who may be a stranger.
+            reason = WRONG_KEY_REASON if has_wrong_key else "the node's log says why"
+            if last_seen >= cutoff:
+                hosts_by_reason.setdefault(reason, []).append(host)
+        for reason, hosts in hosts_by_reason.items():
+            yield warnings.PACKETS_UNDECODABLE.problem(
+                f"cannot decode packets from {list_names(hosts)}: {reason}",
+                subject="key" if reason == WRONG_KEY_REASON else "",
+            )
 
 
 class InboundMonitor:
@@ -480,9 +436,11 @@ class ClockWarnings(Struct):
         previous = self._warnings
         self._warnings = self._describe_differences()
         for name in sorted(previous.keys() - self._warnings.keys()):
-            self.on_warning(WarningCleared(member=name, kind=CLOCK_KIND))
+            self.on_warning(WarningCleared(member=name, kind=warnings.CLOCKS_DISAGREE))
         for name, text in sorted(self._warnings.items() - previous.items()):
-            self.on_warning(WarningRaised(member=name, message=text, kind=CLOCK_KIND))
+            self.on_warning(
+                WarningRaised(member=name, message=text, kind=warnings.CLOCKS_DISAGREE)
+            )
 
     def _describe_differences(self) -> dict[NodeName, str]:
         differing = {
@@ -563,17 +521,12 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.members,
         status.unreachable,
         status.linked,
-        status.failing_links,
         status.warnings,
-        status.interruptions,
         status.behind,
         status.backfill,
         status.store.ok,
         status.refused_name,
         status.is_leaving,
-        status.silent_seeds,
-        status.reachable,
         status.relayed,
         status.relays,
-        status.is_starting,
     )

@@ -1,5 +1,5 @@
 """
-Tell this node's people when alerts or notifications cannot arrive.
+Find out when alerts, notifications or people cannot get through.
 
 Whatever has failed cannot report that itself, so every node works it out on its own:
 from its member list, and from what the missing node had announced about its webhooks.
@@ -8,55 +8,42 @@ Nodes do not coordinate, which is why this also works on each side of a partitio
 
 from __future__ import annotations
 
-import secrets
-from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
-from itertools import islice
+from itertools import islice, pairwise
 
-from gossipchat.base.status import Interruption, InterruptionKind
+from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey, escape_invisible
+from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
-from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.node.async_utils import CoalescedCall
-from gossipchat.node.datadir.data_dir import DelayedFile, read_json
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.net.addresses import is_local_address, source_address_for
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.push import PushSubscriptions
 from gossipchat.node.services.team.servers import Servers
 from gossipchat.node.services.webhooks import MAX_WEBHOOKS
-from gossipchat.team.person import PersonId, ServerChanged
+from gossipchat.team.person import PersonId, Role
 
-NOTIFIED_FILE = "lost-servers.json"
-
-CHECK_INTERVAL = 2.0
-"""Seconds between checks of a lost server. They are counted instead of timed, so that
-the time for which this computer slept does not count."""
+SAME_FAILURE = 10.0
+"""Members that stop responding within this many seconds of each other have probably
+been cut off by the same network failure."""
 
 MAX_LISTED_COMPUTERS = 50
 """Bounds the size of the status, because a member can announce invented webhooks."""
 
-_PUSH_PROBLEM = Interruption(
-    kind=InterruptionKind.PUSH,
-    summary="A notification could not be sent to your phone or browser.",
-    effect="Open gossipchat there, and send a test notification from Preferences.",
-)
-
 
 class Interruptions:
     """
-    Lists what has stopped, and notifies once about each outage of a server.
+    The source of the warnings about servers, webhooks and partitions.
 
     Args:
         member: The open member.
         people: The people, bots and servers, with what they have announced.
         servers: The team's servers.
         push: This node's push subscriptions.
-        views: Returns the views of the local people who may have a client.
     """
 
     def __init__(
@@ -66,57 +53,48 @@ class Interruptions:
         people: PeopleService,
         servers: Servers,
         push: PushSubscriptions,
-        views: Callable[[], list[PersonView]],
     ) -> None:
         self._member = member
         self._people = people.table
         self._servers = servers
         self._push = push
-        self._views = views
-        self._is_running = False
-        self._grace = member.settings.config_for("chat").server_grace
-        self._missed_checks: Counter[AuthorKey] = Counter()
         self._reached_from: dict[AuthorKey, str | None] = {}
         """The local IP address from which each server was last reached."""
-        path = member.settings.data / NOTIFIED_FILE
-        self._outages: dict[AuthorKey, str] = (
-            read_json(path, dict[AuthorKey, str]) or {}
-        )
-        """The ID of each server's current outage, once people have been notified."""
-        self._file = DelayedFile(member.reactor, path, lambda: self._outages)
-        self._timer = CoalescedCall(member.reactor, self._check)
-        people.watch(ServerChanged, lambda _: self._check_soon())
         member.watch_members(self._handle_member)
 
-    def start(self) -> None:
-        """Start watching the servers."""
-        self._is_running = True
-        self._check_soon()
+    def problems(self) -> Iterator[Problem]:
+        """Yield what has stopped."""
+        members = self._members_by_key()
+        for key in self._lost_servers(members):
+            yield self._describe_server(key, members)
+        yield from islice(self._lost_computers(members), MAX_LISTED_COMPUTERS)
+        yield from self._partition(members)
+        for id in sorted(self._people_without_push()):
+            yield warnings.PUSH_FAILING.problem(
+                warnings.PUSH_FAILING.advice,
+                summary=warnings.PUSH_FAILING.title,
+                subject=id,
+                person=id,
+            )
 
-    def stop(self) -> None:
-        """Stop watching, and save which outages people know of."""
-        self._is_running = False
-        self._timer.cancel()
-        self._file.flush()
-
-    def current(self, view: PersonView | None = None) -> tuple[Interruption, ...]:
+    def reader(
+        self, view: PersonView | None = None, *, is_owner: bool = True
+    ) -> WarningReader:
         """
-        Return the interruptions, the most important first.
+        Describe a person as a reader of warnings.
 
         Args:
-            view: The person to describe them for. Without one, private rooms are left
-                out, and the notifications of all local people count.
+            view: The person's view. Without one, private rooms are left out, and the
+                notifications of all local people count.
+            is_owner: Whether the person has the rights of the node's owner.
         """
-        members = self._members_by_key()
-        found = [
-            self._describe_server(key, members, view)
-            for key in self._lost_servers(members)
-        ]
-        found.sort(key=lambda server: not server.rooms)  # Lost alerts matter most.
-        found += islice(self._lost_computers(members, view), MAX_LISTED_COMPUTERS)
-        failing = self._people_without_push()
-        found += [_PUSH_PROBLEM for id in failing if view is None or id == view.id]
-        return tuple(found)
+        person = self._people.get(self._people.owner if view is None else view.id)
+        return WarningReader(
+            is_owner=is_owner,
+            is_admin=person.role in (Role.OWNER, Role.ADMIN),
+            person=None if view is None else view.id,
+            alert_rooms=partial(self._alert_rooms, view=view),
+        )
 
     # --- What has stopped -------------------------------------------------------------
 
@@ -144,57 +122,116 @@ class Interruptions:
         ]
 
     def _describe_server(
-        self, key: AuthorKey, members: dict[AuthorKey, Member], view: PersonView | None
-    ) -> Interruption:
+        self, key: AuthorKey, members: dict[AuthorKey, Member]
+    ) -> Problem:
         names = self._servers.names()
         roster = self._people.roster
-        rooms = self._alert_rooms(key, view)
-        effects = [_describe_alerts(rooms)] if rooms else []
+        effects = []
         if roster is not None and key in map(roster.hosts.get, roster.devices):
             effects.append(f"Phones that use {names[key]} get no notifications.")
-        if not self._is_online(members, key):
+        is_online = self._is_online(members, key)
+        if not is_online:
             effects.append("This device may be offline.")
         elif all(self._is_lost(server, members) for server in names):
             effects.append("People on other networks get your messages later.")
-        return Interruption(
-            kind=InterruptionKind.SERVER,
-            name=names[key],
-            rooms=rooms,
-            summary=f"The server {names[key]} is unreachable.",
-            effect=" ".join(effects) or "Chat continues through the other servers.",
+        if not effects and not self._alert_rooms(key, None):
+            effects.append("Chat continues through the other servers.")
+        return warnings.SERVER_UNREACHABLE.problem(
+            " ".join(effects),
+            summary=f"The server {names[key]} is unreachable",
+            subject=key.hex(),
+            alerts_from=(key,),
+            may_be_offline=not (
+                is_online or self._is_on_same_network(members.get(key))
+            ),
         )
 
-    def _lost_computers(
-        self, members: dict[AuthorKey, Member], view: PersonView | None
-    ) -> Iterator[Interruption]:
+    def _lost_computers(self, members: dict[AuthorKey, Member]) -> Iterator[Problem]:
         roster = self._people.roster
         # Outside a team, nothing tells a node that is gone for good from one that is
         # away, so its notice lasts as long as the member list remembers it.
         computers = members if roster is None else {*roster.nodes} - {*roster.servers}
         for key in sorted(computers):
-            rooms = self._alert_rooms(key, view) if self._is_lost(key, members) else ()
-            if not rooms:
+            if not (self._is_lost(key, members) and self._webhook_bots(key)):
                 continue
             member = members.get(key)
             known_as = member.name if member else self._people.devices.name_of(key)
             name = escape_invisible(known_as or key.hex()[:8])
-            yield Interruption(
-                kind=InterruptionKind.WEBHOOK,
-                name=name,
-                rooms=rooms,
-                summary=f"The computer {name} is unreachable.",
-                effect=_describe_alerts(rooms),
+            yield warnings.WEBHOOK_HOST_UNREACHABLE.problem(
+                "",
+                summary=f"The computer {name} is unreachable",
+                subject=key.hex(),
+                alerts_from=(key,),
             )
+
+    def _partition(self, members: dict[AuthorKey, Member]) -> Iterator[Problem]:
+        """
+        Warn of the members that fell silent together.
+
+        A closed laptop and a partitioned one look the same from here. One such device
+        is an everyday event, so only several at once count as a partition.
+        """
+        # After a restart, the remembered members count as dead until they are heard.
+        local = members.get(self._member.key)
+        started_at = 0.0 if local is None else local.changed_at
+        silent = [
+            (key, member)
+            for key, member in members.items()
+            if member.status is Status.DEAD and not member.crash_confirmed
+            if member.changed_at > started_at and self._is_lost(key, members)
+        ]
+        silent.sort(key=lambda each: each[1].changed_at)
+        lost: dict[AuthorKey, Member] = {}
+        for earlier, later in pairwise(silent):
+            if later[1].changed_at - earlier[1].changed_at < SAME_FAILURE:
+                lost.update([earlier, later])
+        if not lost:
+            return
+        names = list_names(self._name_the_lost(lost, members))
+        yield warnings.PARTITION.problem(
+            "They'll catch up when they're back.",
+            summary=f"Lost contact with {names}",
+            members=tuple(member.name for member in lost.values()),
+            alerts_from=tuple(lost),
+            since_ms=min(map(self._member.changed_ms, lost.values())),
+        )
+
+    def _name_the_lost(
+        self, lost: dict[AuthorKey, Member], members: dict[AuthorKey, Member]
+    ) -> set[str]:
+        """Name the people, or only a device if its owner still has another."""
+        devices = self._people.devices
+        servers = self._servers.names()
+        roster = self._people.roster
+        hosted = [] if roster is None else [*roster.hosts]
+        guests = [each for each in hosted if devices.node_of(each) in lost]
+        names = {f"the server {servers[key]}" for key in lost if key in servers}
+        for key in [*lost.keys() - servers.keys(), *guests]:
+            id = devices.person_on(key)
+            if id not in self._people:
+                names.update([lost[key].name] if key in lost else [])
+                continue
+            person = self._people.get(id)
+            nodes = map(devices.node_of, person.devices)
+            if not any(_is_live(members.get(node)) for node in nodes):
+                names.add(person.nick)
+            elif key in lost:
+                names.add(f"{person.nick}'s {lost[key].name}")
+        return names
+
+    def _webhook_bots(self, node: AuthorKey) -> dict[PersonId, tuple[str, ...]]:
+        """Return a node's bots that have webhooks, with their public rooms."""
+        return {
+            record.id: record.statement.webhook_rooms
+            for record in self._people.records.signed_by(node)
+            if record.statement.webhook_rooms is not None
+            and not record.statement.is_removed
+        }
 
     def _alert_rooms(self, node: AuthorKey, view: PersonView | None) -> tuple[str, ...]:
         """Return the rooms of a node's webhooks that a person can see."""
-        rooms: set[str] = set()
-        bots = set()
-        for record in self._people.records.signed_by(node):
-            statement = record.statement
-            if statement.webhook_rooms is not None and not statement.is_removed:
-                rooms.update(statement.webhook_rooms)
-                bots.add(record.id)
+        bots = self._webhook_bots(node)
+        rooms = {room for public_rooms in bots.values() for room in public_rooms}
         if bots and view is not None:
             for each in filter(
                 None, map(view.rooms.describe_private, view.access.private_rooms())
@@ -233,56 +270,12 @@ class Interruptions:
         source = self._reached_from.get(server.key)
         return bool(source and is_local_address(source) and _route_to(server))
 
-    # --- Notifying --------------------------------------------------------------------
-
     def _handle_member(self, member: Member) -> None:
-        if member.key in self._servers.names() and member.status is Status.ALIVE:
+        if member.key not in self._servers.names():
+            return
+        if member.status is Status.ALIVE:
             self._reached_from[member.key] = _route_to(member)
-        if member.key is not None and _is_live(member):
-            self._missed_checks.pop(member.key, None)
-            if self._outages.pop(member.key, None):
-                self._file.schedule(0)
-        self._check_soon()
-
-    def _check_soon(self) -> None:
-        if self._is_running and self._servers.names():
-            self._timer.schedule(CHECK_INTERVAL)
-
-    def _check(self) -> None:
-        members = self._members_by_key()
-        for key in self._lost_servers(members):
-            if key in self._outages:
-                continue
-            self._check_soon()
-            server = members.get(key)
-            if not (self._is_online(members, key) or self._is_on_same_network(server)):
-                self._missed_checks.pop(key, None)
-                continue
-            self._missed_checks[key] += 1
-            if self._missed_checks[key] * CHECK_INTERVAL >= self._grace:
-                self._notify(key, members)
-
-    def _notify(self, server: AuthorKey, members: dict[AuthorKey, Member]) -> None:
-        outage = secrets.token_hex(8)
-        self._outages[server] = outage
-        self._file.schedule(0)
-        for view in self._views():
-            described = self._describe_server(server, members, view)
-            notification = NotificationInfo(
-                title=described.summary.removesuffix("."),
-                body=described.effect,
-                message="",
-                conversation=ConversationId(""),
-                count=0,
-                outage=outage,
-            )
-            is_current = partial(self._is_current, server, outage)
-            view.notifications.announce(notification, is_current)
-
-    def _is_current(self, server: AuthorKey, outage: str) -> bool:
-        return self._outages.get(server) == outage and self._people.devices.is_admitted(
-            server
-        )
+        self._member.warnings.check_soon()
 
 
 def _is_live(member: Member | None) -> bool:
@@ -293,7 +286,3 @@ def _route_to(member: Member) -> str | None:
     return (
         None if member.address.is_relayed else source_address_for(member.address.host)
     )
-
-
-def _describe_alerts(rooms: tuple[str, ...]) -> str:
-    return f"Alerts in {list_names(rooms)} cannot arrive."

@@ -25,6 +25,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.types import AuthorKey, room_name
+from gossipchat.base.warnings import WEBHOOK_REFUSING, Problem
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
@@ -178,7 +179,7 @@ class Webhooks:
         self._is_started = False
         self._announcement = CoalescedCall(member.reactor, self._announce)
         revocations.add_issuer(self)
-        member.warning_sources.append(self.warnings)
+        member.warnings.add_source(self.warnings)
         member.resources.on_close(
             self._invitation_check.cancel,
             self._announcement.cancel,
@@ -231,14 +232,17 @@ class Webhooks:
         refusals.at = self._member.reactor.seconds()
         self._report_soon()
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Problem]:
         """Return a warning for each webhook that refuses alerts, or recently did."""
         # These leave out the count and the latest reason, because a server publishes
         # each change of a warning.
         problems = self._problems(with_reason=False)
         return [
-            f"the webhook {each.id} for {each.destination.name or 'a private room'}"
-            f" {problems[each.id]}"
+            WEBHOOK_REFUSING.problem(
+                f"the webhook {each.id} for {each.destination.name or 'a private room'}"
+                f" {problems[each.id]}",
+                subject=each.id,
+            )
             for each in self._by_hash.values()
             if each.id in problems
         ]

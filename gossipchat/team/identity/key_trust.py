@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import ChangedKeyError, UnknownPersonError
 from gossipchat.base.types import AuthorKey
+from gossipchat.base.warnings import NICK_DISPUTED, Problem
 from gossipchat.team.identity.device_directory import DeviceDirectory
 from gossipchat.team.identity.handles import skeletons
 from gossipchat.team.identity.nick_directory import NickDirectory, describe_changed_key
@@ -91,7 +92,7 @@ class KeyTrust:
             self._release_former_handle(record)
         return self._nicks.people[id]
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Problem]:
         """Return warnings for the user about handle clashes and changed keys."""
         owner = self._nicks.people.get(self._owner)
         has_clash = owner and owner.nick != owner.handle and not owner.is_removed
@@ -107,8 +108,11 @@ class KeyTrust:
             if self._needs_verifying(person.id)
         ]
         return [
-            *clashes,
-            *map(_warn_of_changed_key, changed[:MAX_WARNINGS]),
+            *(NICK_DISPUTED.problem(text, person=self._owner) for text in clashes),
+            *(
+                NICK_DISPUTED.problem(_warn_of_changed_key(person), subject=person.id)
+                for person in changed[:MAX_WARNINGS]
+            ),
         ]
 
     def updated_record(

@@ -120,7 +120,7 @@ class Recording:
             for node in nodes
         }
         self._fired |= firing
-        template = "count by (alertname, instance) ({})"
+        template = "group by (alertname, instance) ({})"
         self.expect(template.format(FIRING), firing)
         self.expect(template.format(f"max_over_time({FIRING}[1d])"), self._fired)
 
@@ -175,10 +175,10 @@ def test_partition_and_crash_fire_alerts_but_health_checks_still_pass(
         "the partition is detected",
         90,
     )
-    recording.record(3, lambda: nodes[0].say("anybody?"))
+    recording.record(1, lambda: nodes[0].say("anybody?"))
     recording.expect_alerts()
-    recording.record(3)
-    recording.expect_alerts(MemberDead=nodes, ClusterSplit=nodes)
+    recording.record(5)
+    recording.expect_alerts(Unhealthy=nodes, ClusterSplit=nodes)
     for path in ("/livez", "/readyz"):
         assert {http_request(node, path)[0] for node in nodes} == {200}
 
@@ -190,7 +190,7 @@ def test_partition_and_crash_fire_alerts_but_health_checks_still_pass(
     nodes[4].kill()
     wired.wait_for_each(survivors, lambda node: "e" in node.names("dead"), "e is dead")
     recording.record(6)
-    recording.expect_alerts(MemberDead=survivors)
+    recording.expect_alerts(Unhealthy=survivors)
     recording.check()
 
 
@@ -269,14 +269,14 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
             lambda: metric(bert, "entries_missing"), "bert reports missing entries", 90
         )
         recording.record(3)
-        recording.expect_alerts(StoreFailing=[bert])
+        recording.expect_alerts(Unhealthy=[bert])
         recording.record(11)
-        recording.expect_alerts(StoreFailing=[bert], EntriesMissing=[bert])
+        recording.expect_alerts(Unhealthy=[bert], EntriesMissing=[bert])
         assert [http_request(node, "/readyz")[0] for node in nodes] == [200, 503]
         assert http_request(bert, "/livez")[0] == 200
         assert "disk" in bert.run_in_process("status", "--check").last_line
         lab.assert_holds(
-            lambda: not metric(bert, "store_up"), "the store stays down", 6
+            lambda: "store_failing" in bert.warning_codes(), "the store stays down", 6
         )
         assert bert.output().count("[error] cannot store messages: ") in (1, 2)
 
@@ -295,12 +295,12 @@ def test_refusal_fires_an_alert_but_does_not_fail_the_readiness_probe(lab: Lab) 
     def is_refused() -> bool:
         # What Bert wrote before the link opened can be accepted in a single step.
         bert.say("over the allowance")
-        return bool(metric(anna, "refusing_messages"))
+        return "messages_refused" in anna.warning_codes()
 
     lab.wait_for(is_refused, "anna refuses messages")
 
     recording.record(7)
-    recording.expect_alerts(RefusingMessages=[anna])
+    recording.expect_alerts(Unhealthy=[anna])
     recording.check()
     assert http_request(anna, "/readyz")[0] == 200
 
@@ -330,10 +330,12 @@ def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
         )
         anna.say("the database is down")
         (ui,) = clients.enter_context(open_browsers(cleo))
-        wired.wait_for(lambda: cleo.status()["delivery_problem"], "cleo warns", 120)
+        wired.wait_for(
+            lambda: "not_delivering" in cleo.warning_codes(), "cleo warns", 120
+        )
         wired.wait_for_each(
             [anna, bert],
-            lambda node: node.status()["failing_links"] == ["cleo"],
+            lambda node: "link_failing" in node.warning_codes(),
             "the neighbors name cleo",
             120,
         )
@@ -343,22 +345,25 @@ def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
         assert check.returncode == 1
         assert cause in check.last_line
         for client in (tail, plain, irc):
-            client.wait_for("Warning: messages are not getting through")
-        ui.wait_for_text(cause, ".delivery-banner")
+            client.wait_for("messages are not getting through")
+        ui.wait_for_text(cause, ".warning-banner")
         ui.wait_for_text("Not delivering", ".status-pill")
         for path in ("/livez", "/readyz"):
             assert http_request(cleo, path)[0] == 200
         recording.record(7)
-        recording.expect_alerts(DeliveryStopped=[cleo], LinksFailing=[anna, bert])
+        recording.expect_alerts(Unhealthy=[cleo])
 
         wired.heal()
         wired.wait_for_each(
-            nodes, lambda node: not node.status()["failing_links"], "links work", 90
+            nodes,
+            lambda node: "link_failing" not in node.warning_codes(),
+            "links work",
+            90,
         )
         recording.expect_recovery(1)
         for client in (tail, plain, irc):
-            client.wait_for("Messages are getting through again.")
-        ui.wait_for(lambda: not ui.texts(".delivery-banner"), "the banner is gone")
+            client.wait_for("Resolved: ")
+        ui.wait_for(lambda: not ui.texts(".warning-banner"), "the banner is gone")
     recording.check()
 
 

@@ -29,8 +29,7 @@ def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
     warning = (
         "its clock is 2 hours ahead of this host's; correct whichever clock is wrong"
     )
-    peer_warnings = [{"member": "carl", "text": warning, "is_about_clock": True}]
-    lab.wait_for_each(others, lambda node: node.status()["warnings"] == peer_warnings)
+    lab.wait_for_each(others, lambda node: warning in str(node.status()["warnings"]))
     local_warning = "this host's clock is 2 hours ahead of the clocks of anna, ben"
     lab.wait_for(
         lambda: local_warning in str(carl.status()["warnings"]),

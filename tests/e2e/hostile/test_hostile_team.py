@@ -99,10 +99,10 @@ def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
 
     evil.say_many([f"{number} {'x' * 20_000}" for number in range(60)])
 
-    lab.wait_for_each(honest, lambda node: node.status()["refusals"])
+    lab.wait_for_each(honest, lambda node: "messages_refused" in node.warning_codes())
     status = anna.status()
     assert not status["healthy"]
-    assert status["refusals"][0].startswith("messages from evil are paused")
+    assert "messages from evil are paused" in status["warnings"][0]["text"]
     assert http_request(anna, "/readyz")[0] == 200
     assert "most of your allowance" in str(evil.status()["warnings"])
     bert.say("during the flood")

@@ -234,7 +234,7 @@ def test_admin_is_told_of_a_servers_private_address_and_of_its_full_disk(
     anna = found_team(lab, "anna", *lab.no_rate_limit())
 
     def is_warned() -> bool:
-        return "hub reports: it cannot store" in str(anna.status()["warnings"])
+        return "The server hub cannot store" in str(anna.status()["warnings"])
 
     def overflows() -> bool:
         anna.say("x" * 4000)

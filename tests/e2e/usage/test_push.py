@@ -63,12 +63,11 @@ def test_bad_subscriptions_are_refused_and_failures_are_explained(
     service.status = 410
     assert "no longer knows" in test_fails()
     assert phone.request("push")["ok"]["endpoint"] == ""
-    (told,) = lab.wait_for(lambda: anna.status()["interruptions"], "anna is told")
-    assert told["kind"] == "push"
+    lab.wait_for(lambda: "push_failing" in anna.warning_codes(), "anna is told")
     service.status = None
 
     phone.subscribe(endpoint=f"https://{lab.host}:1/x")
-    assert anna.status()["interruptions"] == []
+    assert "push_failing" not in anna.warning_codes()
     assert "refused" in test_fails()
 
     anna.stop()

@@ -49,7 +49,7 @@ from twisted.logger import capturedLogs
 from gossipchat.frontends.listening import listen_for_frontend
 factory = protocol.Factory.forProtocol(protocol.Protocol)
 for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):
-    port = listen_for_frontend(reactor, factory, "web", endpoint, 0, Path(), {})
+    port = listen_for_frontend(reactor, factory, "web", endpoint, 0, Path(), print)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("HH", 1, 0))
     with capturedLogs() as events:

@@ -5,6 +5,7 @@ from statistics import mean
 import pytest
 
 from gossipchat.base.types import Address
+from gossipchat.base.warnings import KEY_UNKNOWN
 from gossipchat.gossip.effects import (
     MemberForgotten,
     RequestCompleted,
@@ -353,7 +354,9 @@ def test_node_that_missed_a_key_rotation_is_locked_out_until_it_gets_the_key(
     cluster.run(60)
     assert operator.status_of("n7") is DEAD
     raised = [warning for _, _, warning in cluster.notifications_of(WarningRaised)]
-    assert any(warning.member == "n7" and warning.kind == "key" for warning in raised)
+    assert any(
+        warning.member == "n7" and warning.kind is KEY_UNKNOWN for warning in raised
+    )
 
     cluster.crash("n7")
     cluster.nodes["n7"].key_file = (NEW_KEY,)
@@ -361,7 +364,9 @@ def test_node_that_missed_a_key_rotation_is_locked_out_until_it_gets_the_key(
     assert cluster.run_until(cluster.membership_converged, timeout=60)
     cluster.run(10)
     cleared = [warning for _, _, warning in cluster.notifications_of(WarningCleared)]
-    assert any(warning.member == "n7" and warning.kind == "key" for warning in cleared)
+    assert any(
+        warning.member == "n7" and warning.kind is KEY_UNKNOWN for warning in cleared
+    )
 
 
 @seeds(5)

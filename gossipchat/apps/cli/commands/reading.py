@@ -19,7 +19,7 @@ from gossipchat.apps.cli.parameters import (
     room_argument,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.status import DeliveryNotices
+from gossipchat.base.status import WarningNotices
 from gossipchat.base.types import EntryId
 from gossipchat.client.formatting import (
     as_shown_in_thread,
@@ -65,23 +65,27 @@ def tail(
 
     By default, this prints the last 20 messages in ROOM, or in all rooms.
 
-    With --follow, it warns on standard error when messages stop getting through.
+    With --follow, it prints the node's warnings on standard error.
     """
     if follow and since is None:
         # Fix the starting point now, so that nothing is missed if the node restarts.
         since = session.client.latest_message_number()
     format_item = partial(format_message, show_room=room is None)
     request = schema.TailRequest(room=room, since=since, follow=follow)
-    on_status = partial(_print_notices, DeliveryNotices(), room) if follow else None
+    on_status = partial(_print_notices, WarningNotices(), room) if follow else None
     session.print_stream(request, format_item, on_status=on_status)
 
 
 def _print_notices(
-    notices: DeliveryNotices, room: str | None, status: schema.NodeStatus
+    notices: WarningNotices, room: str | None, status: schema.NodeStatus | None
 ) -> None:
+    if status is None:
+        notices.reset()
+        return
     if room is not None and not room.startswith(("#", "&", "@")):
         room = f"#{room}"
-    for text in notices.update(status, room):
+    shown = [each for each in status.warnings if each.is_shown_in(room)]
+    for text in notices.update(status, shown):
         print_note(text)
 
 

@@ -15,6 +15,7 @@ from gossipchat.apps.tui.render import member_table, member_table_title
 from gossipchat.base.wording import pluralize
 from gossipchat.client.formatting import (
     escape_controls,
+    format_advice,
     format_availability,
     format_thread,
     people_table,
@@ -222,9 +223,11 @@ class ListingPanels:
 
     def _warning_rows(self, filter_text: str) -> list[PanelRow]:
         rows = []
-        for text in dict.fromkeys([*self._session.banners, *self._session.warnings]):
+        status = self._session.node_status
+        for warning in status.warnings if status else ():
+            text = f"{warning.line} {format_advice(warning)}"
             if filter_text.casefold() in text.casefold():
-                hide = partial(self._session.dismissed_warnings.add, text)
+                hide = partial(self._session.dismissed_warnings.add, warning.id)
                 wrapped = wrap_text(
                     escape_controls(text), self._session.panel_columns - 1
                 )

@@ -25,6 +25,7 @@ from gossipchat.apps.tui.session import ChatSession
 from gossipchat.apps.tui.timeline import Timeline
 from gossipchat.apps.tui.typists import Typists, describe_typists
 from gossipchat.base.types import escape_invisible
+from gossipchat.base.warnings import PARTITION, SERVER_UNREACHABLE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.formatting import (
     escape_controls,
@@ -150,22 +151,27 @@ class FullScreenSession(ChatSession):
 
     @property
     def banners(self) -> list[str]:
-        """The problems to show below the title bar, most important first."""
-        if not self.is_connected:
-            return []
-        lost_servers = self.node_status.lost_servers if self.node_status else []
-        effect = " ".join(each.effect for each in lost_servers)
-        partition = None if self.is_removed else self.network.describe_partition(effect)
-        shown = [each for each in self.warnings if each not in self.dismissed_warnings]
-        return [partition, *shown] if partition else shown
+        """The warnings to show below the title bar, most important first."""
+        return [
+            each.line
+            for each in self.warnings
+            if not each.is_quiet and each.id not in self.dismissed_warnings
+        ]
+
+    @property
+    def _outages(self) -> list[schema.StatusWarning]:
+        return [
+            each
+            for each in self.warnings
+            if each.is_critical and not (each.is_quiet or each.is_room_only)
+        ]
 
     @property
     def reading_bars(self) -> list[str]:
         """The lines that lead to messages which the user would otherwise miss."""
         bars = [self.reading.bar, self._threads_bar()]
         # The banner of a current outage takes the place of a past one's.
-        has_lost_server = self.node_status and self.node_status.lost_servers
-        if self.partitions and not (has_lost_server or self.network.partitioned):
+        if self.partitions and not self._outages:
             partition = self.partitions[max(self.partitions)]
             bars.insert(0, f"{format_partition(partition)} Alt-O to catch up")
         return list(filter(None, bars))
@@ -174,11 +180,11 @@ class FullScreenSession(ChatSession):
         """Render the state of the network, for the status bar."""
         if self.is_removed:
             return [("bar error", " Removed from the team ")]
-        if self.node_status is not None and self.node_status.delivery_problem:
-            return [("bar error", " Not delivering ")]
-        has_lost_server = self.node_status and self.node_status.lost_servers
-        if has_lost_server and not self.network.partitioned:
+        outage = next((each.code for each in self._outages), None)
+        if outage == SERVER_UNREACHABLE.code:
             return [("bar error", " Server unreachable ")]
+        if outage not in (None, PARTITION.code):
+            return [("bar error", " Not delivering ")]
         missing_count = count_missing_entries(self.node_status)
         return cluster_status(self.network, missing_count, columns)
 
@@ -404,7 +410,7 @@ class FullScreenSession(ChatSession):
     def _handle_status(self, status: schema.NodeStatus) -> None:
         super()._handle_status(status)
         # A warning that has been cleared is shown again if it returns.
-        self.dismissed_warnings.intersection_update(self.warnings)
+        self.dismissed_warnings.intersection_update(each.id for each in status.warnings)
 
     def _perform(self, result: schema.InputResult) -> None:
         self.on_result(result)

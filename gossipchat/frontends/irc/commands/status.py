@@ -73,8 +73,7 @@ def _describe_status(status: NodeStatus) -> list[str]:
         lines.append(f"Unreachable: {', '.join(status.unreachable)}")
     if status.behind:
         lines.append(f"Syncing: {sum(status.behind.values())} log entries to go")
-    lines += [each.text for each in status.interruptions]
     for warning in status.warnings:
-        lines.append(f"{warning.member or 'This node'}: {warning.text}")
+        lines += [warning.line, f"[{warning.code}] {warning.advice}"]
     lines.append("Status: healthy" if status.healthy else "Status: degraded")
     return lines

@@ -23,6 +23,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
+from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.frontends.http import AnonymousHttpFactory, send_response, send_text
 from gossipchat.frontends.preauth_limits import SlotLimits
 from gossipchat.frontends.tls import certificate_of, generate_key_pem, parse_tls_options
@@ -98,15 +99,14 @@ class CertificateService(Service):
             raise RefusedError(MISSING_LIBRARY)
         self._load()
         if self._settings.accept_terms:
-            self._member.warning_sources.insert(0, self._warnings)
+            self._member.warnings.add_source(self._warnings)
             self._member.resources.add_job(self._keep_renewing)
         else:
-            log.warn(TERMS_NOT_ACCEPTED)
-            self._member.warning_sources.append(lambda: [TERMS_NOT_ACCEPTED])
+            self._member.warnings.add(CERTIFICATE.problem(TERMS_NOT_ACCEPTED))
 
-    def _warnings(self) -> list[str]:
+    def _warnings(self) -> list[Problem]:
         warning = self._schedule.warning(self._name, self._now())
-        return [warning] if warning else []
+        return [CERTIFICATE.problem(warning)] if warning else []
 
     def _now(self) -> float:
         """Return the authority's time, or this host's until that is known."""

@@ -2,15 +2,15 @@
 Detect common network problems and warn the user about them.
 
 Each warning is raised once when the problem begins and cleared when it ends. There are
-four kinds:
+three kinds:
 
-- ``udp``: a member responds over TCP but not over UDP.
-- ``key``: a member encrypts its packets with a key that is not in our keyring.
-- ``address``: other members seem unable to reach our advertised address.
-- ``alone``: no other member is live.
+- ``udp_blocked``: a member responds over TCP but not over UDP.
+- ``key_unknown``: a member encrypts its packets with a key that is not in our keyring.
+- ``declared_dead``: other members seem unable to reach our advertised address.
 """
 
 from gossipchat.base.types import Address, NodeName
+from gossipchat.base.warnings import DECLARED_DEAD, KEY_UNKNOWN, UDP_BLOCKED
 from gossipchat.gossip.effects import Notify, WarningCleared, WarningRaised
 from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
 from gossipchat.gossip.membership.core.state import MembershipState
@@ -57,15 +57,15 @@ def record_tcp_only_ack(state: MembershipState, name: NodeName) -> list[Effect]:
         "responds over TCP but not over UDP; check whether a firewall, NAT or proxy is"
         " dropping its UDP packets"
     )
-    return [Notify(WarningRaised(member=name, message=message, kind="udp"))]
+    return [Notify(WarningRaised(member=name, message=message, kind=UDP_BLOCKED))]
 
 
 def record_udp_ack(state: MembershipState, name: NodeName) -> list[Effect]:
-    """Record that a member acked a probe over UDP, and clear its ``udp`` warning."""
+    """Record that a member acked a probe over UDP, and clear its warning."""
     count = state.symptoms.tcp_only_probes.pop(name, 0)
     if count < WARNING_THRESHOLD:
         return []
-    return [Notify(WarningCleared(member=name, kind="udp"))]
+    return [Notify(WarningCleared(member=name, kind=UDP_BLOCKED))]
 
 
 def record_unknown_key(
@@ -93,16 +93,18 @@ def record_unknown_key(
         " two nodes may have missed a key rotation (run `gossipchat keys list` and"
         " compare their keyring files)"
     )
-    return [Notify(WarningRaised(member=sender.name, message=message, kind="key"))]
+    return [
+        Notify(WarningRaised(member=sender.name, message=message, kind=KEY_UNKNOWN))
+    ]
 
 
 def record_valid_packet(state: MembershipState, source: Address) -> list[Effect]:
-    """Record that a packet was decrypted, and clear its sender's ``key`` warning."""
+    """Record that a packet was decrypted, and clear its sender's warning."""
     name = state.symptoms.key_warnings.pop(source, None)
     if name is None:
         return []
     state.symptoms.undecryptable.pop(source.host, None)
-    return [Notify(WarningCleared(member=name, kind="key"))]
+    return [Notify(WarningCleared(member=name, kind=KEY_UNKNOWN))]
 
 
 def report_own_death(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
@@ -146,36 +148,20 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
         f" {local.address} over UDP and TCP, or correct that address with the advertise"
         " option"
     )
-    return [Notify(WarningRaised(member=local.name, message=message, kind="address"))]
+    return [
+        Notify(WarningRaised(member=local.name, message=message, kind=DECLARED_DEAD))
+    ]
 
 
 def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
-    """Clear the ``address`` warning if this node has not been declared dead lately."""
+    """Clear the warning if this node has not been declared dead lately."""
     symptoms = state.symptoms
     if not symptoms.address_warning:
         return []
     if now - symptoms.own_death_times[-1] <= OWN_DEATH_WINDOW:
         return []
     symptoms.address_warning = False
-    return [Notify(WarningCleared(member=state.local.name, kind="address"))]
-
-
-def update_alone_warning(state: MembershipState) -> list[Effect]:
-    """Raise or clear the ``alone`` warning after the number of live members changes."""
-    # A removed device has no peers because of its removal, not because of a network
-    # problem.
-    is_alone = state.members.live_count == 1 and not state.is_removed
-    if is_alone == state.symptoms.alone_warning:
-        return []
-    state.symptoms.alone_warning = is_alone
-    name = state.local.name
-    if not is_alone:
-        return [Notify(WarningCleared(member=name, kind="alone"))]
-    message = (
-        "no other member is responding to this node; check this host's network"
-        " connection and whether the other nodes are running"
-    )
-    return [Notify(WarningRaised(member=name, message=message, kind="alone"))]
+    return [Notify(WarningCleared(member=state.local.name, kind=DECLARED_DEAD))]
 
 
 def _identify_sender(

@@ -23,6 +23,7 @@ from gossipchat.base.types import (
     DurationHistogram,
     NodeName,
 )
+from gossipchat.base.warnings import MEMBER_IGNORED, WarningKind
 from gossipchat.gossip.effects import Notify, StartTimer, WarningRaised
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.broadcasts import Broadcasts
@@ -394,7 +395,6 @@ class Symptoms(Struct):
     there is one, it is the incarnation at the end of the previous run."""
     address_warning: bool = False
     """Whether the warning that other members cannot reach our address is active."""
-    alone_warning: bool = False
     """Whether the warning that no other member is live is active."""
 
 
@@ -599,7 +599,9 @@ class MembershipState:
         """
         self.health_score = max(0, min(self.health_score + delta, MAX_HEALTH_SCORE))
 
-    def warn_once(self, member: NodeName, message: str, kind: str = "") -> list[Effect]:
+    def warn_once(
+        self, member: NodeName, message: str, kind: WarningKind = MEMBER_IGNORED
+    ) -> list[Effect]:
         """Warn the user about a member, unless the same warning was already issued."""
         if not self.warned.allows((member, message)):
             return []

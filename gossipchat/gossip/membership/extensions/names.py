@@ -18,6 +18,7 @@ sides of a partition, the other members vote (see ``serf.queries``).
 """
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
+from gossipchat.base.warnings import NAME_CONFLICT
 from gossipchat.gossip.effects import (
     Count,
     MemberForgotten,
@@ -85,8 +86,6 @@ vote."""
 RECLAIM_INTERVAL = 2.0
 """Minimum seconds between attempts to reclaim our preferred name. Random jitter
 stretches each interval to at most twice this value."""
-
-WARNING_KIND = "name"
 
 
 def handle_name_claimed(
@@ -324,7 +323,7 @@ def _resolve_conflict(state: MembershipState, rival: Alive, now: float) -> list[
             " previous address of this host or a node running from a copy of this"
             " data directory"
         )
-        return state.warn_once(state.local.name, message, WARNING_KIND)
+        return state.warn_once(state.local.name, message, NAME_CONFLICT)
     if now - state.names.claimed_at < NEWCOMER_PERIOD:
         return _switch_to_fallback_name(state, rival, now)
     return queries.start_name_vote(state, rival, now)
@@ -348,7 +347,7 @@ def _switch_to_fallback_name(
     )
     return [
         *_rename(state, new_name, identity_tag, now),
-        Notify(WarningRaised(member=rival.node, message=message, kind=WARNING_KIND)),
+        Notify(WarningRaised(member=rival.node, message=message, kind=NAME_CONFLICT)),
         *raise_incarnation(state),
         *apply_alive(state, rival, now),
         _schedule_reclaim(state),
@@ -395,7 +394,7 @@ def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
         *spread_own_claim(state, leave_message),
         *broadcast_prune(state, fallback_name),
         Notify(MemberForgotten(fallback_name)),
-        Notify(WarningCleared(member=name, kind=WARNING_KIND)),
+        Notify(WarningCleared(member=name, kind=NAME_CONFLICT)),
         *raise_incarnation(state, above=must_exceed),
     ]
 

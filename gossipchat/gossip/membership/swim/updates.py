@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from gossipchat.base.types import Address, AuthorKey
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core import diagnosis
 from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
 from gossipchat.gossip.membership.core.reaping import (
     persist_member,
@@ -128,7 +127,6 @@ def _mark_dead(
         reason = f"declared by {claim.by}"
         if confirmations:
             reason += f", confirmed by {confirmations}"
-        effects += diagnosis.update_alone_warning(state)
     else:
         # A death needs no write, because a restarted node lists every member as dead.
         effects.append(persist_member(member, now))
@@ -298,7 +296,6 @@ def _mark_alive(
         effects.append(persist_member(member, now))
     if not was_live:
         state.last_addresses.pop(member.name, None)
-        effects += diagnosis.update_alone_warning(state)
     has_changed = needs_saving or member.tags != previous_tags
     return effects + _report_alive(
         member, previous_status, has_changed=has_changed, moved=moved

@@ -18,9 +18,11 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat import __version__
+from gossipchat.base import warnings
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.base.types import AuthorKey, DurationHistogram, FileUsage, NodeName
+from gossipchat.base.warnings import Problem
 from gossipchat.chat.core.events import WriteRequest
 from gossipchat.chat.files.machine import FileTransfers
 from gossipchat.chat.machine import Chat
@@ -182,7 +184,7 @@ class ChatStorage:
 
     @deferred
     async def report(self) -> StorageReport:
-        """Return the state of the log and the database, and the warnings about them."""
+        """Return the state of the log and the database."""
         counts = {f"store.{name}": n for name, n in self.store.trimmer.counts.items()}
         behind, backfill = await self._count_missing_entries()
         store_bytes = 0
@@ -203,12 +205,6 @@ class ChatStorage:
                 limit=files.max_bytes,
                 evictions=files.evictions,
             ),
-            warnings=(
-                *self._relay_warnings(),
-                *self.capacity_warnings(),
-                *self._peer.chat.people.trust.warnings(),
-            ),
-            refusals=tuple(self._refusals()),
         )
 
     @deferred
@@ -256,7 +252,7 @@ class ChatStorage:
         """Make everything that has been written survive a power failure."""
         return call_in_worker(self._reactor, self.store.sync)
 
-    def capacity_warnings(self) -> list[str]:
+    def _capacity_warnings(self) -> list[Problem]:
         """Return a warning for each limit on stored data that is close."""
         replication = self._peer.replication
         rooms = self._peer.chat.private_rooms.memory
@@ -285,8 +281,9 @@ class ChatStorage:
         member = self._member
         stored = self.stored
         if stored.recovery_notice:
-            member.warnings.local["recovery"] = stored.recovery_notice
-            log.error("{notice}", notice=stored.recovery_notice)
+            member.warnings.add(
+                warnings.DATABASE_REPLACED.problem(stored.recovery_notice)
+            )
         maintenance = StoreMaintenance(
             reactor=self._reactor,
             store=self.store,
@@ -342,7 +339,13 @@ class ChatStorage:
             remaining += replication.backfill_remaining(chunk, self._reactor.seconds())
         return dict(missing), replication.backfill_progress(remaining)
 
-    def _relay_warnings(self) -> list[str]:
+    def problems(self) -> Iterator[Problem]:
+        """Yield what is wrong with the log and the database."""
+        yield from self._refusals()
+        yield from self._relay_warnings()
+        yield from self._capacity_warnings()
+
+    def _relay_warnings(self) -> list[Problem]:
         member = self._member
         if member.is_leaving or not self._peer.routing.is_relayed:
             return []
@@ -350,18 +353,18 @@ class ChatStorage:
             member.member_named(name) for name in self._peer.routing.relay_names()
         ]
         if relays and all(relay and KIND_TAG in relay.tags for relay in relays):
-            return [RELAY_WITHOUT_CHAT_WARNING]
+            return [warnings.RELAYS_WITHOUT_CHAT.problem(RELAY_WITHOUT_CHAT_WARNING)]
         return []
 
-    def _refusals(self) -> Iterator[str]:
+    def _refusals(self) -> Iterator[Problem]:
         """Describe every reason why the node refuses to store or show messages."""
         if self.store.transactions.failure:
-            yield (
+            yield warnings.STORE_FAILING.problem(
                 f"{self.store.transactions.failure}; until this is fixed, the node"
                 " cannot send or store messages"
             )
         elif self.store.transactions.corruption:
-            yield self.store.transactions.corruption
+            yield warnings.STORE_FAILING.problem(self.store.transactions.corruption)
         yield from refusal_warnings(
             self._refused_authors(is_admitted=True), self._name_author
         )

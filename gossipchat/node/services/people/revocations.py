@@ -24,6 +24,7 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.base.types import AuthorKey
+from gossipchat.base.warnings import STATE_UNSAVED, Problem
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
@@ -249,9 +250,9 @@ class Revocations:
         if creator not in self._credentials():
             raise RefusedError("this session has been signed out")
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Problem]:
         """Return the warnings for the node's owner."""
-        return [self._failure] if self._failure else []
+        return [STATE_UNSAVED.problem(self._failure)] if self._failure else []
 
     # --- Helpers ----------------------------------------------------------------------
 

@@ -20,6 +20,7 @@ from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, short_repr
 from gossipchat.base.types import AuthorKey
+from gossipchat.base.warnings import KEYS_AWAITED, REMOVAL_UNDONE, Problem
 from gossipchat.chat.core.events import (
     ChoicesShared,
     PreferencesChanged,
@@ -105,7 +106,7 @@ class SharedPreferences:
         preferences.on_read = self._schedule
         self._follow_devices()
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Problem]:
         """
         Return a warning if this device withholds or still waits for message keys.
 
@@ -114,9 +115,9 @@ class SharedPreferences:
         """
         if returned := self._handovers.returned_devices:
             name = short_repr(self._node_name(returned[0]))
-            return [_RETURNED_WARNING.format(device=name)]
+            return [REMOVAL_UNDONE.problem(_RETURNED_WARNING.format(device=name))]
         is_waiting = self._handovers.other_devices and not self._handovers.is_complete
-        return [_INCOMPLETE_WARNING] if is_waiting else []
+        return [KEYS_AWAITED.problem(_INCOMPLETE_WARNING)] if is_waiting else []
 
     def handle_event(self, event: PreferencesChanged | ChoicesShared) -> None:
         """Apply what the person's devices have sent each other."""

@@ -8,14 +8,16 @@ in a tag, which is gossiped from memory.
 """
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
 from twisted.internet.task import deferLater
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
 from gossipchat.base.types import Address, AuthorKey, escape_invisible, split_host_port
+from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
 from gossipchat.gossip.membership.events import Member
 from gossipchat.gossip.membership.identity import IPV6_TAG, STORE_TAG
@@ -34,7 +36,7 @@ from gossipchat.team.identity.statements import (
     MAX_SERVER_WARNINGS,
     ServerProfile,
 )
-from gossipchat.team.person import PersonId, Role
+from gossipchat.team.person import PersonId
 
 ANNOUNCE_INTERVAL = 2.0
 """Seconds between a server's checks that its profile is up to date."""
@@ -92,9 +94,9 @@ class Servers:
         for key, id in team.roster.servers.items():
             profile = profiles.get(id, ServerProfile())
             member = self._member_with_key(key) if key in live else None
-            warnings = list(map(escape_invisible, profile.warnings))
+            reports = list(map(escape_invisible, profile.warnings))
             if member is not None and STORE_TAG in member.tags:
-                warnings.insert(0, STORE_WARNING)
+                reports.insert(0, STORE_WARNING)
             server = Server(
                 id=id,
                 key=key,
@@ -102,7 +104,7 @@ class Servers:
                 is_online=key in live,
                 address=escape_invisible(profile.address),
                 web_url=_valid_url(profile.web_url),
-                warnings=tuple(warnings),
+                warnings=tuple(reports),
                 is_local=member is not None and _is_local(member.address),
             )
             servers.append(server)
@@ -156,18 +158,22 @@ class Servers:
         suitable = [each for each in self.all() if each.is_online and each.web_url]
         return sorted(suitable, key=lambda server: server.is_local)
 
-    def warnings(self) -> list[str]:
-        """Return the servers' warnings if this node's person is an admin."""
-        if self._people.table.get(self._people.owner).role not in (
-            Role.OWNER,
-            Role.ADMIN,
-        ):
-            return []
-        return [
-            f"the server {server.name} reports: {text}"
-            for server in self.all()
-            for text in server.warnings
-        ]
+    def warnings(self) -> Iterator[Problem]:
+        """Warn everyone of servers that cannot store, and admins of their reports."""
+        for server in self.all():
+            for text in server.warnings:
+                if text != STORE_WARNING:
+                    yield warnings.SERVER_WARNING.problem(
+                        f"the server {server.name} reports: {text}",
+                        subject=f"{server.id}/{text}",
+                    )
+                elif server.key != self._member.key:
+                    yield warnings.SERVER_CANNOT_STORE.problem(
+                        "Its disk is probably full.",
+                        summary=f"The server {server.name} cannot store messages",
+                        subject=server.id,
+                        alerts_from=(server.key,),
+                    )
 
     def addresses_to_try(self) -> list[HostPort]:
         """
@@ -196,21 +202,20 @@ class Servers:
         self,
         web_url: Callable[[], str | None],
         can_store: Callable[[], bool],
-        capacity_warnings: Callable[[], list[str]],
         failing_push: Callable[[], list[PersonId]],
     ) -> None:
         """As a server, keep the profile and the tags up to date, until canceled."""
         member = self._member
         while True:
             host = member.settings.domain or member.address.host
-            sources = [capacity_warnings, *member.warning_sources]
-            warnings = [text for source in sources for text in source()]
+            problems = member.warnings.problems()
+            reports = [each.detail for each in problems if each.kind.is_forwarded]
             profile = ServerProfile(
                 address=str(Address(host, member.address.port)),
                 web_url=web_url() or "",
                 warnings=tuple(
                     shorten(warning, MAX_SERVER_TEXT_CHARACTERS)
-                    for warning in warnings[:MAX_SERVER_WARNINGS]
+                    for warning in reports[:MAX_SERVER_WARNINGS]
                 ),
                 failing_push=tuple(failing_push()[:MAX_FAILING_PUSH]),
             )

@@ -38,7 +38,7 @@ class TeamServices:
         if chat is None:
             revocations = Revocations(RevocationFeed(), member.reactor)
             self.invites = InviteManager(member, revocations, known_people=list)
-            member.warning_sources.append(revocations.warnings)
+            member.warnings.add_source(revocations.warnings)
             member.resources.add_job(revocations.run)
             member.resources.on_close(revocations.close)
         else:

@@ -14,8 +14,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 
+from gossipchat.base import warnings
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.types import AuthorKey
+from gossipchat.base.warnings import Problem
 from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.node.async_utils import (
@@ -37,7 +39,7 @@ from gossipchat.node.services.team.removal_text import (
     may_have_webhooks,
 )
 from gossipchat.node.services.team.roster_text import RosterText
-from gossipchat.team.person import PersonId
+from gossipchat.team.person import PersonId, Role
 from gossipchat.team.roster.changes import CutoffsTooLargeError, sign_device_list
 from gossipchat.team.roster.edits import (
     NotPermittedError,
@@ -212,24 +214,38 @@ class TeamAdmin:
         path = recovery_key_path(self._member.settings.data)
         return str(path) if path.exists() else None
 
-    def warnings(self) -> list[str]:
-        """Return warnings about team problems that this node's user should fix."""
-        warnings = [
-            f"{change.text} (See `gossipchat team`.)" for change in self.void_changes()
-        ]
+    def warnings(self) -> Iterator[Problem]:
+        """Warn of team problems that this node's user should fix."""
+        for change in self.void_changes():
+            yield warnings.TEAM_CHANGE_UNDONE.problem(
+                f"{change.text} See `gossipchat team`.", subject=change.text
+            )
+        yield from self._leave_requests()
         if self._team.is_nearly_full:
-            warnings.append(
+            yield warnings.NEAR_LIMIT.problem(
                 "the team's roster is nearly full, so people who ask to leave are no"
                 " longer removed automatically; the owner can make room by removing"
-                " whoever flooded it, with `gossipchat team remove NICK --discard all`"
+                " whoever flooded it, with `gossipchat team remove NICK --discard all`",
+                subject="roster",
             )
         path = self.stored_recovery_key()
         if path is not None:
-            warnings.append(
+            yield warnings.RECOVERY_KEY_STORED.problem(
                 "the team's recovery key is still on this device, where a thief would"
                 f" find it; move {path} to a safe place"
             )
-        return warnings
+
+    def _leave_requests(self) -> Iterator[Problem]:
+        table = self._people.table
+        is_owner = table.get(table.owner).role is Role.OWNER
+        for person in map(table.get, self.leaving()):
+            if is_owner or person.role is Role.MEMBER:
+                yield warnings.LEAVE_REQUESTED.problem(
+                    "To review their changes and remove them, run `gossipchat team"
+                    f" remove {person.nick}`.",
+                    summary=f"{person.nick} has asked to leave the team",
+                    subject=person.id,
+                )
 
     # --- Changing the roster ----------------------------------------------------------
 

@@ -26,10 +26,9 @@ async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
     (status,) = (await run_on(served, "status", "--json")).rows
 
     fields = (
-        "name refused_name id members healthy unreachable silent_seeds links linked"
-        " reachable entries behind store memory warnings frontends uptime_s counts"
-        " relayed relays relay_clients proxy team files backfill refusals is_leaving"
-        " delivery_problem failing_links interruptions"
+        "name refused_name id members healthy unreachable links linked"
+        " entries behind store memory warnings frontends uptime_s counts"
+        " relayed relays relay_clients proxy team files backfill is_leaving"
     )
     assert set(status) == set(fields.split())
     assert set(status["members"]) == {"alive", "suspect", "dead", "left"}

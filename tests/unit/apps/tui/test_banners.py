@@ -5,7 +5,7 @@ from typing import Any, cast
 
 from msgspec.structs import replace
 
-from gossipchat.base.status import FIRST_CONTACT_SECONDS, StatusWarning
+from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.team.servers import Server
@@ -25,16 +25,11 @@ def ui_with_colleagues(*nicks: str) -> ScreenDriver:
     return ScreenDriver(node, size=(100, 24))
 
 
-def set_status(ui: ScreenDriver, status: Status, *nicks: str, at: float = 0) -> None:
+def set_status(ui: ScreenDriver, status: Status, *nicks: str, at: float = 1) -> None:
     for nick in nicks:
         member = ui.node.make_member(f"{nick}-pc", status)
         ui.node.update_member(replace(member, changed_at=at))
     ui.refresh()
-
-
-def set_warnings(node: FakeNode, *warnings: StatusWarning) -> None:
-    node.warnings = warnings
-    node.update_member(node.make_member(node.name))
 
 
 def test_partition_shows_one_banner_that_disappears_after_recovery() -> None:
@@ -43,7 +38,7 @@ def test_partition_shows_one_banner_that_disappears_after_recovery() -> None:
     set_status(ui, Status.DEAD, "bob", "carol")
     (banner,) = ui.body
     assert banner == ui.rows[1]
-    assert banner.startswith(" Lost contact with bob, carol at ")
+    assert banner.startswith(" Warning: Lost contact with bob, carol. ")
     assert ui.status_bar == "1 #lobby 2 unreachable"
     ui.type("/query bob")
     assert ui.title_bar == " @bob  unreachable"
@@ -72,30 +67,28 @@ def test_nodes_that_die_at_different_times_are_shown_as_offline_not_partitioned(
 def test_no_network_warning_is_shown_when_the_only_colleague_goes_offline() -> None:
     ui = ui_with_colleagues("bob")
 
-    set_warnings(ui.node, StatusWarning(ui.node.name, "nobody is responding"))
+    ui.node.warn(warnings.ALONE.problem("nobody is responding"))
     set_status(ui, Status.DEAD, "bob")
     assert ui.body == []
-
-    status_while_alone = ui.session.node_status
-    set_status(ui, Status.ALIVE, "bob")
-    ui.session.node_status = status_while_alone  # The member list is updated first.
-    assert ui.session.warnings == []
 
 
 def test_banner_shows_one_warning_at_a_time_and_each_can_be_dismissed() -> None:
     ui = ScreenDriver()
     long_text = "move the key " * 20 + "to the safe"
-    set_warnings(ui.node, StatusWarning(None, long_text), StatusWarning(None, "\x1b!"))
+    ui.node.warn(
+        warnings.NEAR_LIMIT.problem(long_text),
+        warnings.CLOCKS_DISAGREE.problem("\x1b!"),
+    )
     ui.refresh()
     assert len(ui.body) == 2
     assert ui.body[1].endswith("(+1: Alt-W)")
 
     ui.press("meta w")
-    assert ui.body[-2].endswith("to the safe")
+    assert "to the safe" in " ".join(" ".join(ui.body).split())
     ui.press("enter")
-    assert ui.body == [" Warning: \\x1b!"]
+    assert ui.body == [" Warning: Clocks disagree: \\x1b!."]
 
-    set_warnings(ui.node)
+    ui.node.warn()
     ui.refresh()
     assert ui.body == []
 
@@ -103,30 +96,27 @@ def test_banner_shows_one_warning_at_a_time_and_each_can_be_dismissed() -> None:
 def test_status_bar_does_not_say_online_while_no_messages_get_through() -> None:
     ui = ui_with_colleagues("bob")
 
-    ui.node.delivery_problem = "blocked"
+    ui.node.warn(warnings.STORE_FAILING.problem("full"))
     set_status(ui, Status.ALIVE, "bob")
 
     assert ui.status_bar == "1 #lobby Not delivering"
 
 
-def test_plain_mode_does_not_claim_delivery_when_a_warning_ends_on_a_lone_node() -> (
-    None
-):
+def test_warning_that_gives_way_to_another_is_not_called_resolved() -> None:
     chat = SessionDriver()
-    set_warnings(chat.node, StatusWarning(None, "paused", is_refusal=True))
-    assert chat.refresh() == ["-- Warning: paused"]
+    chat.node.warn(warnings.MESSAGES_REFUSED.problem("paused"))
+    chat.refresh()
 
-    set_warnings(chat.node)
-    assert chat.refresh() == [
-        "-- The warning has ended, but no other member is connected."
-    ]
+    chat.node.warn(warnings.ALONE.problem("nobody responds"))
+    (line,) = chat.refresh()
+    assert line.startswith("-- Warning: This node is cut off")
 
 
 def test_plain_mode_prints_each_warning_once() -> None:
     chat = SessionDriver()
 
-    set_warnings(chat.node, StatusWarning(None, "carl is back in the team"))
-    assert chat.refresh() == ["-- Warning: carl is back in the team"]
+    chat.node.warn(warnings.NEAR_LIMIT.problem("full"))
+    assert chat.refresh() == ["-- Warning: Storage limit: full."]
     chat.node.update_member(chat.node.make_member("desk"))
     assert chat.refresh() == []
 
@@ -168,7 +158,9 @@ def node_with_server(team: TeamBuilder, name: str) -> FakeNode:
 
 def report_members(node: FakeNode, status: Status, **keys: AuthorKey) -> None:
     for name, key in keys.items():
-        node.update_member(replace(node.make_member(name, status), key=key))
+        node.update_member(
+            replace(node.make_member(name, status), key=key, changed_at=1)
+        )
 
 
 def test_server_is_not_reported_offline_until_the_node_has_had_time_to_find_it() -> (
@@ -181,7 +173,7 @@ def test_server_is_not_reported_offline_until_the_node_has_had_time_to_find_it()
     ui = SessionDriver(node)
     assert "server" not in str(ui.first_output)
 
-    node.uptime_s = FIRST_CONTACT_SECONDS
+    node.clock.advance(warnings.RESTART_SECONDS)
     report_members(node, Status.ALIVE, anna=team.device("anna"))
     assert "The server hub is unreachable" in str(ui.refresh())
 
@@ -202,6 +194,6 @@ def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> No
     report_members(node, Status.ALIVE, bert=team.device("bert"))
     report_members(node, Status.DEAD, cleo=team.device("cleo"), hub=team.device("hub"))
 
-    banner = str(SessionDriver(node).session.network.describe_partition())
-
-    assert banner.startswith("Lost contact with cleo, the server hub, wren at ")
+    assert "Lost contact with cleo, the server hub, wren." in str(
+        SessionDriver(node).first_output
+    )

@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RateLimitError
+from gossipchat.base.warnings import ALONE, MEMBERS_DEAD, STORE_FAILING
 from gossipchat.chat.model.bodies import Say
 from gossipchat.frontends.irc.commands.status import SLASH_COMMANDS
 from gossipchat.frontends.irc.connection import MAX_INPUT_BYTES
-from gossipchat.gossip.membership.events import Status
 from testbed.deferreds import result_of
 from tests.unit.frontends.irc.builders import (
     LOBBY,
@@ -221,32 +221,28 @@ def test_delivery_warnings_reach_every_client_that_connects_while_they_last(
 ) -> None:
     node = server.node
     early = server.sign_in()
-    node.delivery_problem = "messages are stuck"
-    node.update_member(node.make_member("hub", Status.DEAD))
+    node.warn(STORE_FAILING.problem("the disk is full"))
     late = server.sign_in()
 
     for lines in (early.receive(), late.welcome):
-        warning, in_channel, unreachable = texts(lines, "NOTICE")
-        assert warning == "Warning: messages are stuck"
-        assert "cut off from all others" in in_channel
-        assert unreachable.startswith("Cannot reach hub.")
+        on_server, in_channel = texts(lines, "NOTICE")
+        assert on_server == "Warning: Messages cannot be stored: the disk is full."
+        assert in_channel == on_server
 
-    node.delivery_problem = None
-    node.update_member(node.make_member("hub"))
-    assert "Messages are getting through again." in texts(late.receive(), "NOTICE")
+    node.warn()
+    assert "Resolved: Messages cannot be stored." in texts(late.receive(), "NOTICE")
 
 
 def test_channel_is_told_only_when_every_member_is_unreachable(server: Server) -> None:
     node = server.node
-    node.update_member(node.make_member("hub"))
     client = server.sign_in()
 
-    node.update_member(node.make_member("laptop", Status.DEAD))
+    node.warn(MEMBERS_DEAD.problem("cannot reach laptop"))
     assert "NOTICE #lobby" not in str(client.receive())
-    node.update_member(node.make_member("hub", Status.DEAD))
-    assert "NOTICE #lobby :Warning: Your node is cut off" in str(client.receive())
-    node.update_member(node.make_member("hub"))
-    assert "NOTICE #lobby :Your node has reconnected" in str(client.receive())
+    node.warn(ALONE.problem("nobody responds"))
+    assert "NOTICE #lobby :Warning: This node is cut off" in str(client.receive())
+    node.warn()
+    assert "NOTICE #lobby :Resolved: This node is cut off" in str(client.receive())
 
 
 def test_moved_nick_is_announced_and_can_be_confirmed(server: Server) -> None:

@@ -692,9 +692,9 @@ async def test_port_clash_causes_a_warning_and_does_not_change_the_usual_port(
         (web.data_dir / name).write_text(taken)
 
     frontend.startService()
+    warnings = [each.text for each in web.node.member.warnings.list()]
     await frontend.stopService()
 
-    warnings = web.node.member.warning_sources[-1]()
     assert [f"port {taken} is in use" in text for text in warnings] == [True, True]
     saved = {path.read_text() for path in web.data_dir.glob("*-port.json")}
     assert saved == {taken}
@@ -707,9 +707,9 @@ async def test_changed_address_causes_a_warning_for_one_run(web: WebServer) -> N
         (web.data_dir / "web-port.json").unlink(missing_ok=True)
         frontend = web.make_frontend(endpoint=None)
         frontend.startService()
+        warnings = str(web.node.member.warnings.list())
         await frontend.stopService()
 
-        warnings = str(web.node.member.warning_sources[-1]())
         assert ("moved from https://old.example/" in warnings) == is_expected
 
 

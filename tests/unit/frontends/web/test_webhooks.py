@@ -322,7 +322,7 @@ async def test_webhook_that_cannot_post_says_why(hooks: Hooks) -> None:
         response, body = await hooks.post("hello", added)
         assert response.status == 403 and reason in body
     _, warning = hooks.node.webhooks.warnings()
-    assert f"{private['id']} for a private room refuses" in warning
+    assert f"{private['id']} for a private room refuses" in warning.detail
 
 
 @pytest.mark.promise("sessions")

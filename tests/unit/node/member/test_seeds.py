@@ -10,6 +10,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.types import Address, NodeName
+from gossipchat.base.warnings import SEED_UNAVAILABLE
 from gossipchat.node.member.seeds import (
     ADDRESS_CHECK_INTERVAL,
     MAX_RETRY_DELAY,
@@ -50,7 +51,6 @@ class Harness(Clock):
             resolve=self._resolve,
             request_join=lambda request: self.attempts.append(request.address),
             is_live_at=lambda address: address in self.live,
-            warnings={},
             has_peers=lambda: bool(self.live),
         )
         Deferred.fromCoroutine(self.seeds.keep_trying("db1", 1))
@@ -59,7 +59,11 @@ class Harness(Clock):
 
     @property
     def warnings(self) -> list[str]:
-        return list(self.seeds.warnings.values())
+        return [
+            each.detail
+            for each in self.seeds.warnings()
+            if each.kind is SEED_UNAVAILABLE
+        ]
 
     def retry(self, times: int) -> list[Address]:
         """Let the retry timer expire several times, and return the new attempts."""

@@ -8,6 +8,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.types import Address, NodeName
+from gossipchat.base.warnings import CLOCKS_DISAGREE, UDP_BLOCKED
 from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRaised
 from gossipchat.gossip.membership.events import (
     Joined,
@@ -24,10 +25,10 @@ from gossipchat.node.monitoring.log_events import (
     EventLog,
 )
 from gossipchat.node.monitoring.status import (
-    MAX_WARNINGS,
     UNDECODABLE_WARNING_TTL,
-    ActiveWarnings,
+    UndecodablePackets,
 )
+from gossipchat.node.monitoring.warning_list import MAX_WARNINGS, WarningList
 
 BOB = NodeName("bob")
 SEED = Address("10.0.0.1", 1)
@@ -35,8 +36,8 @@ OTHER_SEED = Address("10.0.0.2", 1)
 
 JOIN_FAILED = JoinFailed(SEED, "connection refused")
 JOINED = Joined(SEED, members=2)
-UDP_WARNING = WarningRaised(BOB, "UDP is blocked", kind="udp")
-CLOCK_WARNING = WarningRaised(BOB, "clock is ahead", kind="clock")
+UDP_WARNING = WarningRaised(BOB, "UDP is blocked", kind=UDP_BLOCKED)
+CLOCK_WARNING = WarningRaised(BOB, "clock is ahead", kind=CLOCKS_DISAGREE)
 BOB_DIED = MemberChanged(Member(BOB, SEED, Status.DEAD, 1), Status.ALIVE)
 BOB_LEFT = MemberChanged(Member(BOB, SEED, Status.LEFT, 1), None)
 SPOOFED_PACKETS = [
@@ -56,7 +57,9 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
     """
     clock = Clock()
     event_log = EventLog(clock.seconds, clock.callLater)
-    active = ActiveWarnings(clock.seconds)
+    active = WarningList(clock, lambda: 0)
+    undecodable = UndecodablePackets(clock.seconds)
+    active.add_source(undecodable.problems)
     with capturedLogs() as logged:
         for step in steps:
             if isinstance(step, float):
@@ -64,11 +67,10 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
             else:
                 event_log.write(step)
                 active.handle_event(step)
+            if isinstance(step, PacketRejected):
+                undecodable.record(step)
 
-    first, *warnings = [
-        f"{warning.member}: {warning.text}" for warning in active.list("disk is full")
-    ]
-    assert first == "None: disk is full", "extra warnings must come first"
+    warnings = [warning.text for warning in active.list()]
     lines = [
         formatEvent(event) for event in logged if event["log_namespace"] == "gossipchat"
     ]
@@ -142,12 +144,16 @@ def test_event_log_suppresses_repeats_and_floods(
     ("steps", "expected_warnings"),
     [
         pytest.param(
-            [UDP_WARNING, WarningRaised(BOB, "updated", kind="udp"), CLOCK_WARNING],
-            ["bob: updated", "bob: clock is ahead"],
+            [
+                UDP_WARNING,
+                WarningRaised(BOB, "updated", kind=UDP_BLOCKED),
+                CLOCK_WARNING,
+            ],
+            ["(bob): clock is ahead", "(bob): updated"],
             id="same-kind-replaces",
         ),
         pytest.param(
-            [UDP_WARNING, CLOCK_WARNING, WarningCleared(BOB, "udp"), BOB_DIED],
+            [UDP_WARNING, CLOCK_WARNING, WarningCleared(BOB, UDP_BLOCKED), BOB_DIED],
             ["clock is ahead"],
             id="cleared-by-kind-but-not-by-death",
         ),
@@ -166,8 +172,8 @@ def test_event_log_suppresses_repeats_and_floods(
         ),
         pytest.param(
             [*SPOOFED_PACKETS, *WRONG_KEY_PACKETS],
-            ["fd00::"] * MAX_WARNINGS,
-            id="sender-limit",
+            ["and 95 more", "10.0.0.9"],
+            id="spoofed-senders-share-one-warning",
         ),
         pytest.param(
             [*SPOOFED_PACKETS, UNDECODABLE_WARNING_TTL + 1, *WRONG_KEY_PACKETS],
@@ -175,7 +181,10 @@ def test_event_log_suppresses_repeats_and_floods(
             id="expired-senders-free-up-space",
         ),
         pytest.param(
-            [WarningRaised(NodeName(f"m{number}"), "slow") for number in range(999)],
+            [
+                WarningRaised(NodeName(f"m{number}"), "slow", UDP_BLOCKED)
+                for number in range(999)
+            ],
             ["slow"] * MAX_WARNINGS,
             id="member-limit",
         ),

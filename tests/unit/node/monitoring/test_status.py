@@ -6,9 +6,9 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.base.memory import MIB, LruCache, MemoryCap
-from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import LinkLost, WarningCleared, WarningRaised
+from gossipchat.base.warnings import TABLE_FULL
+from gossipchat.gossip.effects import LinkLost
 from gossipchat.gossip.membership.events import PacketReceived, StreamReceived
 from gossipchat.gossip.replication.events import LinkOpened
 from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
@@ -16,8 +16,6 @@ from gossipchat.node.monitoring.status import (
     FIRST_CONTACT_TIMEOUT,
     MAX_SILENT_PERIODS,
     MAX_UNPROBED_PERIODS,
-    OLDER_VERSION_KIND,
-    ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
     memory_warnings,
@@ -43,34 +41,6 @@ def monitor_of_joined_node(clock: Clock) -> InboundMonitor:
     monitor = InboundMonitor(clock.seconds, probe_interval=1.0)
     monitor.set_has_peers(True)
     return monitor
-
-
-def test_unreachable_node_is_not_healthy() -> None:
-    status = NodeStatus(
-        name="anna",
-        id="00",
-        members={"alive": 2},
-        uptime_s=1.0,
-        reachable=False,
-    )
-
-    assert not status.assessed().healthy
-
-
-@pytest.mark.parametrize("relays", [(), (NodeName("server"),)])
-def test_relayed_node_is_healthy_only_while_a_relay_is_connected(
-    relays: tuple[NodeName, ...],
-) -> None:
-    status = NodeStatus(
-        name="anna",
-        id="00",
-        members={"alive": 2},
-        uptime_s=1.0,
-        relayed=True,
-        relays=relays,
-    )
-
-    assert status.assessed().healthy == bool(relays)
 
 
 def test_node_without_live_peers_counts_as_reachable() -> None:
@@ -207,19 +177,8 @@ def test_refused_private_rooms_cause_a_refusal_that_names_their_author() -> None
     usages = [name_contributor(table.usage(), names.get) for table in (rules, cache)]
 
     (warning,) = memory_warnings(usages)
-    assert warning.is_refusal
-    assert warning.text == (
+    assert warning.kind is TABLE_FULL
+    assert warning.detail == (
         "the memory limit for private rooms (2 MiB) has been reached, so some data is"
         " dropped; the largest contributor is mallory"
     )
-
-
-def test_member_with_an_incompatible_version_is_a_refusal_until_upgraded() -> None:
-    warnings = ActiveWarnings(now=lambda: 0.0)
-    old = NodeName("old")
-
-    warnings.handle_event(WarningRaised(old, "is too old", kind=OLDER_VERSION_KIND))
-    assert [warning.is_refusal for warning in warnings.list()] == [True]
-
-    warnings.handle_event(WarningCleared(old, kind=OLDER_VERSION_KIND))
-    assert warnings.list() == ()

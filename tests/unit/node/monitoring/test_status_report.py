@@ -11,6 +11,7 @@ from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.node.member.health import Health
+from gossipchat.node.monitoring.warning_list import WarningList
 from gossipchat.node.services.durable_log.chat_storage import FEEDS_PER_TURN
 from tests.fakes import FakeNode
 from tests.unit.node.builders import outcome
@@ -29,7 +30,7 @@ def peer(node: FakeNode) -> Any:
     peer: Any = node.peer
     peer.chat = MagicMock()
     peer.chat.private_rooms.memory = MemoryCap("private_rooms", limit=100)
-    peer.membership = MagicMock()
+    peer.membership = MagicMock(dead_names=list)
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
     peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
     peer.replication.health.problem = None
@@ -50,6 +51,7 @@ def store(node: FakeNode) -> Any:
 
 def request_status(node: FakeNode) -> list[Any]:
     """Ask for the status in the way that a real member does."""
+    node.member.warnings = WarningList(node.clock, lambda: 0)
     transport: Any = node.member.transport
     transport.is_lan_unroutable = False
     transport.proxy = None
@@ -74,8 +76,21 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     assert results == []
 
     node.clock.pump([0, 0])
+    assert results[0].healthy, "entries in transit are no cause for a warning"
     assert results[0].behind == {FEED.author.hex(): len(feeds)}
     assert results[0].backfill == (7, len(feeds))
+
+
+def test_relayed_node_is_healthy_only_while_a_relay_is_connected(
+    peer: Any, node: FakeNode
+) -> None:
+    peer.routing.is_relayed = True
+    (without_relay,) = request_status(node)
+    peer.routing.relay_names = lambda: ("server",)
+    (with_relay,) = request_status(node)
+
+    assert [warning.code for warning in without_relay.warnings] == ["no_relay"]
+    assert (without_relay.healthy, with_relay.healthy) == (False, True)
 
 
 def test_status_reports_dead_members(
@@ -111,12 +126,11 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
     (after,) = request_status(node)
 
     assert not during.healthy
-    assert "from mallory are" in during.refusals[0]
-    assert during.warnings[0].text == during.refusals[0]
+    assert "from mallory are" in during.warnings[0].text
     assert removed.healthy
     assert "removed devices of mallory are not fetched" in removed.warnings[0].text
     assert after.healthy
-    assert not after.refusals
+    assert not after.warnings
 
 
 def test_node_is_unhealthy_with_a_corrupt_database_that_can_still_be_written(
@@ -128,8 +142,7 @@ def test_node_is_unhealthy_with_a_corrupt_database_that_can_still_be_written(
 
     (status,) = request_status(node)
 
-    assert corruption in [warning.text for warning in status.warnings]
-    assert status.refusals == (corruption,)
+    assert corruption in status.warnings[0].text
     assert not status.healthy
 
 
@@ -144,11 +157,11 @@ def test_status_warns_before_the_limits_on_feeds_allowance_and_rooms_are_reached
 
     (status,) = request_status(node)
 
-    feeds, allowance, rooms, *_ = (warning.text for warning in status.warnings)
+    allowance, feeds, rooms, *_ = (warning.text for warning in status.warnings)
     assert "close to replication.max_feeds" in feeds
     assert "most of your allowance" in allowance
     assert "limit on private rooms" in rooms
-    assert not status.refusals
+    assert status.healthy
 
 
 def test_status_reports_deletions_by_retention_and_warns_about_max_bytes(

@@ -419,7 +419,7 @@ def test_accepting_a_new_key_transfers_the_handle_but_does_not_trust_later_keys(
 ) -> None:
     old = node.hear(1, "bert")
     new = node.hear(2, "bert")
-    assert "verify" in node.people.trust.warnings()[0]
+    assert "verify" in node.people.trust.warnings()[0].detail
 
     node.people.trust.accept_key(
         node.people.nicks.resolve_for_verification("bert").id, node.people.owner
@@ -440,7 +440,7 @@ def test_reinstalled_node_takes_its_handle_back_by_accepting_its_own_key(
 ) -> None:
     node.hear(1, "anna")
     (warning,) = node.people.trust.warnings()
-    assert "verify anna --accept" in warning
+    assert "verify anna --accept" in warning.detail
 
     node.people.trust.accept_key(
         node.people.nicks.resolve_for_verification("anna").id, node.people.owner

@@ -6,7 +6,7 @@
  */
 
 import { connectionState, follow, onConnect, refusal, request } from "../api/client.js";
-import { interruptions } from "../network/state.js";
+import { warnings } from "../network/state.js";
 import { readingKeys } from "../state/navigation.js";
 import { preference } from "../state/preferences.js";
 import { updatePush } from "../state/push.js";
@@ -175,7 +175,7 @@ for (const setting of [notificationChoice, isPushOn, showsPrivateText])
   setting.subscribe(() => connectionState.peek() === "open" && applySettings());
 
 // If it is this browser's subscription that has expired, an open page can renew it.
-const isPushFailing = computed(() => interruptions.value.some(({ kind }) => kind === "push"));
+const isPushFailing = computed(() => warnings.value.some(({ code }) => code === "push_failing"));
 isPushFailing.subscribe((isFailing) => isFailing && applyPushSettings());
 
 // A notification must not go on showing the text of a deleted message, or outlive the session.

@@ -15,9 +15,6 @@
  * @property {DeviceState} state
  */
 
-/** Devices that stop responding within this interval have probably lost the same network. */
-const SAME_FAILURE_MS = 10_000;
-
 export const DEVICE_STATE_LABELS = {
   online: "Online",
   slow: "Not responding",
@@ -34,9 +31,10 @@ export const DEVICE_STATE_LABELS = {
  * @param {ServerInfo[]} [cluster.servers]
  * @param {string | undefined} cluster.localId
  * @param {boolean} cluster.isTeam In a team, the roster decides which devices exist.
+ * @param {string[]} [cluster.partitioned] The names of the members behind a partition.
  * @returns {Device[]}
  */
-export function listDevices({ members, people, servers = [], localId, isTeam }) {
+export function listDevices({ members, people, servers = [], localId, isTeam, partitioned = [] }) {
   /** @type {Map<string, Device>} */
   const roster = new Map();
   for (const person of people) {
@@ -59,7 +57,6 @@ export function listDevices({ members, people, servers = [], localId, isTeam }) 
 
   const devices = new Map(isTeam ? roster : []);
   const admitted = members.filter(({ id }) => !isTeam || id === localId || roster.has(id ?? ""));
-  const partitioned = findPartitioned(admitted, localId);
   for (const member of admitted) {
     const key = member.id ?? `agent ${member.name}`;
     const known = devices.get(key);
@@ -72,56 +69,15 @@ export function listDevices({ members, people, servers = [], localId, isTeam }) 
       isServer: roster.get(key)?.isServer,
       member,
       isLocal: key === localId,
-      state: partitioned.has(member) ? "unreachable" : stateOf(member),
+      state: partitioned.includes(member.name) ? "unreachable" : stateOf(member),
     });
   }
   return [...devices.values()].sort(compareDevices);
 }
 
-/**
- * List the people who are hosted behind a partition, and have no device on this side of it.
- *
- * @param {PersonInfo[]} people
- * @param {Map<string, Device>} devices The devices by their keys.
- */
-export function listUnreachableHosted(people, devices) {
-  return people.filter((person) => {
-    const nodes = person.devices.map(({ id, host }) => devices.get(host ?? id));
-    if (person.is_removed || nodes.some((node) => node && isConnected(node))) return false;
-    return person.devices.some(({ host }) => host && devices.get(host)?.state === "unreachable");
-  });
-}
-
 /** @param {Device} device */
 export function isConnected({ state }) {
   return state === "online" || state === "slow";
-}
-
-/**
- * Return the members that are behind a partition.
- *
- * A closed laptop and a partitioned one look the same from here: both stop responding without a
- * goodbye. One such device is an everyday event, so only several at once count as a partition.
- *
- * After a restart, the node lists all members as dead until it hears from them. It did not see
- * those go, so they do not count.
- *
- * @param {MemberInfo[]} members
- * @param {string | undefined} localId
- */
-function findPartitioned(members, localId) {
-  const startedAt = Date.parse(members.find(({ id }) => id === localId)?.since ?? "");
-  const lost = members
-    .filter(({ status, cause }) => status === "dead" && cause === "unresponsive")
-    .map((member) => ({ member, time: Date.parse(member.since) }))
-    .filter(({ time }) => time > startedAt)
-    .sort((a, b) => a.time - b.time);
-  const together = lost.filter(({ time }, index) =>
-    [lost[index - 1], lost[index + 1]].some(
-      (neighbor) => neighbor && Math.abs(neighbor.time - time) < SAME_FAILURE_MS,
-    ),
-  );
-  return new Set(together.map(({ member }) => member));
 }
 
 /**

@@ -1,4 +1,4 @@
-/** The network's state at a glance: the status pill, its banners and delivery statuses. */
+/** The network's state at a glance: the status pill, backfill and delivery statuses. */
 
 import { connectionState } from "../api/client.js";
 import {
@@ -7,25 +7,14 @@ import {
   isNetworkPanelOpen,
   openNetworkPanel,
 } from "../state/navigation.js";
-import { Banner } from "../ui/banner.js";
-import { formatCount, formatNames, formatTime, safeName } from "../ui/format.js";
+import { formatCount } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
-import { effect, html, signal } from "../vendor/preact.js";
+import { html } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
 import { hasOwnReceipt, isComplete, isDirect, receiptOf, useReceiptPolling } from "./receipts.js";
-import {
-  connectedCount,
-  devices,
-  hasMembers,
-  interruptions,
-  lostServers,
-  nodeStatus,
-  partition,
-  presenceOf,
-} from "./state.js";
+import { connectedCount, devices, hasMembers, nodeStatus, warnings } from "./state.js";
 
-/** @import { Interruption, Message } from "../api/schema.js" */
-/** @import { Device } from "./devices.js" */
+/** @import { Message, StatusWarning } from "../api/schema.js" */
 
 /** Above this number of devices, the segments of a `Gauge` would be too small to see. */
 const MAX_SEGMENTS = 12;
@@ -34,18 +23,6 @@ const GAUGE_RADIUS = 7.6;
 
 /** A backfill of fewer entries is over before its banner could be read. */
 const MIN_SHOWN_BACKFILL = 1000;
-
-/** The start time of the partition whose banner the user has dismissed. */
-const dismissedPartition = signal(0);
-
-/** The summaries of the dismissed interruptions. One that ends and returns is shown again. */
-const dismissedInterruptions = signal(/** @type {string[]} */ ([]));
-effect(() => {
-  const current = interruptions.value.map(({ summary }) => summary);
-  dismissedInterruptions.value = current.filter((each) =>
-    dismissedInterruptions.peek().includes(each),
-  );
-});
 
 export function StatusPill() {
   const { label, detail, isWarning } = summarize();
@@ -61,70 +38,6 @@ export function StatusPill() {
     <${Gauge} count=${connected} total=${devices.value.length} hasCenter />
     <span>${label}${detail && html`<span class="detail desktop-only"> ${detail}</span>`}</span>
   </button>`;
-}
-
-/**
- * The reasons why messages or alerts are not arriving, the most important first.
- *
- * @param {string} [room] The name of the open conversation.
- */
-export function networkBanners(room = "") {
-  const { delivery_problem: problem, refusals = [] } = nodeStatus.value ?? {};
-  const delivery = html`<${Banner} icon="unlink" class="delivery-banner">
-    <b>Connection problem:</b> ${problem}. What you write will be delivered later.
-  <//>`;
-  const refused = refusals.map(
-    (text) => html`<${Banner} icon="warning" class="refusal-banner">
-      <b>Some messages aren’t arriving:</b> ${safeName(text)}.
-    <//>`,
-  );
-  const shown = interruptions.value
-    .filter(({ kind, rooms }) => kind !== "webhook" || rooms.includes(room))
-    .filter(({ summary }) => !dismissedInterruptions.value.includes(summary));
-  const isPartitionShown = partition.value && partition.value.since !== dismissedPartition.value;
-  const lostNames = isPartitionShown ? partition.value?.devices.map(({ name }) => name) : [];
-  const caused = shown.filter(({ name }) => lostNames?.includes(name));
-  const others = shown.filter((each) => !caused.includes(each));
-  return [
-    problem && delivery,
-    ...others.filter(({ kind }) => kind === "server").map(interruptionBanner),
-    isPartitionShown && partitionBanner(caused),
-    ...refused,
-    ...others.filter(({ kind }) => kind !== "server").map(interruptionBanner),
-  ];
-}
-
-/** @param {Interruption} interruption */
-function interruptionBanner(interruption) {
-  const { kind, summary, effect } = interruption;
-  const icon = { server: "server", webhook: "laptop", push: "bellOff" }[kind];
-  return html`<${Banner} icon=${icon} class="interruption-banner" onDismiss=${() => dismissInterruptions([interruption])}>
-    <b>${safeName(summary)}</b> ${safeName(effect)}
-  <//>`;
-}
-
-/** @param {Interruption[]} caused What has stopped because of the partition. */
-function partitionBanner(caused) {
-  const current = partition.value;
-  if (!current) return null;
-  const names = formatNames(namesOfLost());
-  const time = formatTime(current.since);
-  // Two servers can have the same effect.
-  const sentences = new Set(caused.flatMap((each) => each.effect.match(/\S.*?\.(?= |$)/g) ?? []));
-  const dismiss = () => {
-    dismissedPartition.value = current.since;
-    dismissInterruptions(caused);
-  };
-  return html`<${Banner} icon="unlink" class="partition-banner" onDismiss=${dismiss}>
-    <b>Lost contact with <bdi>${names}</bdi> ${/^\d/.test(time) ? "at" : "since"} ${time}.</b>
-    ${" "}${safeName([...sentences].join(" ")) || "They’ll catch up when they’re back."}
-  <//>`;
-}
-
-/** @param {Interruption[]} dismissed */
-function dismissInterruptions(dismissed) {
-  const summaries = dismissed.map(({ summary }) => summary);
-  dismissedInterruptions.value = [...dismissedInterruptions.value, ...summaries];
 }
 
 export function BackfillBanner() {
@@ -212,11 +125,10 @@ function summarize() {
   if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
   if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
   if (!hasMembers.value) return { label: "Connecting…" };
-  if (nodeStatus.value?.delivery_problem) return { label: "Not delivering", isWarning: true };
-  if (partition.value) {
-    return { label: `${namesOfLost().length} unreachable`, isWarning: true };
-  }
-  if (lostServers.value.length > 0) return { label: "Server unreachable", isWarning: true };
+  const outage = warnings.value.find(
+    (each) => each.severity === "critical" && !each.is_quiet && !each.is_room_only,
+  );
+  if (outage) return { label: labelOf(outage), isWarning: true };
   if (connectedCount.value <= 1) return { label: "No one else online" };
   return {
     label: "Connected",
@@ -224,21 +136,8 @@ function summarize() {
   };
 }
 
-/** List the people, devices and servers that are behind the partition. */
-function namesOfLost() {
-  const { hosted = [], devices: lost = [] } = partition.value ?? {};
-  return [...new Set([...hosted.map(({ nick }) => safeName(nick)), ...lost.map(describeLost)])];
-}
-
-/**
- * Name the person, unless they can still be reached on another device. This uses nicks, because
- * anyone can choose any display name.
- *
- * @param {Device} device
- */
-function describeLost({ person, name, isServer }) {
-  if (isServer) return `the server ${safeName(name)}`;
-  if (!person) return safeName(name);
-  const nick = safeName(person.nick);
-  return presenceOf(person) === "unreachable" ? nick : `${nick}’s ${safeName(name)}`;
+/** @param {StatusWarning} outage */
+function labelOf({ code, members }) {
+  if (code === "partition") return `${members.length} unreachable`;
+  return code === "server_unreachable" ? "Server unreachable" : "Not delivering";
 }

@@ -1,10 +1,8 @@
 /** The network panel: every device, how it is reached, and whether it has a given message. */
 
-import { withoutShellHints } from "../api/connection.js";
 import { conversations } from "../state/conversations.js";
 import { closeNetworkPanel, inspectedMessage, isPhone } from "../state/navigation.js";
 import { IconButton } from "../ui/button.js";
-import { Note } from "../ui/controls.js";
 import { formatCount, formatTime, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { isComposing, SearchField } from "../ui/text-field.js";
@@ -12,14 +10,8 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/pr
 import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
 import { receiptOf, recipientsOf, useReceiptPolling } from "./receipts.js";
 import { DeviceCircle, DeviceLabel, Ring, routeLabel } from "./ring.js";
-import {
-  connectedCount,
-  devices,
-  interruptions,
-  nodeStatus,
-  partition,
-  refreshMembers,
-} from "./state.js";
+import { connectedCount, devices, nodeStatus, partition, refreshMembers } from "./state.js";
+import { WarningList } from "./warnings.js";
 
 /** @import { MemberInfo, Message, ReceiptInfo } from "../api/schema.js" */
 /** @import { Device } from "./devices.js" */
@@ -78,9 +70,10 @@ export function NetworkPanel() {
       <${IconButton} icon="close" label="Close" onClick=${closeNetworkPanel} />
     </div>
     <div class="network-body">
+      <${WarningList} />
       ${message && html`<${MessagePreview} message=${message} />`}
       ${devices.value.length > 0 && html`<${Overview} message=${message} />`}
-      <${Warnings} />
+      <${Backfill} />
     </div>
   </section>`;
 }
@@ -109,7 +102,7 @@ function Overview({ message }) {
     .filter(({ isServer }) => isServer)
     .map((device) => ({ ...device, state: "unreachable" }));
   const offline = absent.filter(({ isServer }) => !isServer);
-  const since = partition.value && formatTime(partition.value.since);
+  const since = partition.value && formatTime(partition.value.since_ms);
   return html`
     <${Ring}
       devices=${shown}
@@ -216,16 +209,10 @@ function Delivery({ device, receipt }) {
   return html`<span class="row"><${Icon} name="clock" />Waiting</span>`;
 }
 
-function Warnings() {
-  const { warnings = [], backfill } = nodeStatus.value ?? {};
-  const texts = [
-    ...interruptions.value.map(({ summary, effect }) => `${summary} ${effect}`),
-    ...warnings.map(({ member, text }) => (member ? `${member}: ${text}` : text)),
-  ];
-  return html`
-    ${backfill && html`<p class="small dim">Catching up: about ${formatCount(backfill.remaining, "message")} to go</p>`}
-    ${texts.map((text) => html`<${Note} icon="warning" isWarning>${safeName(withoutShellHints(text))}<//>`)}
-  `;
+function Backfill() {
+  const backfill = nodeStatus.value?.backfill;
+  if (!backfill) return null;
+  return html`<p class="small dim">Catching up: about ${formatCount(backfill.remaining, "message")} to go</p>`;
 }
 
 /** @param {Device} device */

@@ -7,7 +7,7 @@ import { isTeam, team } from "../state/team.js";
 import { formatTime, safeName } from "../ui/format.js";
 import { showBackgroundError } from "../ui/toast.js";
 import { computed, signal } from "../vendor/preact.js";
-import { DEVICE_STATE_LABELS, isConnected, listDevices, listUnreachableHosted } from "./devices.js";
+import { DEVICE_STATE_LABELS, isConnected, listDevices } from "./devices.js";
 
 /** @import { DeviceInfo, MemberInfo, PersonInfo, NodeStatus } from "../api/schema.js" */
 /** @import { Presence } from "../ui/avatar.js" */
@@ -22,12 +22,11 @@ const versions = signal(/** @type {Map<string, string | null>} */ (new Map()));
 
 export const nodeStatus = signal(/** @type {NodeStatus | null} */ (null));
 
-/** Why alerts or notifications cannot arrive, according to the node. */
-export const interruptions = computed(() => nodeStatus.value?.interruptions ?? []);
+/** Everything that the node knows to be wrong, the most important first. */
+export const warnings = computed(() => nodeStatus.value?.warnings ?? []);
 
-export const lostServers = computed(() =>
-  interruptions.value.filter(({ kind }) => kind === "server"),
-);
+/** The node's warning that it has lost several members at once, if it has. */
+export const partition = computed(() => warnings.value.find(({ code }) => code === "partition"));
 
 export const devices = computed(() =>
   listDevices({
@@ -36,6 +35,7 @@ export const devices = computed(() =>
     servers: team.value?.servers,
     localId: greeting.value?.id,
     isTeam: isTeam.value,
+    partitioned: partition.value?.members,
   }),
 );
 
@@ -44,15 +44,6 @@ export const devicesById = computed(
 );
 
 export const connectedCount = computed(() => devices.value.filter(isConnected).length);
-
-/** The devices and hosted people behind a partition, and the time at which it began, or null. */
-export const partition = computed(() => {
-  const lost = devices.value.filter(({ state }) => state === "unreachable");
-  if (lost.length === 0) return null;
-  const times = lost.map(({ member }) => Date.parse(member?.since ?? ""));
-  const hosted = listUnreachableHosted(people.values(), devicesById.value);
-  return { devices: lost, hosted, since: Math.min(...times) };
-});
 
 /**
  * @param {PersonInfo} person

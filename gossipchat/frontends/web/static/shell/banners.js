@@ -2,13 +2,14 @@
 
 import { connectionState } from "../api/client.js";
 import { NotificationOffer } from "../conversation/notifications.js";
-import { BackfillBanner, networkBanners } from "../network/indicators.js";
+import { BackfillBanner } from "../network/indicators.js";
+import { warningBanners } from "../network/warnings.js";
 import { lastNode } from "../state/own-computer.js";
 import { team } from "../state/team.js";
 import {
+  accountBanners,
   conversationHints,
   decisionBanners,
-  deviceBanners,
   setupBanners,
   teamBanners,
 } from "../team/banners.js";
@@ -67,19 +68,15 @@ function listBanners(conversation) {
       <//>`,
     ];
   }
-  if (team.value?.is_removed) {
-    return [
-      html`<${Banner} icon="warning" class="removed-banner">
-        <b>This device was removed from the team.</b> It can’t send or receive messages.
-      <//>`,
-    ];
-  }
+  const { critical, others } = warningBanners(conversation?.name);
+  if (team.value?.is_removed) return critical;
   return [
+    ...critical,
     ...(conversation ? decisionBanners(conversation) : []),
-    ...networkBanners(conversation?.name),
     ...teamBanners(conversation),
     PartitionNotice(),
-    ...deviceBanners(),
+    ...accountBanners(),
+    ...others,
     BackfillBanner(),
     ...(conversation ? conversationHints(conversation) : []),
     NotificationOffer(),

@@ -16,8 +16,8 @@ import {
   openPreferences,
   openRoomBrowser,
 } from "../lazy.js";
-import { networkBanners } from "../network/indicators.js";
 import { presenceOf } from "../network/state.js";
+import { warningBanners } from "../network/warnings.js";
 import {
   currentConversation,
   currentScreen,
@@ -61,7 +61,7 @@ export function Sidebar() {
       <div class="row grow"><${TeamMenu} /></div>
       <${IconButton} icon="edit" label="New message" class="desktop-only" onClick=${openNewMessage} />
     </div>
-    ${isOnlyScreen && (networkBanners().find(Boolean) ?? NotificationOffer())}
+    ${isOnlyScreen && (warningBanners(undefined).critical[0] ?? NotificationOffer())}
     <button type="button" class="search-button" onClick=${() => openSearch()}>
       <${Icon} name="search" />
       <span class="grow truncate">Search<span class="phone-only"> messages, rooms and people</span></span>

@@ -9,7 +9,7 @@ import {
   removePerson,
   repeatChange,
 } from "../lazy.js";
-import { devices, hasMembers, hostName, nodeStatus } from "../network/state.js";
+import { devices, hasMembers, hostName } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone, openConversation } from "../state/navigation.js";
 import { endAutostartOffer, isAutostartOffered, setAutostart } from "../state/own-computer.js";
@@ -72,10 +72,6 @@ export function teamBanners(conversation) {
   ];
 }
 
-export function deviceBanners() {
-  return [...accountBanners(), ServerBanner(), ClockBanner()];
-}
-
 /** @param {ConversationInfo} conversation */
 export function conversationHints(conversation) {
   const person = people.get(conversation.person);
@@ -129,31 +125,7 @@ function RosterReport() {
   <//>`;
 }
 
-/** Say whose clocks disagree, until the user dismisses the banner or a warning changes. */
-function ClockBanner() {
-  const text = (nodeStatus.value?.warnings ?? [])
-    .filter((warning) => warning.is_about_clock)
-    .map(({ member, text }) => `${member}: ${text}.`)
-    .join(" ");
-  if (!text || dismissed.value.includes(text)) return null;
-  return html`<${Banner} icon="warning" class="clock-banner" actions=${action("Got it", () => dismiss(text))}>
-    <b>Clocks disagree.</b> ${safeName(text)}
-  <//>`;
-}
-
-/** Show an admin one of the servers' warnings, such as an expiring certificate, at a time. */
-function ServerBanner() {
-  const [warning] = (team.value?.servers ?? [])
-    .flatMap(({ name, warnings }) => warnings.map((text) => ({ name, text })))
-    .filter(({ text }) => !dismissed.value.includes(text));
-  if (!warning) return null;
-  const actions = action("Got it", () => dismiss(warning.text));
-  return html`<${Banner} icon="warning" class="server-banner" actions=${actions}>
-    <b>The server <bdi>${safeName(warning.name)}</bdi> needs attention:</b> ${safeName(warning.text)}.
-  <//>`;
-}
-
-function accountBanners() {
+export function accountBanners() {
   const person = self.value;
   if (!person) return [];
   const rename = action("Choose another", () => openLazyDialog("ProfileDialog"));

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.gossip.effects import WantLink, WarningCleared
+from gossipchat.gossip.effects import WantLink
 from gossipchat.gossip.membership.core.members import LocalNode
 from gossipchat.gossip.membership.core.state import GROUP_SIZE
 from gossipchat.gossip.membership.events import OpenStream, SendPacket, Status
@@ -96,7 +96,7 @@ def test_verifier_that_reaches_too_few_other_members_does_not_declare_death() ->
 
 
 @pytest.mark.parametrize("other_members", [0, 6, 15])
-def test_isolated_node_warns_within_seconds_that_it_is_alone(
+def test_isolated_node_finds_out_within_seconds_that_it_is_alone(
     other_members: int,
 ) -> None:
     node = Verifier(
@@ -104,12 +104,9 @@ def test_isolated_node_warns_within_seconds_that_it_is_alone(
     )
     node.unresponsive |= {b.address_of(name) for name in node.membership.names()}
 
-    (warning,) = node.advance(8).warnings()
-    assert "no other member is responding" in warning
-    assert not node.membership.live_keys()
+    node.advance(8)
 
-    effects = node.receive(signed_alive(BOB, incarnation=3))
-    assert effects.notified(WarningCleared) == [WarningCleared(ME, "alone")]
+    assert not node.membership.live_keys()
 
 
 def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None:

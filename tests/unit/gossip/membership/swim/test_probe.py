@@ -5,6 +5,7 @@ from collections.abc import Callable
 import pytest
 
 from gossipchat.base.types import Address, NodeName
+from gossipchat.base.warnings import UDP_BLOCKED
 from gossipchat.gossip.effects import Notify, Stalled, WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
@@ -467,7 +468,7 @@ def test_member_that_acks_only_over_tcp_stays_alive_and_causes_one_warning() -> 
         assert node.status(BOB) is Status.ALIVE
 
         cleared = ack_probes(node, ["udp"] * 2).notified(WarningCleared)
-        assert cleared == [WarningCleared(BOB, "udp")]
+        assert cleared == [WarningCleared(BOB, UDP_BLOCKED)]
 
     # A leaving member may simply have closed its UDP port first.
     node.receive(b.serf(LeaveIntent(3, BOB)))

@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossipchat.base.warnings import DECLARED_DEAD
 from gossipchat.gossip.effects import WarningCleared
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.members import MAX_INCARNATION, LocalNode
@@ -142,4 +143,6 @@ def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_addres
     (warning,) = node.effects.warnings()
     assert str(b.MY_ADDRESS) in warning
     assert "advertise option" in warning
-    assert node.advance(180).notified(WarningCleared) == [WarningCleared(ME, "address")]
+    assert node.advance(180).notified(WarningCleared) == [
+        WarningCleared(ME, DECLARED_DEAD)
+    ]

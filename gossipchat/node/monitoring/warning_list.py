@@ -1,0 +1,274 @@
+"""The warnings that currently apply to a node. ``base.warnings`` declares them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from msgspec import Struct
+from twisted.internet.interfaces import IReactorTime
+
+from gossipchat.base import warnings
+from gossipchat.base.status import StatusWarning
+from gossipchat.base.types import AuthorKey, NodeName, escape_invisible
+from gossipchat.base.warnings import KINDS, Audience, Problem, WarningKind
+from gossipchat.base.wording import list_names
+from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRaised
+from gossipchat.gossip.membership.events import MemberChanged, Status
+from gossipchat.gossip.replication.events import ForkSeen
+from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
+from gossipchat.node.async_utils import CoalescedCall, Watchers
+
+CHECK_INTERVAL = 5.0
+"""Seconds between checks of the sources. Each request for the status also checks."""
+
+SETTLING_TIME = 2.0
+"""Seconds for which a source's problem must last to be reported as a change. Without
+this, every start would log that the node has not joined yet."""
+
+MAX_WARNINGS = 100
+"""Maximum number of warnings of one kind, because a member can invent other members."""
+
+UDP_BLOCKED_DETAIL = (
+    "no UDP packets are reaching this node, so it sends its packets over TCP links; for"
+    " the fastest failure detection, allow UDP to its port"
+)
+
+COPIED_KEY_DETAIL = (
+    "another process has signed messages with this node's identity. If this host was"
+    " restored from a snapshot, no action is needed, and a restart clears this warning."
+    " Otherwise it was cloned or its key was stolen: stop one of the two copies, or"
+    " move its identity.json aside. Messages from both are kept"
+)
+
+
+class WarningReader(Struct, frozen=True, kw_only=True):
+    """Someone for whom warnings are listed."""
+
+    is_owner: bool
+    """Whether the reader has the rights of the node's owner."""
+    is_admin: bool = False
+    person: str | None = None
+    """The reader's ID. None stands for all of the node's people."""
+    alert_rooms: Callable[[AuthorKey], Iterable[str]] = lambda node: ()
+    """Returns the rooms of a node's webhooks that the reader can see."""
+
+    def may_see(self, problem: Problem) -> bool:
+        """Return whether the reader is in a problem's audience."""
+        if self.person and problem.person and self.person != problem.person:
+            return False
+        match problem.kind.audience:
+            case Audience.OWNER:
+                return self.is_owner
+            case Audience.ADMINS:
+                return self.is_admin
+        return True
+
+
+class WarningChange(Struct, frozen=True, kw_only=True):
+    """A warning has begun, changed its text or ended."""
+
+    warning: StatusWarning
+    has_ended: bool = False
+
+
+class _Sighting(Struct, frozen=True, kw_only=True):
+    found_at: float
+    since_ms: int
+
+
+class WarningList:
+    """
+    Collect a node's problems, and turn them into each reader's list of warnings.
+
+    A component that can tell at any time what is wrong registers with ``add_source``.
+    One that learns of a problem once calls ``add`` and ``remove``, and a state machine
+    emits ``WarningRaised`` and ``WarningCleared`` to the same effect.
+
+    Args:
+        reactor: The reactor that runs the checks.
+        wall_ms: Returns the wall-clock time.
+
+    Attributes:
+        operator: Returns the reader of the log, the metrics and the library.
+        changes: Called with each change to that list, between ``start`` and ``stop``.
+    """
+
+    def __init__(self, reactor: IReactorTime, wall_ms: Callable[[], int]) -> None:
+        self.operator: Callable[[], WarningReader] = lambda: WarningReader(
+            is_owner=True
+        )
+        self.changes: Watchers[WarningChange] = Watchers()
+        self._now = reactor.seconds
+        self._timer = CoalescedCall(reactor, self._check)
+        self._is_running = False
+        self._wall_ms = wall_ms
+        self._sources: list[Callable[[], Iterable[Problem]]] = []
+        self._added: dict[str, Problem] = {}
+        self._sightings: dict[str, _Sighting] = {}
+        self._reported: dict[str, StatusWarning] = {}
+
+    def start(self) -> None:
+        """Start checking for changes."""
+        self._is_running = True
+        self.check_soon()
+
+    def stop(self) -> None:
+        """Stop checking for changes."""
+        self._is_running = False
+        self._timer.cancel()
+
+    def check_soon(self, within: float = 0) -> None:
+        """Check the sources before they are due, because something has happened."""
+        if self._is_running:
+            self._timer.schedule(within)
+
+    # --- Raising ----------------------------------------------------------------------
+
+    def add_source(self, source: Callable[[], Iterable[Problem]]) -> None:
+        """Register a function that returns current problems. It must be cheap."""
+        self._sources.append(source)
+
+    def add(self, problem: Problem) -> None:
+        """Add a problem until it is removed, replacing one that has the same key."""
+        count = sum(each.kind is problem.kind for each in self._added.values())
+        if problem.key in self._added or count < MAX_WARNINGS:
+            self._added[problem.key] = problem
+            self.check_soon()
+
+    def remove(
+        self, kind: WarningKind, *, member: NodeName | None = None, subject: str = ""
+    ) -> None:
+        """Remove a problem that was added, if there is one."""
+        if self._added.pop(kind.problem("", member=member, subject=subject).key, None):
+            self.check_soon()
+
+    def handle_event(self, event: object) -> None:
+        """Add or remove the problems that a state machine's event affects."""
+        match event:
+            case WarningRaised(name, message, kind):
+                self.add(kind.problem(message, member=name))
+            case WarningCleared(name, kind):
+                self.remove(kind, member=name)
+            case MemberChanged(member) if member.status is Status.LEFT:
+                self._remove_member(member.name)
+            case MemberForgotten(name):
+                self._remove_member(name)
+            case UdpChanged(is_blocked=True):
+                self.add(warnings.UDP_BLOCKED.problem(UDP_BLOCKED_DETAIL))
+            case UdpChanged() | ReachabilityChanged():
+                self.remove(warnings.UDP_BLOCKED)
+            case ForkSeen(is_local=True):
+                self.add(warnings.IDENTITY_COPIED.problem(COPIED_KEY_DETAIL))
+
+    # --- Reading ----------------------------------------------------------------------
+
+    def problems(self) -> list[Problem]:
+        """Return the problems that have lasted long enough, and that none explains."""
+        found = dict(self._added)
+        for source in self._sources:
+            found.update((problem.key, problem) for problem in source())
+        now = self._now()
+        self._sightings = {
+            key: self._sightings.get(key)
+            or _Sighting(found_at=now, since_ms=problem.since_ms or self._wall_ms())
+            for key, problem in found.items()
+        }
+        lasting = [
+            problem
+            for key, problem in found.items()
+            if now - self._sightings[key].found_at >= problem.kind.delay
+        ]
+        return [each for each in lasting if not _is_explained(each, lasting)]
+
+    def describe(self, problem: Problem, reader: WarningReader) -> StatusWarning | None:
+        """Return one of the latest ``problems`` as a reader sees it, if they may."""
+        if not reader.may_see(problem):
+            return None
+        kind = problem.kind
+        silent = {
+            room for node in problem.alerts_from for room in reader.alert_rooms(node)
+        }
+        rooms = tuple(sorted({*silent, *problem.rooms}))
+        if kind.is_room_only and not rooms:
+            return None
+        summary, text = _write(problem, silent)
+        return StatusWarning(
+            code=kind.code,
+            severity=kind.severity,
+            since_ms=self._sightings[problem.key].since_ms,
+            member=problem.member,
+            members=problem.members,
+            id=problem.key,
+            summary=summary,
+            text=text,
+            advice=kind.advice,
+            rooms=rooms,
+            is_room_only=kind.is_room_only,
+            is_quiet=kind.is_quiet,
+        )
+
+    def list(self, reader: WarningReader | None = None) -> tuple[StatusWarning, ...]:
+        """Return a reader's warnings, or the operator's, the most important first."""
+        reader = reader or self.operator()
+        described = [self.describe(problem, reader) for problem in self.problems()]
+        return tuple(sorted(filter(None, described), key=_rank))
+
+    def was_found(self, key: str) -> bool:
+        """Return whether a problem was found last time, even if it is not listed."""
+        return key in self._sightings
+
+    def _check(self) -> None:
+        self.check_soon(CHECK_INTERVAL)
+        previous = self._reported
+        listed = self.list()
+        current = {each.id: each for each in listed if self._has_settled(each.id)}
+        if len(current) < len(listed):
+            self.check_soon(SETTLING_TIME)
+        self._reported = current
+        for id, warning in current.items():
+            known = previous.get(id)
+            # The particulars of an everyday event change too often to be worth a line.
+            if known is None or (known.text != warning.text and not warning.is_quiet):
+                self.changes.notify(WarningChange(warning=warning))
+        for id, warning in previous.items():
+            if id not in current:
+                self.changes.notify(WarningChange(warning=warning, has_ended=True))
+
+    def _has_settled(self, key: str) -> bool:
+        age = self._now() - self._sightings[key].found_at
+        return key in self._added or age >= SETTLING_TIME
+
+    def _remove_member(self, name: NodeName) -> None:
+        self._added = {
+            key: problem
+            for key, problem in self._added.items()
+            if problem.member != name
+        }
+
+
+def _is_explained(problem: Problem, others: Iterable[Problem]) -> bool:
+    return any(
+        other.kind in problem.kind.hidden_by
+        and (None in (other.member, problem.member) or other.member == problem.member)
+        for other in (others if problem.kind.hidden_by else ())
+    )
+
+
+def _write(problem: Problem, silent_rooms: set[str]) -> tuple[str, str]:
+    """Return a warning's summary and its full text."""
+    alerts = ""
+    if silent_rooms:
+        alerts = f"Alerts in {list_names(silent_rooms)} cannot arrive."
+    if problem.summary:
+        sentences = [f"{problem.summary}.", alerts, problem.detail]
+        return problem.summary, " ".join(filter(None, sentences))
+    summary = problem.kind.title
+    if problem.member is not None:
+        summary += f" ({escape_invisible(problem.member)})"
+    return summary, f"{summary}: {problem.detail.removesuffix('.')}. {alerts}".rstrip()
+
+
+def _rank(warning: StatusWarning) -> tuple[bool, bool, int, str]:
+    """Sort lost alerts first, and otherwise keep the order of the declarations."""
+    position = list(KINDS).index(warning.code)
+    return not warning.is_critical, not warning.rooms, position, warning.id
