@@ -23,7 +23,8 @@ from twisted.application.service import IService
 from twisted.python import usage
 
 from gossipchat import __version__
-from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.data_files import SAVED_OPTIONS_FILE
+from gossipchat.base.errors import RefusedError, StoreError, UsageError
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.base.system.platforms import (
     DATA_DIR_ENV_VAR,
@@ -40,12 +41,11 @@ from gossipchat.node.config.serf_config import parse_serf_config
 from gossipchat.node.config.settings import (
     ALL_INTERFACES,
     OPTIONS,
-    SAVED_OPTIONS_FILE,
     TABLES,
     NodeSettings,
 )
 from gossipchat.node.daemon import pid_file
-from gossipchat.node.datadir.data_dir import read_json
+from gossipchat.node.datadir.state_files import read_file
 from gossipchat.node.net.config import ProxyConfig
 
 if TYPE_CHECKING:
@@ -444,9 +444,7 @@ def _make_chat_frontends(service: ChatService) -> Iterator[IService]:
     if settings.web != "none":
         from gossipchat.frontends.web.server import WebFrontend
 
-        web = WebFrontend(
-            node, settings.web, settings.data, reactor, public_url=settings.web_url
-        )
+        web = WebFrontend(node, settings.web, reactor, public_url=settings.web_url)
         yield web
         if settings.wants_certificate:
             from gossipchat.frontends.web.certificates.service import CertificateService
@@ -467,7 +465,7 @@ def _make_common_frontends(api: LocalApi) -> Iterator[IService]:
     if settings.metrics != "none":
         from gossipchat.frontends.metrics import MetricsFrontend
 
-        yield MetricsFrontend(member, settings.metrics, settings.data, reactor)
+        yield MetricsFrontend(member, settings.metrics, reactor)
     if settings.rpc_addr is not None:
         from gossipchat.frontends.serf_rpc.server import SerfRpcFrontend
 
@@ -542,11 +540,12 @@ def _read_saved_options(
 ) -> dict[str, Any]:
     """Read and validate the saved options, skipping overridden ones."""
     path = data_dir / SAVED_OPTIONS_FILE
-    saved = read_json(path, dict)
-    if saved is None:
-        if os.access(path, os.R_OK):
-            raise ConfigFileError(f"{path} is corrupt; delete it")
-        return {}
+    if not os.access(path, os.R_OK):
+        return {}  # If the directory is inaccessible, the node reports that properly.
+    try:
+        saved = read_file(data_dir, SAVED_OPTIONS_FILE, dict) or {}
+    except StoreError as exc:
+        raise ConfigFileError(str(exc)) from None
     skipped = set(overridden)
     for pair in OPPOSITE_OPTIONS:
         if not skipped.isdisjoint(pair):

@@ -41,6 +41,7 @@ from gossipchat.node.async_utils import Watchers
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.member.changes import ChangeTracker
 from gossipchat.node.member.driver import Driver
 from gossipchat.node.member.running import RunningMember
@@ -130,6 +131,11 @@ class InlineTransport:
 
     def drain_udp(self) -> None:
         pass
+
+
+def inline_files(data_dir: Path | None, clock: Clock | None = None) -> StateFiles:
+    """Return the files of a directory, to be written in the calling thread."""
+    return StateFiles(data_dir, clock or Clock(), execute)
 
 
 class CompleteLog:
@@ -344,6 +350,9 @@ class InlineMember(RunningMember):
         self.warnings.stop()
         self.warnings = WarningList(self.reactor, wall_ms)
         self.memory_sources.clear()
+        self.files = inline_files(self.settings.data, self.reactor)
+        self.warnings.add_source(self.files.warnings)
+        self.resources.on_close(self.files.close)
         self.peer = peer
         self.driver = FakeDriver(
             peer=peer,

@@ -2,9 +2,17 @@
 
 from pathlib import Path
 
-from gossipchat.node.datadir.data_dir import write_identity
-from gossipchat.node.datadir.hosted_keys import write_hosted_keys
-from gossipchat.node.datadir.team_files import write_team
+from gossipchat.base.data_files import (
+    HOSTED_KEYS_FILE,
+    IDENTITY_FILE,
+    TEAM_DIRECTORY,
+    TEAM_STATE_FILE,
+)
+from gossipchat.node.datadir.data_dir import Identity
+from gossipchat.node.datadir.hosted_keys import HostedFile
+from gossipchat.node.datadir.state_files import write_file
+from gossipchat.node.datadir.team_files import encode_team
+from gossipchat.team.stored import StoredTeam
 from testbed.simulator.encryption import encryption_key_for
 from testbed.simulator.roster_builder import RosterBuilder
 
@@ -16,7 +24,17 @@ class TeamBuilder(RosterBuilder):
         """Write a device's identity and team state to a data directory."""
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
         identity = self.identities[name]
-        write_identity(data, identity, encryption_key_for(identity))
+        write_file(
+            data, IDENTITY_FILE, Identity.of(identity, encryption_key_for(identity))
+        )
         write_team(data, self.stored(name, has_key=has_key))
         if hosted := self.hosted_on(name):
-            write_hosted_keys(data, hosted)
+            write_file(
+                data, HOSTED_KEYS_FILE, HostedFile(version=1, devices=list(hosted))
+            )
+
+
+def write_team(data: Path, stored: StoredTeam) -> None:
+    """Put a data directory into a team, or replace the team's state."""
+    (data / TEAM_DIRECTORY).mkdir(mode=0o700, exist_ok=True)
+    write_file(data, TEAM_STATE_FILE, encode_team(stored))

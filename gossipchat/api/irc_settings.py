@@ -12,12 +12,10 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from gossipchat.api.schema import IrcSettingsInfo
+from gossipchat.base.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.team.person import Person
-
-CERTIFICATE_FILE = "irc.pem"
-"""The file in the data directory that holds the IRC gateway's key and certificate."""
 
 MENTION_LABEL = "[mentions {nick}]"
 """Starts a message that mentions its reader. Most clients highlight any line that has
@@ -48,7 +46,9 @@ def describe_irc_settings(
     has_ssl_endpoint = (node.member.settings.irc or "").startswith("ssl:")
     fingerprint = ""
     if not is_local_only and not has_ssl_endpoint:
-        fingerprint = _read_fingerprint(node.member.settings.data / CERTIFICATE_FILE)
+        fingerprint = _read_fingerprint(
+            node.member.settings.data / IRC_CERTIFICATE_FILE
+        )
 
     settings = IrcSettingsInfo(
         host=_reachable_host(node, bound_host),

@@ -390,10 +390,23 @@ STATE_UNSAVED = declare(
     WarningKind(
         code="state_unsaved",
         title="A change could not be saved",
-        meaning="The team's roster or a revocation could not be written to disk, so a"
-        " restart could undo it.",
+        meaning="The team's roster, a revocation or a setting could not be written to"
+        " disk, so a restart could undo it.",
         advice="Free some disk space, or fix the data directory's permissions, before"
         " you restart the node.",
+        severity=Severity.WARNING,
+        audience=Audience.OWNER,
+        is_forwarded=True,
+    )
+)
+STATE_LOST = declare(
+    WarningKind(
+        code="state_lost",
+        title="Some settings were lost",
+        meaning="A file in the data directory was damaged when the node started, so the"
+        " node runs without its contents.",
+        advice="Make those settings again, or stop the node and copy the file from a"
+        " backup. Check the disk too.",
         severity=Severity.WARNING,
         audience=Audience.OWNER,
         is_forwarded=True,

@@ -3,15 +3,14 @@
 import re
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from typing import Any
 
 from twisted.internet.error import CannotListenError
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import RefusedError, StoreError
-from gossipchat.node.datadir.data_dir import read_json, write_json
+from gossipchat.base.errors import RefusedError
+from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
 from gossipchat.node.net.listening import listening_reactor
 
 log = Logger()
@@ -23,7 +22,7 @@ def listen_for_frontend(
     frontend: str,
     endpoint: str | None,
     default_port: int,
-    data_dir: Path,
+    addresses: FrontendAddresses,
     on_fallback: Callable[[str], None],
     default_interface: str | None = None,
 ) -> Any:
@@ -40,7 +39,7 @@ def listen_for_frontend(
         frontend: The name of the frontend's command-line option, such as ``web``.
         endpoint: A Twisted server endpoint such as ``tcp:8080``, or None.
         default_port: The port to try if ``endpoint`` is None.
-        data_dir: The directory in which the usual port is saved.
+        addresses: Where the usual port is saved.
         on_fallback: Called with the text of that warning.
         default_interface: The address to listen on if ``endpoint`` is None, instead of
             loopback. Its default port is tried again at every start.
@@ -51,12 +50,11 @@ def listen_for_frontend(
     Raises:
         RefusedError: The endpoint is invalid, or its port cannot be bound.
     """
-    port_file = data_dir / f"{frontend}-port.json"
-    saved = read_json(port_file, int)
+    saved = addresses.saved.ports.get(frontend)
     if endpoint is not None:
         port = _listen(reactor, factory, endpoint, label=f"--{frontend} {endpoint}")
-        if default_port and has_fixed_port(endpoint) and port.getHost().port != saved:
-            _save_port(port_file, port)
+        if default_port and has_fixed_port(endpoint):
+            _save_port(addresses, frontend, port)
         return port
 
     usual = saved
@@ -73,7 +71,7 @@ def listen_for_frontend(
 
     actual = port.getHost().port
     if saved is None and actual != usual:
-        _save_port(port_file, port)
+        _save_port(addresses, frontend, port)
     if usual not in (None, actual):
         text = describe_fallback(factory.logPrefix(), usual, actual)
         on_fallback(f"{text}, or choose another with --{frontend} tcp:PORT")
@@ -94,10 +92,8 @@ def describe_fallback(name: str, usual: int, actual: int) -> str:
     )
 
 
-def _save_port(path: Path, port: Any) -> None:
-    # A failing disk is reported elsewhere.
-    with suppress(StoreError):
-        write_json(path, port.getHost().port, sync=True)
+def _save_port(addresses: FrontendAddresses, frontend: str, port: Any) -> None:
+    addresses.update(ports=addresses.saved.ports | {frontend: port.getHost().port})
 
 
 def _listen(reactor: Any, factory: Any, endpoint: str, *, label: str) -> Any:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from functools import partial
 from http import HTTPStatus
-from pathlib import Path
 from typing import Any
 
 from prometheus_client import PROCESS_COLLECTOR, generate_latest
@@ -48,16 +47,12 @@ class MetricsFrontend(Service):
         node: The local node.
         endpoint: A Twisted server endpoint such as ``tcp:9746``, which listens on
             loopback unless it includes ``interface=``.
-        data_dir: The node's data directory.
         reactor: The reactor.
     """
 
-    def __init__(
-        self, node: RunningMember, endpoint: str, data_dir: Path, reactor: Any
-    ) -> None:
+    def __init__(self, node: RunningMember, endpoint: str, reactor: Any) -> None:
         self._node = node
         self._endpoint = endpoint
-        self._data_dir = data_dir
         self._reactor = reactor
         self._factory = AnonymousHttpFactory(
             "metrics server", self._handle_request, METRICS_LIMITS, reactor
@@ -78,7 +73,7 @@ class MetricsFrontend(Service):
             frontend="metrics",
             endpoint=self._endpoint,
             default_port=0,
-            data_dir=self._data_dir,
+            addresses=self._node.frontend_addresses,
             on_fallback=lambda text: log.warn("{text}", text=text),
         )
         address: Any = self._port.getHost()

@@ -1,7 +1,6 @@
 """Load the TLS certificate of a frontend, creating a self-signed one if necessary."""
 
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any, cast
 
 from cryptography import x509
@@ -11,20 +10,23 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.ssl import CertificateOptions
 
-from gossipchat.base.system.platforms import path_exists
+from gossipchat.base.data_files import DataFile
 from gossipchat.frontends.preauth_limits import APPLICATION_PROTOCOLS
-from gossipchat.node.datadir.data_dir import replace_file
+from gossipchat.node.datadir.state_files import StateFiles
 
 
-def load_tls_options(path: Path) -> CertificateOptions:
+def load_tls_options(files: StateFiles, file: DataFile) -> CertificateOptions:
     """
     Load a PEM file with a private key, its certificate and any intermediates.
 
-    If the file does not exist, it is created with a new self-signed certificate.
+    If the file does not exist, a new self-signed certificate is written to it in the
+    background. Call this only once for each file, and keep the result.
     """
-    if not path_exists(path):
-        replace_file(path, _generate_self_signed_pem(), sync=True)
-    return parse_tls_options(path.read_bytes())
+    pem = files.read(file, bytes)
+    if pem is None:
+        pem = generate_self_signed_pem()
+        files.mirror(file, lambda: pem).changed()
+    return parse_tls_options(pem)
 
 
 def parse_tls_options(pem: bytes) -> CertificateOptions:
@@ -66,7 +68,8 @@ def generate_key_pem() -> bytes:
     return _to_pem(ec.generate_private_key(ec.SECP256R1()))
 
 
-def _generate_self_signed_pem() -> bytes:
+def generate_self_signed_pem() -> bytes:
+    """Generate a private key, followed by a certificate that it has signed."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "gossipchat")])
     # The host's addresses change, and a new certificate would make every device warn

@@ -18,6 +18,7 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 import msgspec
 from msgspec import Struct
 
+from gossipchat.base.data_files import RECOVERY_KEY_FILE, SAVED_OPTIONS_FILE
 from gossipchat.base.errors import RefusedError, StoreError, check_data_format
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
@@ -29,15 +30,14 @@ from gossipchat.base.system.platforms import (
     sync_directory,
     sync_file,
 )
-from gossipchat.node.config.settings import SAVED_OPTIONS_FILE
-from gossipchat.node.datadir.data_dir import lock_data_dir, read_json
+from gossipchat.node.datadir.data_dir import lock_data_dir
 from gossipchat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
     is_switch_pending,
     stage_switch,
 )
-from gossipchat.node.datadir.recovery_key import RECOVERY_KEY_FILE
+from gossipchat.node.datadir.state_files import read_file
 from gossipchat.node.datadir.team_files import read_team
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.accounts import read_sessions
@@ -140,7 +140,7 @@ def write_backup(data_dir: Path, path: Path, report: Progress) -> BackupWritten:
         return BackupWritten(
             path=str(path),
             size=path.stat().st_size,
-            has_recovery_key=RECOVERY_KEY_FILE in state,
+            has_recovery_key=RECOVERY_KEY_FILE.name in state,
         )
 
 
@@ -389,7 +389,7 @@ def _inspect(staging: Path, manifest: _Manifest) -> BackupRestored:
         )
         for webhook in read_webhooks(staging)
     ]
-    options = read_json(staging / SAVED_OPTIONS_FILE, dict) or {}
+    options = read_file(staging, SAVED_OPTIONS_FILE, dict) or {}
     return BackupRestored(
         created=manifest.created,
         is_server="server" in options,

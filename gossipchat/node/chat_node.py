@@ -7,7 +7,6 @@ from collections.abc import Callable
 from concurrent.futures import Executor
 from contextlib import suppress
 from functools import cached_property, partial
-from pathlib import Path
 from typing import Any, TypeVar, get_args
 
 from twisted.internet.task import deferLater
@@ -46,7 +45,7 @@ from gossipchat.node.services.messaging.outages import OutageLog
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.node.services.people.accounts import RECORD_USE_INTERVAL, Accounts
-from gossipchat.node.services.people.choices import Target
+from gossipchat.node.services.people.choices import Target, newcomer_choices
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.preferences import PreferenceFiles
 from gossipchat.node.services.people.revocations import Revocations
@@ -158,11 +157,8 @@ class ChatNode:
             self._views[person] = PersonView(self, access, preferences, self._reactor)
         return self._views[person]
 
-    def prepare_newcomer(self, data_dir: Path, person: PersonId, now_ms: int) -> None:
-        """Record in a new data directory that the team's history is not unread."""
-        self._preferences.write_newcomer(data_dir, person, now_ms)
-
-    def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
+    @deferred
+    async def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
         """
         Start syncing a newly hosted person's preferences with their other devices.
 
@@ -173,7 +169,9 @@ class ChatNode:
         """
         self._share_preferences(person)
         if is_newcomer:
-            self._preferences.start_newcomer(person, self.outages.wall_ms())
+            choices = self._preferences.of(person).choices
+            choices.merge(newcomer_choices(person, self.outages.wall_ms()))
+            await choices.file.flush()
 
     @deferred
     async def forget_hosted(self, person: PersonId) -> None:
@@ -184,6 +182,7 @@ class ChatNode:
             shared.stop()
         await self.accounts.sign_out(person)
         self._preferences.delete(person)
+        await self.member.files.flush()
         await self.storage.write(partial(forget_person, person=person))
 
     @cached_property
@@ -229,10 +228,9 @@ class ChatNode:
         member.warnings.add_source(self.servers.warnings)
         self.host_requests = HostRequests(member)
         self.accounts = Accounts(
-            data_dir=member.settings.data,
+            files=member.files,
             people=self.people,
             revocations=self.revocations,
-            in_thread=member.transport.in_thread,
             wall_ms=wall_ms,
         )
         self.push = PushSubscriptions(
@@ -255,12 +253,11 @@ class ChatNode:
         storage.store.scrubber.on_erased = self._batches_erased
         member.resources.on_close(self.file_service.close)
         self._preferences = PreferenceFiles(
-            self._reactor,
+            member.files,
             member.settings.data,
             rooms=self.member.peer.chat.private_rooms,
             order_key=lambda: self.member.peer.chat.handovers.order_key,
         )
-        member.resources.on_close(self._preferences.flush)
         member.resources.on_close(self._refreshes.stop)
         self.outages = OutageLog(member, storage, self.people)
         member.watch_members(self.outages.handle_member)

@@ -2,6 +2,8 @@
 
 from typing import Protocol
 
+from twisted.internet.defer import Deferred
+
 
 class WebAccess(Protocol):
     """Determines whether other devices, such as phones, can reach the web UI."""
@@ -22,18 +24,18 @@ class WebAccess(Protocol):
     def fingerprint(self) -> str:
         """The SHA-256 hash of the web UI's self-signed TLS certificate, if in use."""
 
-    def open(self) -> None:
+    def open(self) -> Deferred[None]:
         """
         Accept connections from other devices, now and after a restart.
 
         Raises:
-            GossipChatError: The port cannot be opened, or the choice cannot be saved.
+            GossipChatError: The port cannot be opened, or the choice is not saved yet.
         """
 
-    def close(self) -> None:
+    def close(self) -> Deferred[None]:
         """
         Stop serving the web UI to other devices, and disconnect them.
 
         Raises:
-            GossipChatError: ``is_fixed`` is true, or the choice cannot be saved.
+            GossipChatError: ``is_fixed`` is true, or the choice cannot be saved yet.
         """

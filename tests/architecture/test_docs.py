@@ -15,6 +15,7 @@ from gossipchat.gossip.wire.frames import Frame, UnknownFrame
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.store.engine.database import SCHEMA
 from gossipchat.tap import NodeOptions
+from tools.generate.data_files_page import render_data_files_page
 from tools.generate.options_page import render_options_page
 
 DOCS_DIR = Path(__file__).parents[2] / "docs"
@@ -32,6 +33,11 @@ def load_example_config(page: str, directory: Path) -> NodeSettings:
     options = NodeOptions()  # type: ignore[no-untyped-call]
     options.parseOptions(["--config", str(path)])  # type: ignore[no-untyped-call]
     return options.settings
+
+
+def test_table_of_data_files_is_up_to_date() -> None:
+    """To update it, run ``python -m tools.generate.data_files_page``."""
+    assert read_page("reference/storage-format.md") == render_data_files_page()
 
 
 def test_node_options_page_is_up_to_date() -> None:

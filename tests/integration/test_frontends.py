@@ -19,7 +19,7 @@ from gossipchat.base.system.platforms import raise_descriptor_limit
 from gossipchat.frontends.http import MAX_HEAD_BYTES
 from gossipchat.frontends.irc.server import IrcFrontend
 from gossipchat.frontends.metrics import METRICS_LIMITS, MetricsFrontend
-from gossipchat.frontends.tls import load_tls_options
+from gossipchat.frontends.tls import generate_self_signed_pem
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.node.net.addresses import source_address_for
 from testbed.tls import unverified_context
@@ -92,7 +92,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
     def ssl_endpoint(self) -> str:
         pem_path = self.data_dir / "endpoint.pem"
-        load_tls_options(pem_path)
+        pem_path.write_bytes(generate_self_signed_pem())
         return f"ssl:0:privateKey={pem_path}"
 
     def quit_over_tls(self) -> Deferred[bytes]:
@@ -135,7 +135,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
     @uses_twisted_ssl_endpoint
     async def test_web_ui_on_ssl_endpoint_accepts_its_own_https_origin(self) -> None:
-        self.start(WebFrontend(self.node, self.ssl_endpoint(), self.data_dir, reactor))
+        self.start(WebFrontend(self.node, self.ssl_endpoint(), reactor))
         request = WEBSOCKET_REQUEST.replace(
             b"Upgrade: ", b"Origin: https://localhost\r\nUpgrade: "
         )
@@ -178,7 +178,7 @@ class WebStrangerTests(FrontendTestCase):
         super().setUp()
         self.address = self.external_address()
         endpoint = f"tcp:0:interface={self.address}"
-        self.start(WebFrontend(self.node, endpoint, self.data_dir, reactor))
+        self.start(WebFrontend(self.node, endpoint, reactor))
 
     def open_socket(self) -> WebSocketClient:
         """Open a WebSocket without signing in. This blocks."""
@@ -254,7 +254,7 @@ class WebStrangerTests(FrontendTestCase):
 class MetricsTests(FrontendTestCase):
     def setUp(self) -> None:
         super().setUp()
-        self.start(MetricsFrontend(self.node.member, "tcp:0", self.data_dir, reactor))
+        self.start(MetricsFrontend(self.node.member, "tcp:0", reactor))
 
     def exchange(self, request: bytes) -> bytes:
         """Send raw bytes, and return the response. This blocks."""

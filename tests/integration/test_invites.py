@@ -343,7 +343,7 @@ class InviteTests(NodeTestCase):
 
         await self.assert_refused(request, f"--seed {node.member.address}")
         with self.assertRaises(RefusedError):
-            node.enrollment.create_team("")
+            await node.enrollment.create_team("")
 
     async def test_member_of_another_team_must_run_leave_team_to_join_even_if_removed(
         self,

@@ -5,6 +5,7 @@ from inspect import getmembers, isawaitable, ismethod
 from pathlib import Path
 from typing import Any
 
+from gossipchat.base.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import EntryId, Reference, RoomName
 from gossipchat.chat.model.bodies import (
@@ -574,9 +575,8 @@ class AccessTests(ViewTestCase):
         await say(owner_of(node), LOBBY, "after")
         self.assertEqual(events, [])
         self.assertRaises(RefusedError, node.view, bert.id)
-        self.assertEqual(
-            list((node.member.settings.data / "conversations").iterdir()), []
-        )
+        await node.member.files.flush()
+        self.assertEqual(list(CHOICES_FILE.find(node.member.settings.data)), [])
 
         methods = {name for name, _ in getmembers(bert, ismethod)} - {"__init__"}
         for part in PARTS:

@@ -9,11 +9,11 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from gossipchat.base.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.base.types import AuthorKey
 from gossipchat.node.services.team import host_requests
 from gossipchat.node.services.team.host_requests import Asker, HostRequest, HostRequests
-from gossipchat.node.services.webhooks import WEBHOOKS_FILE
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 

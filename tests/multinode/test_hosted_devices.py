@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
+from gossipchat.base.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import MemberIdentified
-from gossipchat.node.services.people.accounts import CREDENTIALS_FILE, SessionKind
+from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.team.host import CreateLink, require_phone_only
 from gossipchat.node.services.team.hosting import Hosting
 from gossipchat.team.person import Person
@@ -347,7 +348,7 @@ def test_host_that_fails_to_save_the_end_of_a_session_ends_it_when_it_starts(
     if fault == "crash":
         monkeypatch.setattr(hub.revocations, "learn_from", lambda device, ids: None)
     else:
-        (hub.member.settings.data / f"{CREDENTIALS_FILE}.new").mkdir()
+        (hub.member.settings.data / f"{CREDENTIALS_FILE.name}.new").mkdir()
 
     with capturedLogs():
         result(team, team["bert"].accounts.revoke(stolen))

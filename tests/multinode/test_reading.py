@@ -5,18 +5,23 @@ from collections.abc import Iterator
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
+from gossipchat.base.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import Addition, Notice
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.services.messaging.outage_history import contact_changes
 from gossipchat.node.services.messaging.partition_notices import (
     MIN_SHOWN_MS,
     PartitionNotice,
 )
 from gossipchat.node.services.messaging.reading import MAX_MARKED_UNREAD
-from gossipchat.node.services.people.preferences import NEWCOMER_BACKLOG_MS
+from gossipchat.node.services.people.choices import (
+    NEWCOMER_BACKLOG_MS,
+    newcomer_choices,
+)
 from gossipchat.node.services.people.shared_preferences import RECORDS_PER_STEP
 from gossipchat.store.reading.outages import END_OF_TIME, read_outages
 from testbed.deferreds import result_of
@@ -130,7 +135,9 @@ def test_history_from_before_joining_is_not_unread_on_any_device_however_late_it
     bert.settle(60)
     (last_old,) = result_of(cara.owner.history.page(LOBBY))
     joined_ms = last_old.wall_ms + 30_000 + NEWCOMER_BACKLOG_MS
-    laptop.prepare_newcomer(laptop.member.settings.data, laptop.owner.id, joined_ms)
+    file = CHOICES_FILE.named(laptop.owner.id)
+    choices = newcomer_choices(laptop.owner.id, joined_ms)
+    write_file(laptop.member.settings.data, file, choices)
     laptop.restart()
     bert.say(LOBBY, "new")
     cara.say(LOBBY, "seen")

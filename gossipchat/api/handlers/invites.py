@@ -25,10 +25,10 @@ MAX_QUEUED_UPDATES = 16
 
 
 @HANDLERS.register
-def _create_team(
+async def _create_team(
     caller: ClusterCaller, request: schema.CreateTeamRequest
 ) -> schema.TeamCreated:
-    name = caller.invite_services().enrollment.create_team(request.name)
+    name = await caller.invite_services().enrollment.create_team(request.name)
     path = recovery_key_path(caller.member.settings.data)
     return schema.TeamCreated(name=name, recovery_key_path=str(path))
 

@@ -145,11 +145,11 @@ def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
 
 
 @HANDLERS.register
-def _do_not_disturb(
+async def _do_not_disturb(
     caller: Caller, request: schema.DoNotDisturbRequest
 ) -> schema.DoNotDisturbInfo:
     settings = caller.view.do_not_disturb
-    settings.change(
+    await settings.change(
         request.state,
         request.quiet_hours,
         request.time_zone,
@@ -305,16 +305,16 @@ async def _autostart(
 
 
 @HANDLERS.register
-def _web_access(
+async def _web_access(
     caller: Caller, request: schema.WebAccessRequest
 ) -> schema.WebAccessInfo:
     access = caller.node.web_access
     if access is None:
         raise RefusedError(WEB_UI_DISABLED)
     if request.open:
-        access.open()
+        await access.open()
     elif request.open is not None:
-        access.close()
+        await access.close()
     return schema.WebAccessInfo(
         is_open=access.is_open, is_fixed=access.is_fixed, url=caller.node.web_url or ""
     )

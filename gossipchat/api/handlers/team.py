@@ -9,10 +9,11 @@ from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers.webhooks import webhooks_added_from
 from gossipchat.api.streams import ItemStream, Listing, call_all
+from gossipchat.base.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.errors import RefusedError, UnknownPersonError, UsageError
 from gossipchat.gossip.membership.events import Member
 from gossipchat.node.async_utils import Unsubscribe
-from gossipchat.node.datadir.recovery_key import recovery_key_path
+from gossipchat.node.datadir.state_files import read_file
 from gossipchat.node.services.team.add_server import add_server
 from gossipchat.node.services.team.cluster_kind import admission_mode_of
 from gossipchat.node.services.team.servers import Server
@@ -63,20 +64,18 @@ def team_info(caller: Caller) -> schema.TeamInfo:
 
 
 @HANDLERS.register
-def _recovery_key(
+async def _recovery_key(
     caller: Caller, request: schema.RecoveryKeyRequest
 ) -> schema.RecoveryKeyFile:
     caller.require_own_computer("get the recovery key", "team")
-    path = recovery_key_path(caller.member.settings.data)
-    try:
-        text = path.read_text("utf-8", errors="replace")
-        if request.delete:
-            path.unlink()
-    except FileNotFoundError:
-        raise RefusedError("the recovery key is not on this computer") from None
-    except OSError as exc:
-        raise RefusedError(f"cannot access {path}: {exc.strerror}") from None
-    return schema.RecoveryKeyFile(text=text)
+    files = caller.member.files
+    data_dir = caller.member.settings.data
+    content = await files.run(read_file, data_dir, RECOVERY_KEY_FILE, bytes)
+    if content is None:
+        raise RefusedError("the recovery key is not on this computer")
+    if request.delete:
+        await files.write(RECOVERY_KEY_FILE, None)
+    return schema.RecoveryKeyFile(text=content.decode(errors="replace"))
 
 
 @HANDLERS.register

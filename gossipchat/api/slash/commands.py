@@ -618,7 +618,7 @@ async def notify(call: CommandCall) -> InputResult:
 async def dnd(call: CommandCall) -> InputResult:
     """Show or set do not disturb and the quiet hours."""
     settings = call.caller.view.do_not_disturb
-    return _show(settings.run_command(call.arguments, call.caller.time_zone))
+    return _show(await settings.run_command(call.arguments, call.caller.time_zone))
 
 
 async def ignore(call: CommandCall) -> InputResult:

@@ -15,6 +15,7 @@ import segno
 from gossipchat.api import schema
 from gossipchat.apps.cli.output import print_line
 from gossipchat.apps.tui.background_node import BackgroundNode, start_login_item
+from gossipchat.base.data_files import REDIRECT_FILE
 from gossipchat.base.errors import NodeNotRunningError, RefusedError
 from gossipchat.base.system.autostart import login_item
 from gossipchat.base.system.platforms import (
@@ -29,7 +30,6 @@ OPENER_TIMEOUT = 2.0
 """Seconds to wait for the program that opens a URL to fail. If it is still running
 after that, it is assumed to be the browser itself and is left running."""
 
-REDIRECT_FILE = "open-web-ui.html"
 
 REDIRECT_PAGE = """\
 <!doctype html>

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipchat.api import schema
+from gossipchat.base.data_files import LOG_FILE
 from gossipchat.base.errors import (
     GossipChatError,
     NodeNotRunningError,
@@ -80,7 +81,7 @@ class BackgroundNode:
         self._options = options
         self._stop_when_idle = stop_when_idle
         self._awaits_team = awaits_team
-        self._log_path = data_dir / "node.log"
+        self._log_path = data_dir / LOG_FILE
         self._start()
 
     def wait_until_ready(self) -> Client:

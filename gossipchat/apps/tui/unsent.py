@@ -13,18 +13,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from gossipchat.base.data_files import UNSENT_FILE
 from gossipchat.base.system.platforms import open_private
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import write_line
-
-FILE_NAME = "unsent.txt"
 
 
 class UnsentText:
     """Reports unsent text when the UI exits, or saves it in the data directory."""
 
     def __init__(self, data_dir: Path) -> None:
-        self._path = data_dir / FILE_NAME
+        self._path = data_dir / UNSENT_FILE
 
     def report(self, lines: Sequence[str]) -> None:
         """Print notices, or save them if they cannot be printed."""

@@ -21,6 +21,7 @@ from html import escape
 from pathlib import Path
 from tempfile import TemporaryFile
 
+from gossipchat.base.data_files import LOG_FILE, SCHEDULED_TASK_FILE
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.system.platforms import (
@@ -290,11 +291,11 @@ class LaunchdAgent(LoginItem):
     @property
     def log_hint(self) -> str:
         """A reference to the log file."""
-        return f"read {self._data_dir / 'node.log'}"
+        return f"read {self._data_dir / LOG_FILE}"
 
     def files(self, options: Sequence[str]) -> dict[Path, bytes]:
         """Return the property list."""
-        log = str(self._data_dir / "node.log")
+        log = str(self._data_dir / LOG_FILE)
         agent = {
             "Label": self.path.stem,
             "ProgramArguments": self._command("node", options),
@@ -343,7 +344,7 @@ class ScheduledTask(LoginItem):
     @property
     def path(self) -> Path:
         """The definition from which the task was registered."""
-        return self._data_dir / "autostart.xml"
+        return self._data_dir / SCHEDULED_TASK_FILE
 
     def files(self, options: Sequence[str]) -> dict[Path, bytes]:
         """Return the task's definition."""

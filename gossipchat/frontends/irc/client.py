@@ -56,7 +56,7 @@ class Gateway:
         self.started = iso_time(wall_ms())
         self.pacer = Pacer(self.reactor, timer)
         self.anonymous_pacer = Pacer(self.reactor, timer)
-        self.positions = Positions(node, reactor)
+        self.positions = Positions(node)
         self.totals = MessageTotals("irc_streams")
         self.clients: set[IrcClient] = set()
         node.member.memory_sources.append(self.totals.usage)

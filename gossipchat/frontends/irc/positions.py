@@ -6,16 +6,12 @@ A client is identified by its session, which means by its password. Its position
 after a partition has an old one.
 """
 
-from twisted.internet.interfaces import IReactorTime
-
 from gossipchat.api.schema import MessageId
+from gossipchat.base.data_files import IRC_POSITIONS_FILE
 from gossipchat.base.types import BoundedDict
 from gossipchat.frontends.irc.output import Output
 from gossipchat.frontends.irc.protocol import Reply, is_number
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.datadir.data_dir import DelayedFile, read_json
-
-POSITIONS_FILE = "irc.json"
 
 SAVE_DELAY = 5.0
 """Seconds for which changes are collected, and which a crash can therefore lose."""
@@ -34,12 +30,14 @@ class Positions:
             to them, mostly because it sent them. The keys start with its session.
     """
 
-    def __init__(self, node: ChatNode, reactor: IReactorTime) -> None:
-        path = node.member.settings.data / POSITIONS_FILE
+    def __init__(self, node: ChatNode) -> None:
+        files = node.member.files
         self._accounts = node.accounts
-        self._by_session: dict[str, int] = read_json(path, dict[str, int]) or {}
+        self._by_session: dict[str, int] = (
+            files.read(IRC_POSITIONS_FILE, dict[str, int]) or {}
+        )
         self._first_n = node.storage.stored.first_n
-        self._file = DelayedFile(reactor, path, self._of_current_sessions)
+        self._file = files.mirror(IRC_POSITIONS_FILE, self._of_current_sessions)
         self.shown_early = BoundedDict[tuple[str, MessageId], None](MAX_SHOWN_EARLY)
 
     def get(self, session: str) -> int | None:
@@ -49,20 +47,20 @@ class Positions:
     def put(self, session: str, n: int) -> None:
         """Set a client's position."""
         self._by_session[session] = max(n, self._first_n)
-        self._file.schedule(SAVE_DELAY)
+        self._file.changed(delay=SAVE_DELAY)
 
     def is_lost(self, session: str) -> bool:
         """Return whether a client's position is from a database that was replaced."""
         return self._by_session.get(session, self._first_n) < self._first_n
 
     def flush(self) -> None:
-        """Write any pending changes."""
-        self._file.flush()
+        """Start writing any pending changes."""
+        self._file.try_to_flush()
 
     def _of_current_sessions(self) -> dict[str, int]:
         ids = {session.id for session in self._accounts.sessions()}
         self._by_session = {id: n for id, n in self._by_session.items() if id in ids}
-        return self._by_session
+        return dict(self._by_session)
 
 
 class Cursor:

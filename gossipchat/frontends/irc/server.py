@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from gossipchat.api.irc_settings import CERTIFICATE_FILE
+from gossipchat.base.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.frontends.listening import listen_for_frontend
@@ -59,7 +59,6 @@ class IrcFrontend(Service):
         self._node = node
         self._endpoint = endpoint
         self._reactor = reactor
-        self._data_dir = node.member.settings.data
         self._port: IListeningPort | None = None
         self._gateway: Gateway | None = None
         self._tls_options: CertificateOptions | None = None
@@ -109,7 +108,7 @@ class IrcFrontend(Service):
             frontend="irc",
             endpoint=self._endpoint,
             default_port=DEFAULT_PORT,
-            data_dir=self._data_dir,
+            addresses=self._node.member.frontend_addresses,
             on_fallback=lambda text: self._node.member.warnings.add(
                 PORT_CHANGED.problem(text, subject="irc")
             ),
@@ -131,5 +130,7 @@ class IrcFrontend(Service):
         from gossipchat.frontends.tls import load_tls_options
 
         if self._tls_options is None:
-            self._tls_options = load_tls_options(self._data_dir / CERTIFICATE_FILE)
+            self._tls_options = load_tls_options(
+                self._node.member.files, IRC_CERTIFICATE_FILE
+            )
         return self._tls_options

@@ -17,7 +17,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -31,6 +31,7 @@ from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
+from gossipchat.base.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.base.warnings import PORT_CHANGED, Problem
 from gossipchat.frontends.listening import (
@@ -44,13 +45,11 @@ from gossipchat.frontends.preauth_limits import (
     Slot,
     SlotLimits,
 )
-from gossipchat.node.async_utils import call_if_overdue
+from gossipchat.node.async_utils import call_if_overdue, deferred
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
-from gossipchat.node.datadir.data_dir import read_json, write_json
 from gossipchat.node.net.addresses import DOCUMENTATION_ADDRESSES, source_address_for
 from gossipchat.node.net.listening import listening_reactor
-from gossipchat.node.services.webhooks import read_webhooks
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
@@ -63,17 +62,10 @@ DEFAULT_PORT = 8080
 
 DEFAULT_LAN_PORT = 8443
 
-CERTIFICATE_FILE = "web.pem"
 
 SERVER_PORT = 443
 """The web UI's default port on a team's server."""
 
-LAN_PORT_FILE = "web-lan-port.json"
-"""The file that stores the port which the owner has opened to other devices. It
-contains null if no port is open."""
-
-URL_FILE = "web-url.json"
-"""The file that records the web UI's address, to warn if it changes."""
 
 TLS_HANDSHAKE = b"\x16"
 """The first byte of a TLS connection (RFC 8446, section 5.1)."""
@@ -105,7 +97,6 @@ class WebFrontend(Service):
         node: The local node.
         endpoint: A Twisted server endpoint such as ``tcp:8080``, which listens on
             loopback unless it includes ``interface=``. None means its usual port.
-        data_dir: The directory in which the port is remembered for the next start.
         reactor: The reactor.
         static: The directory with the web UI's files. Defaults to the packaged one.
         public_url: The address of a reverse proxy in front of the web UI, if any.
@@ -115,14 +106,13 @@ class WebFrontend(Service):
         self,
         node: ChatNode,
         endpoint: str | None,
-        data_dir: Path,
         reactor: Any,
         static: Path | None = None,
         public_url: str | None = None,
     ) -> None:
         self._node = node
         self._endpoint = endpoint
-        self._data_dir = data_dir
+        self._addresses = node.member.frontend_addresses
         self._reactor = reactor
         self._static = static
         self._public_url = public_url
@@ -155,7 +145,7 @@ class WebFrontend(Service):
                 frontend="web",
                 endpoint=self._endpoint,
                 default_port=SERVER_PORT if is_public else DEFAULT_PORT,
-                data_dir=self._data_dir,
+                addresses=self._addresses,
                 on_fallback=partial(self._warn, "web"),
                 default_interface=member.bound.host if is_public else None,
             )
@@ -168,7 +158,7 @@ class WebFrontend(Service):
         address: Any = self._port.getHost()
         is_tls_only = (self._endpoint or "").startswith("ssl:")
         if not is_tls_only and not is_loopback(address.host):
-            self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
+            self.factory.tls = self._own_certificate
 
         self._publish_urls(address, is_tls_only=is_tls_only)
         self._node.web_access = self
@@ -206,25 +196,22 @@ class WebFrontend(Service):
         self._default_url = _url("https", name, address.port)
         self._node.web_url = self._default_url
         self._is_certified = tls is not None
-        self.factory.tls = tls or _load_certificate(self._data_dir / CERTIFICATE_FILE)
+        self.factory.tls = tls or self._own_certificate
 
-    def open(self) -> None:
+    @deferred
+    async def open(self) -> None:
         """
         Accept connections from other devices, now and after a restart.
 
         Raises:
             RefusedError: The certificate cannot be loaded, or no port can be opened.
-            StoreError: The choice cannot be saved.
+            StoreError: The choice is in effect, but could not be saved yet.
         """
-        if not self.is_open:
-            self._listen_on_lan()
-        if self._lan_port is not None:
-            # A laptop may have moved to another network since the port was opened.
-            address: Any = self._lan_port.getHost()
-            host = _address_for_others(address.host)
-            self._node.web_url = _url("https", host, address.port)
+        self._open_to_lan()
+        await self._addresses.file.flush()
 
-    def close(self) -> None:
+    @deferred
+    async def close(self) -> None:
         """
         Stop serving the web UI to other devices, and disconnect them.
 
@@ -232,24 +219,15 @@ class WebFrontend(Service):
 
         Raises:
             RefusedError: The node's options keep the web UI open.
-            StoreError: The choice cannot be saved.
+            StoreError: The choice is in effect, but could not be saved yet.
         """
         if self.is_fixed:
             raise RefusedError(
                 "cannot close the web UI to other devices, because --web or --web-url"
                 " keeps it open; restart the node without that option"
             )
-        if self._lan_port is None:
-            return
-        write_json(self._data_dir / LAN_PORT_FILE, None, sync=True)
-        address: Any = self._lan_port.getHost()
-        self._warnings.pop("lan", None)
-        self._lan_port.stopListening()
-        self._lan_port = None
-        self._node.web_url = self._default_url
-        for connection in list(self.factory.connections):
-            if connection.transport.getHost().port == address.port:
-                connection.transport.abortConnection()
+        self._close_to_lan()
+        await self._addresses.file.flush()
 
     def stopService(self) -> Deferred[None]:
         """Stop listening, and wait until every connection is closed."""
@@ -278,13 +256,11 @@ class WebFrontend(Service):
 
     def _warn_if_moved(self) -> None:
         """Warn during this run if people may rely on the previous run's address."""
-        path = self._data_dir / URL_FILE
-        previous = read_json(path, str)
+        previous = self._addresses.saved.web_url
         if previous == self._default_url:
             return
-        with suppress(StoreError):
-            write_json(path, self._default_url)
-        is_used = self._node.accounts.sessions() or read_webhooks(self._data_dir)
+        self._addresses.update(web_url=self._default_url)
+        is_used = self._node.accounts.sessions() or self._node.webhooks.credentials()
         if previous and is_used and "web" not in self._warnings:
             self._warn(
                 "moved",
@@ -314,20 +290,42 @@ class WebFrontend(Service):
         """
         Serve the web UI to other devices again, if that was enabled before a restart.
         """
-        saved_port = read_json(self._data_dir / LAN_PORT_FILE, int)
+        saved_port = self._addresses.saved.lan_port
         if saved_port is None or self.is_fixed:
             return
         try:
-            self.open()
+            self._open_to_lan()
         except (RefusedError, StoreError) as exc:
             self._warn("lan", f"other devices cannot reach the web UI: {exc}")
 
+    def _open_to_lan(self) -> None:
+        if not self.is_open:
+            self._listen_on_lan()
+        if self._lan_port is not None:
+            # A laptop may have moved to another network since the port was opened.
+            address: Any = self._lan_port.getHost()
+            host = _address_for_others(address.host)
+            self._node.web_url = _url("https", host, address.port)
+
+    def _close_to_lan(self) -> None:
+        if self._lan_port is None:
+            return
+        self._addresses.update(lan_port=None)
+        address: Any = self._lan_port.getHost()
+        self._warnings.pop("lan", None)
+        self._lan_port.stopListening()
+        self._lan_port = None
+        self._node.web_url = self._default_url
+        for connection in list(self.factory.connections):
+            if connection.transport.getHost().port == address.port:
+                connection.transport.abortConnection()
+
     def _listen_on_lan(self) -> None:
         """Listen on all interfaces, and save the port to keep bookmarks working."""
-        self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
+        self.factory.tls = self._own_certificate
         reactor = listening_reactor(self._reactor)
         listen = partial(reactor.listenTCP, factory=self.factory, interface="")
-        usual = read_json(self._data_dir / LAN_PORT_FILE, int)
+        usual = self._addresses.saved.lan_port
         try:
             port = listen(usual or DEFAULT_LAN_PORT)
         except (CannotListenError, OverflowError):
@@ -340,14 +338,28 @@ class WebFrontend(Service):
         actual = port.getHost().port
         self._warnings.pop("lan", None)
         if usual is None:
-            try:
-                write_json(self._data_dir / LAN_PORT_FILE, actual, sync=True)
-            except StoreError:
-                port.stopListening()
-                raise
+            self._addresses.update(lan_port=actual)
         elif actual != usual:
             self._warn("lan", describe_fallback("web UI for phones", usual, actual))
         self._lan_port = port
+
+    @cached_property
+    def _own_certificate(self) -> CertificateOptions:
+        # Most nodes serve only loopback, and these modules are large.
+        from OpenSSL import SSL, crypto
+
+        from gossipchat.frontends.tls import load_tls_options
+
+        member = self._node.member
+        try:
+            return load_tls_options(member.files, WEB_CERTIFICATE_FILE)
+        except (ValueError, crypto.Error, SSL.Error) as exc:
+            path = member.settings.data / WEB_CERTIFICATE_FILE
+            raise RefusedError(
+                f"cannot load the web UI's certificate {path}: {exc}; it must contain"
+                " a private key and a certificate, or delete it to get a self-signed"
+                " one"
+            ) from None
 
     def _load_site(self) -> Deferred[WebSite]:
         """Load the site in a thread, so that the node keeps responding to probes."""
@@ -521,21 +533,6 @@ def _enable_keepalive(tcp: socket.socket) -> None:
         for name, seconds in KEEPALIVE_OPTIONS.items():
             if hasattr(socket, name):
                 tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), seconds)
-
-
-def _load_certificate(path: Path) -> CertificateOptions:
-    # Most nodes serve only loopback, and these modules are large.
-    from OpenSSL import SSL, crypto
-
-    from gossipchat.frontends.tls import load_tls_options
-
-    try:
-        return load_tls_options(path)
-    except (OSError, ValueError, crypto.Error, SSL.Error) as exc:
-        raise RefusedError(
-            f"cannot load the web UI's certificate {path}: {exc}; it must contain a"
-            " private key and a certificate, or delete it to get a self-signed one"
-        ) from None
 
 
 def _address_for_others(listen_host: str) -> str:

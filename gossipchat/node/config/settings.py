@@ -14,6 +14,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
+from gossipchat.base.data_files import KEYRING_FILE, TEAM_DIRECTORY
 from gossipchat.base.errors import ConfigError, RefusedError, UsageError
 from gossipchat.base.system.platforms import API_FILE_NAME, IS_WINDOWS, path_exists
 from gossipchat.base.types import DEFAULT_PORT, escape_invisible, log_level
@@ -43,12 +44,6 @@ MAX_LABEL_BYTES = 255
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 
-SAVED_OPTIONS_FILE = "options.json"
-"""The file in the data directory where a server, or creating or joining a team, saves
-options."""
-
-TEAM_DIRECTORY = "team"
-"""The directory in the data directory whose presence makes a node part of a team."""
 
 TABLES = {
     "membership": "gossipchat.gossip.membership",
@@ -624,7 +619,7 @@ class NodeSettings:
         """
         if self.keyring is not None or self.data_dir is None:
             return self.keyring
-        default = self.data / "keyring.json"
+        default = self.data / KEYRING_FILE
         try:
             return default if path_exists(default) else None
         except OSError:

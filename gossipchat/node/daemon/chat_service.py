@@ -45,7 +45,7 @@ class ChatService(MemberService):
             team_admin=node.team_admin,
             host_requests=node.host_requests,
             host=node.host,
-            prepare_newcomer=node.prepare_newcomer,
+            storage=self._storage,
         )
         team = TeamServices(self.member, owner, self._configured, self._restart)
         node.invites = team.invites

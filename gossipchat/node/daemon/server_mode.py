@@ -2,10 +2,11 @@
 
 import os
 
+from gossipchat.base.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.node.config.settings import SAVED_OPTIONS_FILE, NodeSettings
-from gossipchat.node.datadir.data_dir import read_json, write_json
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.datadir.state_files import read_file, write_file
 from gossipchat.node.datadir.team_files import corrupt_team_error, read_team
 from gossipchat.team.roster.statements import RosterStatement, Team
 from gossipchat.team.stored import StoredTeam
@@ -43,10 +44,9 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
 
 def save_server_options(settings: NodeSettings) -> None:
     """Save the options with which a server has started, or raise ``StoreError``."""
-    path = settings.data / SAVED_OPTIONS_FILE
     # A server has to start on a full disk too, if nothing has changed.
-    if read_json(path, dict) != settings.server_options:
-        write_json(path, settings.server_options, sync=True)
+    if read_file(settings.data, SAVED_OPTIONS_FILE, dict) != settings.server_options:
+        write_file(settings.data, SAVED_OPTIONS_FILE, settings.server_options)
 
 
 def _is_server(stored: StoredTeam) -> bool:

@@ -19,6 +19,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
 from gossipchat.base import warnings
+from gossipchat.base.data_files import KEYRING_FILE
 from gossipchat.base.errors import AddressUnavailableError, GossipChatError, UsageError
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
@@ -164,7 +165,7 @@ class MemberService(Service):
         settings.require_key()
 
         host, port = settings.listen
-        plan = plan_listen_address(settings)
+        plan = plan_listen_address(settings, member.files)
         if plan is None and is_waiting and settings.auto_listen:
             plan = ListenPlan(address=Address(host, port), allow_other_port=True)
         if plan is not None:
@@ -202,7 +203,7 @@ class MemberService(Service):
             return
         path = settings.keyring_file
         if path is None:
-            create_keyring(settings.data / "keyring.json", settings.initial_key)
+            create_keyring(settings.data / KEYRING_FILE, settings.initial_key)
         elif settings.initial_key not in read_keyring(path, is_ours=False).keys:
             self._warn_at_startup(
                 f"encrypt_key is ignored, because {path} has other keys; delete that"
@@ -267,7 +268,7 @@ class MemberService(Service):
         self._should_save_address = not (is_fallback and plan.is_established)
         if self._should_save_address and member.peer.team is not None:
             # Invite codes contain the port, even before there is another member.
-            save_listen_address(member.settings.data, member.bound)
+            save_listen_address(member.files, member.bound)
 
         if is_fallback:
             text = (
@@ -297,7 +298,7 @@ class MemberService(Service):
             )
 
     def _warn_if_advertise_is_missing(self, configured: NodeSettings) -> None:
-        text = track_advertise_option(configured)
+        text = track_advertise_option(configured, self.member.files)
         if text is not None:
             self._add_warning(warnings.ADDRESS_WRONG.problem(text))
 
@@ -428,7 +429,7 @@ class MemberService(Service):
         log_details(event, self.member.peer.name_of)
         if self._should_save_address and self._is_other_member_joining(event):
             self._should_save_address = False
-            save_listen_address(self.member.settings.data, self.member.bound)
+            save_listen_address(self.member.files, self.member.bound)
         if self.member.settings.event_handlers:
             self._event_handlers.handle_event(event)
 

@@ -15,24 +15,18 @@ directory can move to another host. It is recorded only to warn if it is left ou
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from pathlib import Path
 from threading import Thread
 from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.errors import StoreError, UsageError
+from gossipchat.base.data_files import ADVERTISE_FILE, LISTEN_FILE
+from gossipchat.base.errors import UsageError
 from gossipchat.base.types import DEFAULT_PORT, Address
 from gossipchat.node.config.options import HostPort
 from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
-from gossipchat.node.datadir.data_dir import read_json, write_json
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.net.addresses import canonical_ip, is_ipv6_only, resolve_blocking
-
-LISTEN_FILE = "listen.json"
-"""The file in the data directory that stores an automatically chosen address."""
-
-ADVERTISE_FILE = "advertise.json"
-"""The file in the data directory that records the latest ``--advertise`` option."""
 
 LOOKUP_TIMEOUT = 2.0
 """Maximum seconds that startup waits for the seeds' host names to resolve. Seeds that
@@ -63,7 +57,7 @@ class _SavedAddress(Struct, frozen=True):
 
 
 def plan_listen_address(
-    settings: NodeSettings, resolve: Resolver = resolve_blocking
+    settings: NodeSettings, files: StateFiles, resolve: Resolver = resolve_blocking
 ) -> ListenPlan | None:
     """
     Choose a listen address from the seeds and the previous run.
@@ -77,7 +71,7 @@ def plan_listen_address(
     """
     if not settings.auto_listen:
         return None
-    saved = read_json(settings.data / LISTEN_FILE, _SavedAddress)
+    saved = files.read(LISTEN_FILE, _SavedAddress)
     if saved is None and not settings.seeds:
         return None
 
@@ -104,21 +98,13 @@ def plan_listen_address(
     )
 
 
-def save_listen_address(data_dir: Path, address: Address) -> None:
+def save_listen_address(files: StateFiles, address: Address) -> None:
     """Save the bound address, so that the node uses it again after a restart."""
-    # A failing disk is reported elsewhere, and the node works without this file.
-    with suppress(StoreError):
-        content = {"host": address.host, "port": address.port, "is_established": True}
-        write_json(data_dir / LISTEN_FILE, content)
+    content = {"host": address.host, "port": address.port, "is_established": True}
+    files.mirror(LISTEN_FILE, lambda: content).changed()
 
 
-def write_listen_address(data_dir: Path, address: Address) -> None:
-    """Save the address to try at the next start, or raise ``StoreError``."""
-    content = {"host": address.host, "port": address.port}
-    write_json(data_dir / LISTEN_FILE, content, sync=True)
-
-
-def track_advertise_option(settings: NodeSettings) -> str | None:
+def track_advertise_option(settings: NodeSettings, files: StateFiles) -> str | None:
     """
     Save ``--advertise``, or return a warning if it used to be set and is now missing.
 
@@ -126,14 +112,12 @@ def track_advertise_option(settings: NodeSettings) -> str | None:
     and the members that depend on it as their relay may lose contact with each other.
     """
     path = settings.data / ADVERTISE_FILE
-    previous = read_json(path, str)
+    previous = files.read(ADVERTISE_FILE, str)
     if settings.advertise is not None:
         host, port = settings.advertise
         option = str(Address(host, port)) if port else host
         if option != previous:
-            # A failing disk is reported elsewhere.
-            with suppress(StoreError):
-                write_json(path, option)
+            files.mirror(ADVERTISE_FILE, lambda: option).changed()
         return None
     if previous is None:
         return None

@@ -1,53 +1,62 @@
 """
-Manage the data directory: its lock, the node's identity, the keyring and JSON files.
+Manage the data directory's lock, the node's identity, its keyring and its member file.
 
-docs/reference/storage-format.md lists the files. A file that cannot be opened or read
-causes a ``StoreError`` whose message is suitable for showing to the user.
+A file that cannot be opened or read causes a ``StoreError`` whose message is suitable
+for showing to the user.
 """
 
-import json
 import os
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, Self
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-from msgspec import Meta, Struct, convert
+from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
-from twisted.internet.interfaces import IReactorTime
-from twisted.logger import Logger
 
+from gossipchat.base.data_files import IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.errors import GossipChatError, StoreError, UsageError
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
     create_private_directory,
     describe_exposure,
-    move_file,
     open_private,
-    path_exists,
     restrict_to_owner,
     shell_command,
-    sync_directory,
-    sync_file,
 )
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.gossip.wire import keyring
-from gossipchat.node.async_utils import CoalescedCall, deferred
-
-log = Logger()
-
-T = TypeVar("T")
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.datadir.state_files import (
+    StateFiles,
+    read_file,
+    replace_file,
+    write_file,
+)
 
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""
 
 _PrivateKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
+
+
+class Identity(Struct, frozen=True, kw_only=True):
+    """A node's private keys, as ``identity.json`` stores them."""
+
+    ed25519: _PrivateKey
+    x25519: _PrivateKey
+
+    @classmethod
+    def of(cls, key: Ed25519PrivateKey, encryption_key: X25519PrivateKey) -> Self:
+        """Encode the keys for signing and for decrypting."""
+        return cls(
+            ed25519=key.private_bytes_raw(), x25519=encryption_key.private_bytes_raw()
+        )
 
 
 def lock_data_dir(path: Path) -> int:
@@ -88,27 +97,14 @@ def read_identity(data_dir: Path | None) -> Ed25519PrivateKey:
     """
     if data_dir is None:
         return Ed25519PrivateKey.generate()
-    return Ed25519PrivateKey.from_private_bytes(_read_private_key(data_dir, "ed25519"))
+    return Ed25519PrivateKey.from_private_bytes(_load_identity(data_dir).ed25519)
 
 
 def read_encryption_key(data_dir: Path | None) -> X25519PrivateKey:
     """Load the node's private encryption key, like ``read_identity``."""
     if data_dir is None:
         return X25519PrivateKey.generate()
-    return X25519PrivateKey.from_private_bytes(_read_private_key(data_dir, "x25519"))
-
-
-def write_identity(
-    data_dir: Path, key: Ed25519PrivateKey, encryption_key: X25519PrivateKey
-) -> None:
-    """Durably save a node's private keys, or raise ``OSError``."""
-    keys = {
-        "ed25519": key.private_bytes_raw(),
-        "x25519": encryption_key.private_bytes_raw(),
-    }
-    replace_file(
-        data_dir / "identity.json", msgspec.json.encode(keys) + b"\n", sync=True
-    )
+    return X25519PrivateKey.from_private_bytes(_load_identity(data_dir).x25519)
 
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
@@ -137,7 +133,7 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
 def create_keyring(path: Path, key: bytes) -> None:
     """Durably write a keyring file with one key, or raise ``StoreError``."""
     try:
-        replace_file(path, keyring.format_keyring_file([key]).encode(), sync=True)
+        replace_file(path, keyring.format_keyring_file([key]).encode())
     except OSError as exc:
         raise StoreError(f"cannot write the keyring {path}: {exc.strerror}") from None
 
@@ -197,51 +193,6 @@ class KeyringManager(Struct):
         self.on_change()
 
 
-class DelayedFile(CoalescedCall):
-    """
-    A JSON file that is written some time after ``schedule`` is called.
-
-    A failed write is logged, but only once until a write succeeds again.
-
-    Args:
-        clock: The reactor that times the delay.
-        path: The file to write, or None to write nothing.
-        get_value: Returns the file's content at the time of the write.
-        sync: Whether each write waits until the change is durable.
-    """
-
-    def __init__(
-        self,
-        clock: IReactorTime,
-        path: Path | None,
-        get_value: Callable[[], Any],
-        *,
-        sync: bool = False,
-    ) -> None:
-        super().__init__(clock, self._write)
-        self._path = path
-        self._get_value = get_value
-        self._sync = sync
-        self._is_failing = False
-
-    def flush(self) -> None:
-        """Write the file immediately if a write is pending or has failed."""
-        if self.cancel() or self._is_failing:
-            self._write()
-
-    def _write(self) -> None:
-        if self._path is None:
-            return
-        try:
-            write_json(self._path, self._get_value(), sync=self._sync)
-        except StoreError as exc:
-            if not self._is_failing:
-                log.error("{error}", error=str(exc))
-            self._is_failing = True
-        else:
-            self._is_failing = False
-
-
 class _SavedMember(Struct):
     name: bytes  # Member names come from the network and need not be valid UTF-8.
     host: str
@@ -258,7 +209,7 @@ class _SavedMembership(Struct):
     counters: dict[str, int] = {}
 
 
-class MemberFile(DelayedFile):
+class MemberFile:
     """
     The member list and counters of a node without chat, stored in ``members.json``.
 
@@ -267,18 +218,10 @@ class MemberFile(DelayedFile):
 
     _max_members = MAX_MEMBERS
 
-    def __init__(self, reactor: IReactorTime, data_dir: Path | None) -> None:
-        path = None if data_dir is None else data_dir / "members.json"
-        super().__init__(reactor, path, self._snapshot)
-
-        saved = read_json(path, _SavedMembership)
-        if saved is None:
-            if path is not None and os.path.exists(path):
-                log.warn(
-                    "cannot read {path}; starting with an empty member list",
-                    path=str(path),
-                )
-            saved = _SavedMembership()
+    def __init__(self, files: StateFiles) -> None:
+        self._is_stored = files.directory is not None
+        self._file = files.mirror(MEMBERS_FILE, self._snapshot)
+        saved = files.read(MEMBERS_FILE, _SavedMembership) or _SavedMembership()
         members = map(_load_member, saved.members)
         self._members = {member.name: member for member in members}
         """The members, in the order in which they were first seen."""
@@ -295,10 +238,10 @@ class MemberFile(DelayedFile):
 
     def remember(self, changes: Iterable[object]) -> None:
         """Persist changes to members and counters, like ``Store.remember``."""
-        if self._path is None:
+        if not self._is_stored:
             return
         for change in changes:
-            self.schedule(WRITE_DELAY)
+            self._file.changed(delay=WRITE_DELAY)
             match change:
                 case events.PersistMember(name):
                     self._members[name] = change
@@ -309,9 +252,9 @@ class MemberFile(DelayedFile):
                     self._members.pop(name, None)
                 case events.PersistCounter(counter, value):
                     # Counters stop the node from handling an event or query again
-                    # after a restart, so they cannot wait.
+                    # after a restart, so their write starts at once.
                     self._counters[counter] = value
-                    self.flush()
+                    self._file.try_to_flush()
 
     def _trim(self) -> None:
         members = list(self._members.values())
@@ -324,17 +267,12 @@ class MemberFile(DelayedFile):
     def _snapshot(self) -> _SavedMembership:
         self._trim()
         members = [_save_member(member) for member in self._members.values()]
-        return _SavedMembership(members=members, counters=self._counters)
+        return _SavedMembership(members=members, counters=dict(self._counters))
 
 
 class SpareMemberFile(MemberFile):
     """
     The members through which a node with chat rejoins if it loses its database.
-
-    Args:
-        reactor: The reactor.
-        data_dir: The node's data directory.
-        in_background: Runs a write in another thread, in order.
 
     Attributes:
         existed: Whether an earlier run has left the file. Every run does.
@@ -342,15 +280,14 @@ class SpareMemberFile(MemberFile):
 
     _max_members = 64
 
-    def __init__(
-        self,
-        reactor: IReactorTime,
-        data_dir: Path,
-        in_background: Callable[[Callable[[], None]], None],
-    ) -> None:
-        super().__init__(reactor, data_dir)
-        self._in_background = in_background
-        self.existed = os.path.exists(data_dir / "members.json")
+    def __init__(self, files: StateFiles, data_dir: Path) -> None:
+        super().__init__(files)
+        self.existed = os.path.exists(data_dir / MEMBERS_FILE)
+
+    def create(self) -> None:
+        """Leave the file for the next run, even if there are no members to save."""
+        if not self.existed:
+            self._file.changed()
 
     def remember(self, changes: Iterable[object]) -> None:
         """Persist changes to the members that can be dialed."""
@@ -360,10 +297,6 @@ class SpareMemberFile(MemberFile):
                     super().remember([events.ForgetMember(name)])
                 case events.PersistMember() | events.ForgetMember():
                     super().remember([change])
-
-    def _write(self) -> None:
-        if self._path is not None:
-            self._in_background(partial(write_json, self._path, self._snapshot()))
 
 
 def _save_member(member: events.PersistMember) -> _SavedMember:
@@ -391,119 +324,20 @@ def _load_member(saved: _SavedMember) -> events.PersistMember:
     )
 
 
-def write_json(path: Path, value: object, sync: bool = False) -> None:
-    """
-    Atomically replace a file with the JSON encoding of a value.
-
-    Args:
-        path: The file to write.
-        value: Any value that msgspec can encode.
-        sync: Whether to wait until the change is durable.
-
-    Raises:
-        StoreError: The file cannot be written.
-    """
-    try:
-        content = msgspec.json.encode(value)
-    except UnicodeEncodeError:
-        # A member's name may contain surrogates. The standard library's encoder is
-        # slower, but can escape them.
-        content = json.dumps(msgspec.to_builtins(value)).encode()
-    try:
-        replace_file(path, content, sync=sync)
-    except OSError as exc:
-        raise StoreError(f"cannot write {path}: {exc.strerror}") from None
-
-
-def read_json(path: Path | None, expected_type: Any = Any) -> Any:
-    """Read a JSON file, or return None if it is missing, invalid or the wrong type."""
-    if path is None:
-        return None
-    try:
-        return convert(json.loads(path.read_bytes()), expected_type)
-    except (OSError, ValueError, RecursionError):
-        return None
-
-
-def read_json_strictly(path: Path, expected_type: type[T], *, advice: str) -> T | None:
-    """
-    Read a JSON file whose loss must not go unnoticed, or return None if it is missing.
-
-    Args:
-        path: The file to read.
-        expected_type: The type of its content.
-        advice: What the user can do if the file is corrupt. It ends the error message.
-
-    Raises:
-        StoreError: The file exists, but cannot be read or is invalid.
-    """
-    try:
-        return msgspec.json.decode(path.read_bytes(), type=expected_type)
-    except FileNotFoundError:
-        return None
-    except OSError as exc:
-        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
-    except ValueError:
-        raise StoreError(
-            f"{path} is corrupt or from another version of gossipchat; {advice}"
-        ) from None
-
-
-def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
-    """
-    Atomically replace a file with one that only its owner can read.
-
-    Args:
-        path: The file to write.
-        content: The new content.
-        sync: Whether to wait until the change is durable.
-
-    Raises:
-        OSError: The file cannot be written.
-    """
-    temporary = path.with_name(path.name + ".new")
-    # Never reuse an existing file: it could be a link, or readable by other users.
-    temporary.unlink(missing_ok=True)
-    try:
-        with open(temporary, "xb", opener=open_private) as file:
-            file.write(content)
-            if sync:
-                file.flush()
-                sync_file(file.fileno())
-        move_file(temporary, path)
-    except OSError:
-        # On a nearly full disk, the partial file would take up all remaining space.
-        with suppress(OSError):
-            temporary.unlink()
-        raise
-    if sync:
-        sync_directory(path.parent)
-
-
-def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
-    path = data_dir / "identity.json"
-    try:
-        if not path_exists(path):
-            write_identity(
-                data_dir, Ed25519PrivateKey.generate(), X25519PrivateKey.generate()
-            )
-        restrict_to_owner(path)
-        saved = json.loads(path.read_bytes())
-        key: bytes = convert(saved[algorithm], _PrivateKey)
-    except OSError as exc:
-        raise _unusable_directory_error(data_dir, exc) from None
-    except (ValueError, KeyError, TypeError):
-        raise StoreError(
-            f"{path} is not a valid identity file; restore it from a backup, or move"
-            " it aside to start this node with a new identity"
-        ) from None
-    return key
+def _load_identity(data_dir: Path) -> Identity:
+    identity: Identity | None = read_file(data_dir, IDENTITY_FILE, Identity)
+    if identity is None:
+        identity = Identity.of(
+            Ed25519PrivateKey.generate(), X25519PrivateKey.generate()
+        )
+        write_file(data_dir, IDENTITY_FILE, identity)
+    return identity
 
 
 def _write_keyring(path: Path, keys: Sequence[bytes]) -> None:
     content = keyring.format_keyring_file(keys).encode()
     # Resolve the path so that a symlink's target is replaced, not the symlink.
-    replace_file(path.resolve(), content, sync=True)
+    replace_file(path.resolve(), content)
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:

@@ -15,36 +15,29 @@ Restoring a backup fills an empty directory in the same way.
 
 import os
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from gossipchat.base.data_files import (
+    DATA_FILES,
+    TEAM_DIRECTORY,
+    TEAM_STATE_FILE,
+    DataFile,
+)
 from gossipchat.base.errors import StoreError
 from gossipchat.base.system.platforms import move_file, path_exists, sync_directory
+from gossipchat.node.datadir.state_files import write_file
 
 FORMER_DIRECTORY = "former"
 
-IDENTITY_FILES = (
-    "identity.json",
-    "owner.json",
-    "hosted.json",
-    "team",
-    "recovery-key.txt",
-    "gossipchat.db*",
-    "members.json",
-    "listen.json",
-    "advertise.json",
-    "credentials.json",
-    "push.json",
-    "conversations",
-    "irc.json",
-    "webhooks.json",
-    "lost-servers.json",
-    "unsent.txt",
+IDENTITY_FILES = tuple(
+    dict.fromkeys(
+        Path(file).parts[0] for file in DATA_FILES if file.belongs_to_identity
+    )
 )
-"""Glob patterns for the files that are replaced when the node gets a new identity.
-Other files, such as the log and the web UI's port and certificate, stay in place."""
+"""Glob patterns for the files and directories that a new identity replaces."""
 
 STAGING_DIRECTORY = "switch.new"
 _COMMITTED = "switch"
@@ -52,6 +45,17 @@ _COMMITTED = "switch"
 _OUTGOING = "outgoing"
 """The subdirectory of ``switch/`` that collects the old files. While it exists, no new
 file has been moved into place."""
+
+
+def commit_switch(
+    data_dir: Path, contents: Mapping[DataFile, object], *, replaces_identity: bool
+) -> None:
+    """Stage the values of some files for the next start. See ``stage_switch``."""
+    with stage_switch(data_dir, replaces_identity=replaces_identity) as staging:
+        if TEAM_STATE_FILE in contents:
+            (staging / TEAM_DIRECTORY).mkdir(mode=0o700)
+        for file, value in contents.items():
+            write_file(staging, file, value)
 
 
 @contextmanager

@@ -1,23 +1,23 @@
 """The file with the private keys of the devices that a node hosts for other people."""
 
-from collections.abc import Iterable
 from pathlib import Path
 from typing import Literal
 
 from msgspec import Struct
 
-from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
+from gossipchat.base.data_files import HOSTED_KEYS_FILE
+from gossipchat.node.datadir.state_files import read_file
 from gossipchat.team.identity.hosted import HostedKeys
 from gossipchat.team.roster.evaluation import TeamRoster
-
-HOSTED_KEYS_FILE = "hosted.json"
 
 MAX_UNLINKED = 16
 """Number of devices that were never linked whose keys survive a restart. Only for the
 newest ones can the roster change still be on its way."""
 
 
-class _HostedFile(Struct):
+class HostedFile(Struct, kw_only=True):
+    """The contents of ``hosted.json``."""
+
     version: Literal[1]
     devices: list[HostedKeys]
 
@@ -31,19 +31,8 @@ def read_hosted_keys(data_dir: Path, roster: TeamRoster | None) -> list[HostedKe
     """
     if roster is None:
         return []
-    advice = (
-        "restore it from a backup, or move it aside, which loses the devices that this"
-        " node hosts"
-    )
-    path = data_dir / HOSTED_KEYS_FILE
-    content = read_json_strictly(path, _HostedFile, advice=advice)
+    content = read_file(data_dir, HOSTED_KEYS_FILE, HostedFile)
     devices = [] if content is None else content.devices
     unlinked = [keys for keys in devices if keys.device not in roster.hosts]
     abandoned = set(unlinked[:-MAX_UNLINKED])
     return [keys for keys in devices if keys not in abandoned]
-
-
-def write_hosted_keys(data_dir: Path, devices: Iterable[HostedKeys]) -> None:
-    """Durably replace the keys, or raise ``StoreError``."""
-    content = _HostedFile(version=1, devices=list(devices))
-    write_json(data_dir / HOSTED_KEYS_FILE, content, sync=True)

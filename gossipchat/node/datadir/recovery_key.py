@@ -5,10 +5,9 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from gossipchat.base.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.errors import UsageError
 from gossipchat.team.joining.typed_text import decode_typed, encode_typed
-
-RECOVERY_KEY_FILE = "recovery-key.txt"
 
 _PREFIX = "gossipchat-recovery-"
 
@@ -41,6 +40,6 @@ def parse_recovery_key(text: str) -> Ed25519PrivateKey:
         seed = decode_typed(_PREFIX, "".join(lines))
         return Ed25519PrivateKey.from_private_bytes(seed)
     raise UsageError(
-        f"invalid recovery key; expected the contents of {RECOVERY_KEY_FILE}, whose"
-        f" last line starts with '{_PREFIX}'"
+        f"invalid recovery key; expected the contents of {RECOVERY_KEY_FILE.name},"
+        f" whose last line starts with '{_PREFIX}'"
     )

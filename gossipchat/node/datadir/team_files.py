@@ -7,7 +7,6 @@ The roster and the cluster key share one file, which is replaced atomically. A c
 therefore leaves either the old state or the new one.
 """
 
-import shutil
 from hashlib import sha256
 from pathlib import Path
 from threading import Lock
@@ -15,13 +14,12 @@ from threading import Lock
 import msgspec
 from msgspec import Struct, msgpack
 
+from gossipchat.base.data_files import TEAM_DIRECTORY, TEAM_STATE_FILE
 from gossipchat.base.errors import StoreError, check_data_format
-from gossipchat.base.system.platforms import move_file, sync_directory
-from gossipchat.node.config.settings import TEAM_DIRECTORY, is_in_team
-from gossipchat.node.datadir.data_dir import replace_file
+from gossipchat.node.config.settings import is_in_team
+from gossipchat.node.datadir.state_files import read_file, write_file
 from gossipchat.team.stored import StoredTeam, TeamRevision
 
-STATE_FILE = "state.msgpack"
 FORMAT_VERSION = 3
 
 
@@ -58,7 +56,7 @@ class TeamFile:
         """
         with self._lock:
             if revision.number > self._saved_number:
-                update_team(self._data, revision.stored)
+                write_file(self._data, TEAM_STATE_FILE, encode_team(revision.stored))
                 self._saved_number = revision.number
 
     def stage(self, revision: TeamRevision) -> None:
@@ -87,14 +85,12 @@ def read_team(data: Path) -> StoredTeam | None:
     """
     if not is_in_team(data):
         return None
-    path = data / TEAM_DIRECTORY / STATE_FILE
+    path = data / TEAM_STATE_FILE
+    content = read_file(data, TEAM_STATE_FILE, bytes) or b""
     try:
-        content = path.read_bytes()
         version = msgpack.decode(content, type=_Header).version
         check_data_format(str(path), version, supported=FORMAT_VERSION)
         state = msgpack.decode(content, type=_State)
-    except OSError as exc:
-        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise corrupt_team_error(data) from None
     if state.checksum != _checksum(state.team):
@@ -102,54 +98,19 @@ def read_team(data: Path) -> StoredTeam | None:
     return state.team
 
 
-def write_team(data: Path, stored: StoredTeam) -> None:
-    """
-    Durably store a team's state, creating the ``team`` directory if necessary.
-
-    Raises:
-        StoreError: The state cannot be written.
-    """
-    if is_in_team(data):
-        update_team(data, stored)
-        return
-    # The directory must never exist without its state.
-    staging = data / f"{TEAM_DIRECTORY}.new"
-    try:
-        shutil.rmtree(staging, ignore_errors=True)
-        staging.mkdir(mode=0o700)
-        replace_file(staging / STATE_FILE, _encode(stored), sync=True)
-        move_file(staging, data / TEAM_DIRECTORY)
-        sync_directory(data)
-    except OSError as exc:
-        raise StoreError(f"cannot write {staging}: {exc.strerror}") from None
-
-
-def update_team(data: Path, stored: StoredTeam) -> None:
-    """
-    Durably replace the state in an existing ``team`` directory.
-
-    Raises:
-        StoreError: The state cannot be written.
-    """
-    path = data / TEAM_DIRECTORY / STATE_FILE
-    try:
-        replace_file(path, _encode(stored), sync=True)
-    except OSError as exc:
-        raise StoreError(f"cannot write {path}: {exc.strerror}") from None
+def encode_team(stored: StoredTeam) -> bytes:
+    """Return the contents of the state file."""
+    state = _State(version=FORMAT_VERSION, team=stored, checksum=_checksum(stored))
+    return msgpack.encode(state)
 
 
 def corrupt_team_error(data: Path) -> StoreError:
     """Return the error for a state file whose contents are invalid."""
     directory = data / TEAM_DIRECTORY
     return StoreError(
-        f"{directory / STATE_FILE} is corrupt; restore it from a backup, or move"
+        f"{data / TEAM_STATE_FILE} is corrupt; restore it from a backup, or move"
         f" {directory} aside and ask for a new invite"
     )
-
-
-def _encode(stored: StoredTeam) -> bytes:
-    state = _State(version=FORMAT_VERSION, team=stored, checksum=_checksum(stored))
-    return msgpack.encode(state)
 
 
 def _checksum(stored: StoredTeam) -> bytes:

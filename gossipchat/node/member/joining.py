@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from gossipchat.base.data_files import CONTACTS_FILE
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.types import Address, NodeName, split_host_port
 from gossipchat.base.warnings import ADDRESS_WRONG
@@ -16,7 +17,7 @@ from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.memberlist import NO_NAME
 from gossipchat.node.async_utils import Signal
 from gossipchat.node.config.settings import NodeSettings, is_loopback
-from gossipchat.node.datadir.starting_point import read_first_contacts
+from gossipchat.node.datadir.state_files import read_file
 from gossipchat.node.member.driver import Driver
 from gossipchat.node.member.local_address import LocalAddress
 from gossipchat.node.member.resources import Resources
@@ -105,7 +106,8 @@ class Joining:
                 remembered.setdefault(member.address, member.name)
         if self._settings.data_dir is not None:
             # Only a team has first contacts, and its roster keeps strangers out.
-            for address in read_first_contacts(self._settings.data_dir):
+            contacts = read_file(self._settings.data_dir, CONTACTS_FILE, list[Address])
+            for address in contacts or ():
                 remembered.setdefault(address, NO_NAME)
         self._resources.add_job(self.seeds.try_remembered, remembered)
 

@@ -12,6 +12,7 @@ import os
 import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -40,6 +41,8 @@ from gossipchat.gossip.wire.streams import KEY_REQUIRED
 from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred
 from gossipchat.node.config.settings import NodeSettings, check_tags, is_in_team
 from gossipchat.node.datadir import data_dir
+from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.member.bootstrap import make_peer
 from gossipchat.node.member.changes import LIVE_STATUSES, ChangeTracker, UserEvent
 from gossipchat.node.member.driver import Driver
@@ -102,6 +105,7 @@ class RunningMember:
         observers: Called with every event, after it has been logged. This includes each
             ``Change``, ``UserEvent`` and query.
         resources: The background jobs, and what ``close`` releases.
+        files: Reads and writes the small files of the data directory.
         team_device: The member's place in its team, or None outside a team.
         lock_descriptor: The open file that locks the data directory.
         warnings: The list of warnings, to which components add their problems.
@@ -128,9 +132,11 @@ class RunningMember:
         self.is_leaving = False
         self.observers: Watchers[object] = Watchers()
         self.resources = Resources()
+        self.files = StateFiles(settings.data_dir, reactor, self._in_thread)
         self.team_device: TeamDevice | None = None
         self.lock_descriptor: int | None = None
         self.warnings = WarningList(reactor, wall_ms)
+        self.warnings.add_source(self.files.warnings)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
         self.frontends = {"irc": "none", "web": "none"}
         self._storage = storage
@@ -155,7 +161,7 @@ class RunningMember:
         """
         if self.settings.data_dir is not None and self.lock_descriptor is None:
             self.lock_descriptor = data_dir.lock_data_dir(self.settings.data)
-            self.resources.on_close(self._unlock_data_dir)
+            self.resources.on_close(self._unlock_data_dir, self.files.close)
 
     def _unlock_data_dir(self) -> None:
         if self.lock_descriptor is not None:
@@ -191,7 +197,7 @@ class RunningMember:
         identity = data_dir.read_identity(self.settings.data_dir)
         keyring_file = self._load_keys(identity)
         self._create_transport(identity)
-        stored = self._storage.open(self.transport)
+        stored = self._storage.open(self.transport, self.files)
         self.resources.on_close(self._storage.close)
         self._local = LocalAddress(
             self.transport,
@@ -266,6 +272,11 @@ class RunningMember:
         """Release all resources. A failure is logged and does not stop the cleanup."""
         await self.resources.close()
         self.left.fire(None)
+
+    @cached_property
+    def frontend_addresses(self) -> FrontendAddresses:
+        """The addresses at which clients expect the frontends, from earlier runs."""
+        return FrontendAddresses(self.files)
 
     # --- Members ----------------------------------------------------------------------
 
@@ -600,6 +611,9 @@ class RunningMember:
             self.keyring = data_dir.read_keyring(keyring_file, is_ours=is_ours)
         return keyring_file
 
+    def _in_thread(self, function: Callable[..., Any], *args: object) -> Deferred[Any]:
+        return self.transport.in_thread(function, *args)
+
     def _create_transport(self, identity: Ed25519PrivateKey) -> None:
         settings = self.settings
         team = self.team_device
@@ -629,7 +643,7 @@ class RunningMember:
         keys = data_dir.KeyringManager(
             ring=self.keyring,
             path=keyring_file,
-            in_thread=self.transport.in_thread,
+            in_thread=self.files.run,
             on_change=self.transport.links.keys_changed,
         )
         self.driver = Driver(

@@ -23,6 +23,7 @@ from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing.machine import Routing
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.data_dir import MemberFile
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.net.transport import Transport
 
 if TYPE_CHECKING:
@@ -67,7 +68,7 @@ class MemberStorage(Protocol):
     def commit_durations(self) -> DurationHistogram | None:
         """How long the writes to the log have taken, or None if there is no log."""
 
-    def open(self, transport: Transport) -> Remembered:
+    def open(self, transport: Transport, files: StateFiles) -> Remembered:
         """Load the saved state, or raise ``StoreError``. This blocks briefly."""
 
     def make_machines(
@@ -100,10 +101,10 @@ class MemberFileStorage:
     def __init__(self, settings: NodeSettings) -> None:
         self._settings = settings
 
-    def open(self, transport: Transport) -> Remembered:
+    def open(self, transport: Transport, files: StateFiles) -> Remembered:
         """Load the saved members and counters."""
         self._key = transport.key
-        self._file = MemberFile(transport.reactor, self._settings.data_dir)
+        self._file = MemberFile(files)
         members, counters = self._file.open()
         return Remembered(members=members, counters=counters)
 
@@ -138,5 +139,4 @@ class MemberFileStorage:
         return succeed(None)
 
     def close(self) -> None:
-        """Write any pending changes."""
-        self._file.flush()
+        """Do nothing, because the member's ``StateFiles`` finish writing."""

@@ -29,12 +29,12 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
+from gossipchat.base.data_files import PUSH_FILE
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.notifier import Resumed
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.datadir.data_dir import read_json, write_json
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.messaging.notifications import Recipient
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
 
 log = Logger()
 
-PUSH_FILE = "push.json"
 
 SAVE_DELAY = 1.0
 """Seconds for which the progress of all subscriptions is collected into one write. A
@@ -131,13 +130,11 @@ class PushSubscriptions:
         self._revocations = revocations
         self._view = view
         self._web_url = web_url
-        self._path = member.settings.data / PUSH_FILE
         self._save_timer = CoalescedCall(member.reactor, self._save_progress)
         self._client: PushClient | None = None
         self._client_lock = DeferredLock()
         self._errors: dict[str, str] = {}
-        # Browsers subscribe again when they connect, so a corrupt file is not fatal.
-        saved = read_json(self._path, list[PushSubscription]) or []
+        saved = member.files.read(PUSH_FILE, list[PushSubscription]) or []
         self._subscribers = {each.session: _Subscriber(each) for each in saved}
         revocations.add_issuer(self)
 
@@ -246,8 +243,7 @@ class PushSubscriptions:
     def write(self) -> Deferred[None]:
         """Durably write ``push.json``."""
         saved = [subscriber.snapshot() for subscriber in self._subscribers.values()]
-        in_thread = self._member.transport.in_thread
-        return in_thread(write_json, self._path, saved, sync=True)
+        return self._member.files.write(PUSH_FILE, saved)
 
     # --- Helpers ----------------------------------------------------------------------
 

@@ -7,16 +7,14 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
+from gossipchat.base.data_files import NOTIFIED_FILE
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.node.async_utils import CoalescedCall
-from gossipchat.node.datadir.data_dir import DelayedFile, read_json
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.services.messaging.person_view import PersonView
-
-NOTIFIED_FILE = "lost-servers.json"
 
 CHECK_INTERVAL = 2.0
 """Seconds between checks of such a warning. They are counted instead of timed, so that
@@ -43,10 +41,11 @@ class WarningNotifications:
         self._is_running = False
         self._grace = member.settings.config_for("chat").server_grace
         self._checks: Counter[str] = Counter()
-        path = member.settings.data / NOTIFIED_FILE
-        self._outages: dict[str, str] = read_json(path, dict[str, str]) or {}
+        self._outages: dict[str, str] = (
+            member.files.read(NOTIFIED_FILE, dict[str, str]) or {}
+        )
         """The ID of the notification for each problem that people know of."""
-        self._file = DelayedFile(member.reactor, path, lambda: self._outages)
+        self._file = member.files.mirror(NOTIFIED_FILE, lambda: dict(self._outages))
         self._timer = CoalescedCall(member.reactor, self._check)
         self._warnings.changes.add(lambda _: self._check_soon())
 
@@ -59,7 +58,7 @@ class WarningNotifications:
         """Stop watching, and save which problems people know of."""
         self._is_running = False
         self._timer.cancel()
-        self._file.flush()
+        self._file.try_to_flush()
 
     def _check_soon(self) -> None:
         if self._is_running:
@@ -69,7 +68,7 @@ class WarningNotifications:
         problems = self._warnings.problems()
         for key in [key for key in self._outages if not self._warnings.was_found(key)]:
             del self._outages[key]
-            self._file.schedule(0)
+            self._file.changed()
         waiting = [
             problem
             for problem in problems
@@ -89,7 +88,7 @@ class WarningNotifications:
     def _notify(self, problem: Problem) -> None:
         outage = secrets.token_hex(8)
         self._outages[problem.key] = outage
-        self._file.schedule(0)
+        self._file.changed()
         for view, reader in self._readers():
             warning = self._warnings.describe(problem, reader)
             if warning is None:

@@ -23,6 +23,7 @@ from typing import Literal
 from msgspec import Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
+from gossipchat.base.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.types import AuthorKey, room_name
 from gossipchat.base.warnings import WEBHOOK_REFUSING, Problem
@@ -30,7 +31,7 @@ from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
+from gossipchat.node.datadir.state_files import read_file
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.messaging.person_view import PersonView
@@ -39,8 +40,6 @@ from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.host_requests import Asker, HostRequest, HostRequests
 from gossipchat.team.identity.statements import MAX_WEBHOOK_ROOMS
 from gossipchat.team.person import PersonId, PersonKind
-
-WEBHOOKS_FILE = "webhooks.json"
 
 URL_PATH = "hooks/"
 """The path before the secret. It is Mattermost's, which some senders insist on."""
@@ -162,11 +161,10 @@ class Webhooks:
         view: Callable[[PersonId], PersonView],
     ) -> None:
         self._member = member
-        self._path = member.settings.data / WEBHOOKS_FILE
         self._people = people
         self._revocations = revocations
         self._view = view
-        stored = _read(self._path)
+        stored = _read(member.settings.data)
         self._by_hash = {each.secret_hash: each.webhook for each in stored}
         self._refusals = {
             each.webhook.id: each.refusals for each in stored if each.refusals
@@ -478,8 +476,7 @@ class Webhooks:
             for key, webhook in self._by_hash.items()
         ]
         content = _WebhooksFile(version=1, webhooks=stored)
-        in_thread = self._member.transport.in_thread
-        return in_thread(write_json, self._path, content, sync=True)
+        return self._member.files.write(WEBHOOKS_FILE, content)
 
 
 def find_private_room(
@@ -503,12 +500,9 @@ def no_such_webhook(id: str) -> RefusedError:
 
 def read_webhooks(data_dir: Path) -> list[Webhook]:
     """Return the webhooks that a data directory holds, or raise ``StoreError``."""
-    return [row.webhook for row in _read(data_dir / WEBHOOKS_FILE)]
+    return [row.webhook for row in _read(data_dir)]
 
 
-def _read(path: Path) -> list[_StoredWebhook]:
-    advice = (
-        "restore it from a backup, or move it aside, which removes this node's webhooks"
-    )
-    content = read_json_strictly(path, _WebhooksFile, advice=advice)
+def _read(data_dir: Path) -> list[_StoredWebhook]:
+    content = read_file(data_dir, WEBHOOKS_FILE, _WebhooksFile)
     return [] if content is None else content.webhooks

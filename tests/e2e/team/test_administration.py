@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.node.datadir.auto_listen import ADVERTISE_FILE
-from gossipchat.node.datadir.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
+from gossipchat.base.data_files import ADVERTISE_FILE, RECOVERY_KEY_FILE
+from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.team.roster.statements import TeamRank
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.irc import WITH_IRC, connect_as_bot
@@ -265,7 +265,7 @@ def test_bot_learns_nothing_about_the_recovery_key_from_the_status(lab: Lab) -> 
     (anna,) = lab.start_team(team, options=WITH_IRC)
     write_recovery_key(team, anna.data_dir / RECOVERY_KEY_FILE)
 
-    assert RECOVERY_KEY_FILE in str(anna.status()["warnings"])
+    assert RECOVERY_KEY_FILE.name in str(anna.status()["warnings"])
     assert team.team.id.hex() not in str(anna.stream("team"))
     reply = status_for_bot(anna)
     assert "1 member alive" in reply

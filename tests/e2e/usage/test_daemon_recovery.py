@@ -18,8 +18,8 @@ from testbed.lab.serf import random_key
 
 pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
-UNSYNCED_FILES = ("listen.json", "members.json")
-"""Files that are written without waiting for the disk."""
+DISPENSABLE_FILES = ("listen.json", "members.json")
+"""Files that a node can start without, in case its disk has ignored a sync."""
 
 
 def start_daemon(lab: Lab, *options: str, data: str = "data") -> CommandResult:
@@ -53,7 +53,7 @@ def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
     kill_daemon(lab)
     other = lab.spawn("sleep", "600", output=subprocess.DEVNULL)
     (lab.home / "twistd.pid").write_text(str(other.pid))
-    for name in UNSYNCED_FILES:
+    for name in DISPENSABLE_FILES:
         (lab.home / "data" / name).write_bytes(bytes(7))
     for path in list((lab.home / "data").rglob("*.json")):
         path.with_suffix(".json.new").write_text("{")

@@ -43,13 +43,15 @@ except OSError as exc:
 
 RESET_BEFORE_ACCEPT = """
 import socket, struct
-from pathlib import Path
 from twisted.internet import protocol, reactor
 from twisted.logger import capturedLogs
 from gossipchat.frontends.listening import listen_for_frontend
+from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
+from gossipchat.node.datadir.state_files import StateFiles
+addresses = FrontendAddresses(StateFiles(None, reactor, None))
 factory = protocol.Factory.forProtocol(protocol.Protocol)
 for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):
-    port = listen_for_frontend(reactor, factory, "web", endpoint, 0, Path(), print)
+    port = listen_for_frontend(reactor, factory, "web", endpoint, 0, addresses, print)
     with socket.create_connection(("127.0.0.1", port.getHost().port)) as client:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("HH", 1, 0))
     with capturedLogs() as events:

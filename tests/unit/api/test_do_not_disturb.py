@@ -10,10 +10,12 @@ from gossipchat.base.errors import UsageError
 from gossipchat.node.services.people.choices import Choices, Subjects
 from gossipchat.node.services.people.do_not_disturb import CHECK_INTERVAL, DoNotDisturb
 from gossipchat.team.person import PersonId
+from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
 from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.node.builders import outcome
 
 
 def settings_at(tmp_path: Path, time: str) -> tuple[DoNotDisturb, Clock]:
@@ -23,7 +25,9 @@ def settings_at(tmp_path: Path, time: str) -> tuple[DoNotDisturb, Clock]:
     person = PersonId("a" * 32)
     node = FakeNode()
     subjects = Subjects(person, node.peer.chat.private_rooms)
-    choices = Choices(clock, tmp_path / "choices.json", subjects, order_key=lambda: 0)
+    choices = Choices(
+        inline_files(tmp_path, clock), person, [], subjects, order_key=lambda: 0
+    )
     settings = DoNotDisturb(person, choices, clock, lambda: int(clock.seconds() * 1000))
     settings.run_command("quiet 22:00-7:00 Europe/Berlin")
     return settings, clock
@@ -84,8 +88,8 @@ def test_watcher_is_told_when_a_pause_begins_and_ends(tmp_path: Path) -> None:
 def test_invalid_command_changes_nothing(tmp_path: Path, command: str) -> None:
     settings, _ = settings_at(tmp_path, "2027-01-10T12:00:00Z")
     before = settings.describe()
-    with pytest.raises(UsageError):
-        settings.run_command(command)
+    (error,) = outcome(settings.run_command(command))
+    assert isinstance(error, UsageError)
     assert settings.describe() == before
 
 

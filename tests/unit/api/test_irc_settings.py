@@ -3,7 +3,8 @@
 from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
-from gossipchat.api.irc_settings import CERTIFICATE_FILE, describe_irc_settings
+from gossipchat.api.irc_settings import describe_irc_settings
+from gossipchat.base.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.frontends.tls import load_tls_options
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient
@@ -30,8 +31,8 @@ def test_irc_client_settings_for_loopback_need_no_tls_and_include_the_password()
 def test_irc_client_settings_for_remote_access_pin_the_certificate() -> None:
     node = FakeNode()
     node.member.frontends["irc"] = "[2001:db8::1]:7000"
-    path = node.member.settings.data / CERTIFICATE_FILE
-    load_tls_options(path)
+    path = node.member.settings.data / IRC_CERTIFICATE_FILE
+    load_tls_options(node.member.files, IRC_CERTIFICATE_FILE)
 
     settings = describe_irc_settings(node, node.owner.person)
 

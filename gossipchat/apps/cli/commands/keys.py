@@ -15,6 +15,7 @@ from gossipchat.apps.cli.group import Section, command
 from gossipchat.apps.cli.output import print_json, print_line, print_note
 from gossipchat.apps.cli.parameters import data_option, json_option
 from gossipchat.apps.cli.session import NodeSession, pass_session
+from gossipchat.base.data_files import KEYRING_FILE
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.platforms import (
     create_private_directory,
@@ -49,7 +50,7 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
     """
     key = base64.b64encode(os.urandom(KEY_BYTES)).decode("ascii")
     if write:
-        path = data_dir / "keyring.json"
+        path = data_dir / KEYRING_FILE
         _create_keyring(path, key)
         result = {"keyring": str(path)}
         text = f"Created {path}. Copy it to every node in the cluster."

@@ -22,6 +22,12 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from gossipchat.base.data_files import (
+    ACME_ACCOUNT_FILE,
+    ACME_ATTEMPTS_FILE,
+    ACME_CERTIFICATE_FILE,
+    DataFile,
+)
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.frontends.http import AnonymousHttpFactory, send_response, send_text
@@ -32,7 +38,7 @@ from gossipchat.frontends.web.certificates.schedule import (
     RenewalSchedule,
     Validity,
 )
-from gossipchat.node.datadir.data_dir import read_json, replace_file, write_json
+from gossipchat.node.datadir.state_files import read_file, write_file
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.daemon_thread import call_in_daemon_thread
@@ -45,8 +51,6 @@ log = Logger()
 
 T = TypeVar("T")
 
-ACME_DIRECTORY = "acme"
-"""The directory in the data directory that has a subdirectory for each certificate."""
 
 HTTP_PORT = 80
 
@@ -176,7 +180,7 @@ class CertificateService(Service):
         try:
             schedule.order_placed(self._now())
             # Without this record, a node that keeps crashing would keep ordering.
-            await self._in_thread(self._files.write_attempts, schedule.attempts)
+            await self._member.files.run(self._files.write_attempts, schedule.attempts)
             pem = await self._in_thread(authority.order, self._name, answers)
             await self._install(pem)
         except GossipChatError as exc:
@@ -186,7 +190,7 @@ class CertificateService(Service):
             factory.slots.abort_all()
             await maybeDeferred(port.stopListening)
         try:
-            await self._in_thread(self._files.write_attempts, schedule.attempts)
+            await self._member.files.run(self._files.write_attempts, schedule.attempts)
         except StoreError as exc:
             log.warn("{error}", error=str(exc))
 
@@ -195,7 +199,7 @@ class CertificateService(Service):
         self._web.use_certificate(self._name, tls)
         self._schedule.order_succeeded(_validity_of(tls), self._now())
         log.info("got a certificate for {name}", name=self._name)
-        await self._in_thread(self._files.write_certificate, pem)
+        await self._member.files.run(self._files.write_certificate, pem)
 
     def _in_thread(self, function: Callable[..., Any], *args: Any) -> Deferred[Any]:
         return call_in_daemon_thread(self._reactor, function, *args)
@@ -218,48 +222,39 @@ class CertificateFiles:
 
     def __init__(self, data_dir: Path, authority_url: str, name: str) -> None:
         digest = hashlib.sha256(f"{authority_url} {name}".encode()).hexdigest()
-        self._directory = data_dir / ACME_DIRECTORY / digest[:16]
-        self._certificate = self._directory / "certificate.pem"
-        self._account = self._directory / "account.pem"
-        self._attempts = self._directory / "attempts.json"
+        self._data_dir = data_dir
+        self._certificate = ACME_CERTIFICATE_FILE.named(digest[:16])
+        self._account = ACME_ACCOUNT_FILE.named(digest[:16])
+        self._attempts = ACME_ATTEMPTS_FILE.named(digest[:16])
 
     def read_certificate(self) -> CertificateOptions | None:
         """Return the stored certificate, or None if it is missing or damaged."""
-        return _read_or_none(self._certificate, parse_tls_options)
+        return self._parse(self._certificate, parse_tls_options)
 
     def write_certificate(self, pem: bytes) -> None:
         """Store a private key and its chain of certificates."""
-        self._write(self._certificate, pem)
+        write_file(self._data_dir, self._certificate, pem)
 
     def account_key(self) -> bytes:
         """Return the account's private key, replacing a missing or damaged one."""
         load = partial(crypto.load_privatekey, crypto.FILETYPE_PEM)
-        if _read_or_none(self._account, load) is None:
-            self._write(self._account, generate_key_pem())
-        return self._account.read_bytes()
+        if self._parse(self._account, load) is None:
+            write_file(self._data_dir, self._account, generate_key_pem())
+        return (self._data_dir / self._account).read_bytes()
 
     def read_attempts(self) -> Attempts:
         """Return the attempts that earlier runs have made."""
-        return read_json(self._attempts, Attempts) or Attempts()
+        return read_file(self._data_dir, self._attempts, Attempts) or Attempts()
 
     def write_attempts(self, attempts: Attempts) -> None:
-        """Store the attempts. The account's key must have been created."""
-        write_json(self._attempts, attempts, sync=True)
+        """Store the attempts."""
+        write_file(self._data_dir, self._attempts, attempts)
 
-    def _write(self, path: Path, content: bytes) -> None:
+    def _parse(self, file: DataFile, parse: Callable[[bytes], T]) -> T | None:
         try:
-            self._directory.parent.mkdir(mode=0o700, exist_ok=True)
-            self._directory.mkdir(mode=0o700, exist_ok=True)
-            replace_file(path, content, sync=True)
-        except OSError as exc:
-            raise StoreError(f"cannot write {path}: {exc.strerror}") from None
-
-
-def _read_or_none(path: Path, parse: Callable[[bytes], T]) -> T | None:
-    try:
-        return parse(path.read_bytes())
-    except (OSError, ValueError, crypto.Error, SSL.Error):
-        return None
+            return parse(read_file(self._data_dir, file, bytes) or b"")
+        except (ValueError, crypto.Error, SSL.Error):
+            return None
 
 
 def _validity_of(tls: CertificateOptions) -> Validity:

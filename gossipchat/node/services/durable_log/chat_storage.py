@@ -7,7 +7,6 @@ import secrets
 import sqlite3
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
@@ -19,6 +18,7 @@ from twisted.python.failure import Failure
 
 from gossipchat import __version__
 from gossipchat.base import warnings
+from gossipchat.base.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.base.types import AuthorKey, DurationHistogram, FileUsage, NodeName
@@ -39,6 +39,7 @@ from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.data_dir import SpareMemberFile, read_encryption_key
 from gossipchat.node.datadir.default_handle import default_handle, personal_login
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.member.saved_state import LogMachines, Remembered, StorageReport
 from gossipchat.node.monitoring.status import (
@@ -112,23 +113,21 @@ class ChatStorage:
         """The times from submitting a write until it was on disk."""
         return self.effects.commit_durations
 
-    def open(self, transport: Transport) -> Remembered:
+    def open(self, transport: Transport, files: StateFiles) -> Remembered:
         """Open the database and load its state, or raise ``StoreError``."""
         self._transport = transport
         self._reactor = transport.reactor
         self.transfers = TransferManager(transport, transport.links)
         self.store = Store(
-            self._settings.data / "gossipchat.db",
+            self._settings.data / DATABASE_FILE,
             on_crash=partial(self._reactor.callFromThread, self._store_crashed),
         )
-        self._spare = SpareMemberFile(
-            self._reactor, self._settings.data, self._write_in_background
-        )
+        self._spare = SpareMemberFile(files, self._settings.data)
         spare, _ = self._spare.open()
         self.stored = self.store.open(
             wall_ms(), local_author=transport.key, has_run=self._spare.existed
         )
-        self._spare.schedule(0)
+        self._spare.create()
         members = {member.name: member for member in self.stored.members}
         for member in spare:
             members.setdefault(member.name, member)
@@ -221,7 +220,6 @@ class ChatStorage:
 
     def close(self) -> Deferred[None]:
         """Finish the pending writes, and close the database."""
-        self._spare.flush()
         return self._transport.in_thread(self.store.close)
 
     # --- For the member's owner -------------------------------------------------------
@@ -236,8 +234,7 @@ class ChatStorage:
         )
         self.store.scrubber.on_erased = member.driver.feed_from_thread
         member.memory_sources.append(self.transfers.buffers.usage)
-        if member.team_device is not None:
-            self.store.transactions.before_commit = member.team_device.file.flush
+        self.store.transactions.before_commit = self._write_other_files
         self._schedule_maintenance()
 
     def read(self, query: Callable[[Reader], T]) -> Deferred[T]:
@@ -295,17 +292,16 @@ class ChatStorage:
         add_job = member.resources.add_job
         add_job(maintenance.trim, store_config)
         add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
-        add_job(maintenance.limit_log, self._settings.data / "node.log")
+        add_job(maintenance.limit_log, self._settings.data / LOG_FILE)
         if stored.salvage_from is not None:
             holds = self._peer.replication.holds
             add_job(maintenance.salvage, stored.salvage_from, holds)
 
-    def _write_in_background(self, write: Callable[[], None]) -> None:
-        def run(_: Reader) -> None:
-            with suppress(GossipChatError):  # The status reports a failing disk.
-                write()
-
-        self.store.read(run, lambda _: None)
+    def _write_other_files(self) -> None:
+        """Save the files that a commit depends on. This runs on the writer thread."""
+        if self._member.team_device is not None:
+            self._member.team_device.file.flush()
+        self._member.files.write_before_commit()
 
     def _floor_raised(self, floor: FloorRaised) -> None:
         """

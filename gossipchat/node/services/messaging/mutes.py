@@ -102,3 +102,4 @@ class PersonMutes:
     async def _set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
         self._preferences.set_muted(target, is_muted=is_muted)
         await self._conversations.report_changes(None)
+        await self._preferences.choices.file.flush()

@@ -141,6 +141,7 @@ class Reading:
             )
         self._set_marked(conversation, keys)
         await self._conversations.report_changes([conversation])
+        await self._preferences.choices.file.flush()
 
     @deferred
     async def set_following(self, thread: Thread, *, is_followed: bool) -> None:
@@ -270,6 +271,8 @@ class Reading:
             self._set_marked(conversation, marked - read.unmarked)
         if read.ranges or read.unmarked:
             await self._conversations.report_changes([conversation])
+        if read.unmarked:
+            await self._preferences.choices.file.flush()
 
     def _marked(self, conversation: Conversation) -> tuple[str, ...]:
         return self._preferences.choices.get(MARKED_UNREAD, conversation)

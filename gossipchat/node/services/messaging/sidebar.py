@@ -51,6 +51,8 @@ class PersonSidebar:
             await self._set_membership(conversation, is_member=True)
         else:
             await self._choose(OPEN, conversation, OpenState(is_open=True))
+            # A full disk must not keep anyone from reading a conversation.
+            await self._preferences.choices.file.try_to_flush()
 
     @deferred
     async def close(self, conversation: Conversation) -> None:
@@ -76,6 +78,7 @@ class PersonSidebar:
                 partial(save_closing, key=key, n=newest, order_key=order_key)
             )
         await self._choose(OPEN, conversation, OpenState(closed_order_key=order_key))
+        await self._preferences.choices.file.flush()
 
     @deferred
     async def set_notifications(
@@ -86,6 +89,7 @@ class PersonSidebar:
         """
         self._access.require(conversation)
         await self._choose(NOTIFY, conversation, level)
+        await self._preferences.choices.file.flush()
 
     async def _set_membership(self, room: PublicRoom, *, is_member: bool) -> None:
         await self._rooms.set_membership(self._access.person, room, is_member=is_member)

@@ -22,15 +22,16 @@ from contextlib import suppress
 from enum import StrEnum
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, Literal, NamedTuple, NewType
+from typing import Literal, NamedTuple, NewType
 
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from gossipchat.base.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
-from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
+from gossipchat.node.datadir.state_files import StateFiles, read_file
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.team.identity.local_names import IS_A_SERVER
@@ -40,7 +41,6 @@ from gossipchat.team.person import PersonId, PersonKind
 SessionId = NewType("SessionId", str)
 """Identifies a session in lists and revocations. It is not a secret."""
 
-CREDENTIALS_FILE = "credentials.json"
 
 MAX_LABEL_CHARACTERS = 64
 
@@ -152,10 +152,9 @@ class Accounts:
     permissions, so its callers must.
 
     Args:
-        data_dir: The node's data directory.
+        files: The node's files.
         people: The node's people.
         revocations: The node's revocations, which this object registers with.
-        in_thread: Runs a blocking function in a worker thread.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
 
     Raises:
@@ -164,15 +163,13 @@ class Accounts:
 
     def __init__(
         self,
-        data_dir: Path,
+        files: StateFiles,
         people: PeopleService,
         revocations: Revocations,
-        in_thread: Callable[..., Deferred[Any]],
         wall_ms: Callable[[], int],
     ) -> None:
-        self._path = data_dir / CREDENTIALS_FILE
+        self._files = files
         self._people = people
-        self._in_thread = in_thread
         self._wall_ms = wall_ms
         self._revocations = revocations
         self._links: dict[str, SignInLink] = {}
@@ -180,7 +177,7 @@ class Accounts:
         so no restore can bring one back."""
         self._connections: dict[SessionId, Watchers[None]] = {}
 
-        saved = _read_credentials(self._path)
+        saved = files.read(CREDENTIALS_FILE, _Credentials) or _Credentials(version=1)
         self._sessions = {row.session.id: row.session for row in saved.sessions}
         self._tokens = {row.token_hash: row.session.id for row in saved.sessions}
         self._exposed = {each.person: each for each in saved.exposed}
@@ -392,12 +389,8 @@ class Accounts:
         ids = self._credentials_of(person)
         await (self._revocations.revoke(ids) if ids else self._revocations.flush())
 
-    def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
-        """
-        Copy a person's sessions to another data directory.
-
-        The copies are stored under the person ID ``new_id``.
-        """
+    def export(self, person: PersonId, *, new_id: PersonId) -> object:
+        """Return a value for ``credentials.json`` with a person's sessions, renamed."""
         sessions = [
             _StoredSession(
                 session=replace(self._sessions[session_id], person=new_id),
@@ -406,8 +399,7 @@ class Accounts:
             for key, session_id in self._tokens.items()
             if self._sessions[session_id].person == person
         ]
-        credentials = _Credentials(version=1, sessions=sessions)
-        write_json(data_dir / CREDENTIALS_FILE, credentials, sync=True)
+        return _Credentials(version=1, sessions=sessions)
 
     # --- The Issuer protocol ----------------------------------------------------------
 
@@ -440,7 +432,7 @@ class Accounts:
             ],
             exposed=self.exposed_passwords(),
         )
-        return self._in_thread(write_json, self._path, credentials, sync=True)
+        return self._files.write(CREDENTIALS_FILE, credentials)
 
     # --- Helpers ----------------------------------------------------------------------
 
@@ -545,17 +537,8 @@ class Accounts:
 
 def read_sessions(data_dir: Path) -> list[Session]:
     """Return the sessions that a data directory holds, or raise ``StoreError``."""
-    saved = _read_credentials(data_dir / CREDENTIALS_FILE)
-    return [row.session for row in saved.sessions]
-
-
-def _read_credentials(path: Path) -> _Credentials:
-    advice = (
-        "restore it from a backup, or move it aside, which signs out every browser and"
-        " IRC client"
-    )
-    credentials = read_json_strictly(path, _Credentials, advice=advice)
-    return _Credentials(version=1) if credentials is None else credentials
+    saved = read_file(data_dir, CREDENTIALS_FILE, _Credentials)
+    return [] if saved is None else [row.session for row in saved.sessions]
 
 
 def _hash_token(token: str) -> bytes:

@@ -13,12 +13,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Annotated, Any, Generic, Protocol, TypeVar
 
 from msgspec import Meta, Struct, msgpack
-from twisted.internet.interfaces import IReactorTime
 
+from gossipchat.base.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.shared_items import HeldItem, ItemKind, SharedItem
@@ -31,9 +30,9 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.gossip.log.clock import OrderClock
+from gossipchat.gossip.log.clock import COUNTER_BITS, OrderClock, clamp_to_plausible
 from gossipchat.node.async_utils import Watchers
-from gossipchat.node.datadir.data_dir import DelayedFile, read_json, write_json
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.team.identity.handles import ID_PATTERN
 from gossipchat.team.person import PersonId
@@ -46,7 +45,11 @@ years. The value that changed longest ago is evicted."""
 
 
 SAVE_DELAY = 2.0
-"""Seconds for which changes are collected before being written."""
+"""Seconds after which changes are written, if no request is waiting for that."""
+
+NEWCOMER_BACKLOG_MS = 86_400_000
+"""How much of a team's history is unread for a newcomer. This is also the error that a
+clock can have before a later message could be taken for history."""
 
 Target = Conversation | PersonId
 """What a choice is about."""
@@ -85,35 +88,48 @@ UNREAD_FROM = Choice("from", int, default=0)
 joined a team. Its target is that person."""
 
 
+def newcomer_choices(person: PersonId, joined_ms: int) -> list[HeldItem]:
+    """Return the choices that keep a team's earlier history from counting as unread."""
+    unread_from = clamp_to_plausible(joined_ms - NEWCOMER_BACKLOG_MS) << COUNTER_BITS
+    item = SharedItem(
+        kind=ItemKind.CHOICE,
+        name=UNREAD_FROM.prefix + person.encode(),
+        value=msgpack.encode(unread_from),
+        version=1,
+    )
+    return [HeldItem(item, holders=frozenset())]
+
+
 class Choices:
     """
     One person's choices.
 
     Args:
-        reactor: The reactor that times delayed writes.
-        path: The person's file.
+        files: The node's files.
+        person: The person.
+        saved: The values in the person's file.
         subjects: Names the targets.
         order_key: Returns the order key that this node has reached.
 
     Attributes:
+        file: The person's file. A request that calls ``set`` must await its ``flush``.
         watchers: Notified of the target of each value that changes.
         on_new_value: Called with each value that is new to this device.
     """
 
     def __init__(
         self,
-        reactor: IReactorTime,
-        path: Path,
+        files: StateFiles,
+        person: PersonId,
+        saved: Iterable[HeldItem],
         subjects: Subjects,
         order_key: Callable[[], int],
     ) -> None:
         self.subjects = subjects
         self.watchers: Watchers[Target] = Watchers()
         self.on_new_value: Callable[[HeldItem], None] = lambda held: None
-        self._path = path
         self._order_key = order_key
-        self.file = DelayedFile(reactor, path, self.items, sync=True)
-        saved: list[HeldItem] = read_json(path, list[HeldItem]) or []
+        self.file = files.mirror(CHOICES_FILE.named(person), self._snapshot)
         self._items = {held.item.name: held for held in saved}
         self._decoded: dict[Choice[Any], dict[Target, Any]] = {}
         """A cache of the results of ``all``."""
@@ -132,17 +148,12 @@ class Choices:
             self._decoded[choice] = self._decode(choice, self._items.values())
         return self._decoded[choice]
 
-    def set(
-        self, choice: Choice[T], target: Target, value: T, *, must_save: bool = False
-    ) -> None:
+    def set(self, choice: Choice[T], target: Target, value: T) -> None:
         """
-        Change a value. If this raises, nothing has changed.
-
-        Without ``must_save``, the change is written after ``SAVE_DELAY``.
+        Change a value. It is durable once ``file.flush`` has succeeded.
 
         Raises:
             RefusedError: The target is a private room that this node cannot read.
-            StoreError: The change had to be saved, and could not be.
         """
         if value == self.get(choice, target):
             return
@@ -156,17 +167,15 @@ class Choices:
             kind=ItemKind.CHOICE, name=name, value=encoded, version=version
         )
         held = HeldItem(item, holders=frozenset())
-        if must_save:
-            write_json(self._path, [*self.items(), held], sync=True)
-        else:
-            self.file.schedule(SAVE_DELAY)
+        self.file.changed(delay=SAVE_DELAY)
         self._replace(held)
 
     def merge(self, arrivals: Iterable[HeldItem]) -> None:
         """
         Adopt the newer of the values that the person's devices have sent each other.
 
-        A new value is written at once, because nobody will send it again.
+        A new value is written before the entry that brought it, because nobody will
+        send that entry again.
         """
         has_new_values = False
         for arrived in arrivals:
@@ -174,14 +183,14 @@ class Choices:
             merged = arrived.merge(known)
             if merged == known:
                 continue
-            self.file.schedule(SAVE_DELAY)
+            self.file.changed(delay=SAVE_DELAY)
             if known is not None and merged.item == known.item:
                 self._items[merged.item.name] = merged  # Only the holders are new.
             else:
                 has_new_values = True
                 self._replace(merged)
         if has_new_values:
-            self.file.flush()
+            self.file.changed_before_commit()
 
     def items(self) -> list[HeldItem]:
         """Return all encoded values, least recently changed first."""
@@ -190,6 +199,15 @@ class Choices:
     def handle_rooms_changed(self) -> None:
         """Take into account that a private room has become readable or unreadable."""
         self._decoded.clear()
+
+    def delete(self) -> None:
+        """Forget all values, and delete the file."""
+        self._items.clear()
+        self._decoded.clear()
+        self.file.changed()
+
+    def _snapshot(self) -> list[HeldItem] | None:
+        return self.items() or None
 
     def _next_version(self, name: bytes) -> int:
         """Return a version that is above the current one, even with a wrong clock."""

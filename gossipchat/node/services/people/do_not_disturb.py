@@ -18,7 +18,7 @@ from tzlocal import get_localzone_name
 
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
-from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.choices import Choice, Choices, Target
 from gossipchat.node.times import iso_time
@@ -136,7 +136,8 @@ class DoNotDisturb:
             text=f"{text}.",
         )
 
-    def change(
+    @deferred
+    async def change(
         self,
         state: str | None = None,
         quiet_hours: str | None = None,
@@ -151,6 +152,7 @@ class DoNotDisturb:
 
         Raises:
             UsageError: A value is invalid. Nothing has changed.
+            StoreError: The change is in effect, but could not be saved yet.
         """
         hours = self._choices.get(QUIET_HOURS, self._person)
         override = self._choices.get(OVERRIDE, self._person)
@@ -165,18 +167,20 @@ class DoNotDisturb:
             override = self._parse_state(state, hours)
         self._choices.set(QUIET_HOURS, self._person, hours)
         self._choices.set(OVERRIDE, self._person, override)
+        await self._choices.file.flush()
 
-    def run_command(self, arguments: str, client_zone: str | None = None) -> str:
+    @deferred
+    async def run_command(self, arguments: str, client_zone: str | None = None) -> str:
         """Apply a typed command (see ``USAGE``), and describe the result."""
         match arguments.split():
             case []:
                 pass
             case ["quiet", period]:
-                self.change(quiet_hours=period, client_zone=client_zone)
+                await self.change(quiet_hours=period, client_zone=client_zone)
             case ["quiet", period, zone]:
-                self.change(quiet_hours=period, time_zone=zone)
+                await self.change(quiet_hours=period, time_zone=zone)
             case [state] if state != "quiet":
-                self.change(state)
+                await self.change(state)
             case _:
                 raise UsageError(f"expected {USAGE}")
         return self.describe(client_zone).text

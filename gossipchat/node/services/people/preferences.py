@@ -8,15 +8,14 @@ What a person has read grows with the history, so it is in the database. See
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
-from twisted.internet.interfaces import IReactorTime
-
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.data_files import CHOICES_FILE
+from gossipchat.base.errors import RefusedError
+from gossipchat.chat.core.shared_items import HeldItem
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.gossip.log.clock import COUNTER_BITS, clamp_to_plausible
 from gossipchat.node.async_utils import Watchers
+from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.services.people.choices import (
     MUTED,
     UNREAD_FROM,
@@ -29,10 +28,6 @@ from gossipchat.store.reading.read_sets import BookmarkKey
 from gossipchat.team.person import PersonId
 
 MAX_MUTED = 1000
-
-NEWCOMER_BACKLOG_MS = 86_400_000
-"""How much of a team's history is unread for a newcomer. This is also the error that a
-clock can have before a later message could be taken for history."""
 
 MuteTarget = Target
 """Something that can be muted."""
@@ -82,75 +77,44 @@ class Preferences:
 
     def set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
         """
-        Mute or unmute a conversation or a person. If this raises, nothing has changed.
+        Mute or unmute a conversation or a person. See ``Choices.set``.
 
         Raises:
             RefusedError: Too many conversations and people are muted.
-            StoreError: The change could not be saved.
         """
         is_added = is_muted and not self.is_muted(target)
         if is_added and len(self.choices.all(MUTED)) >= MAX_MUTED:
             raise RefusedError(
                 f"cannot mute more than {MAX_MUTED} rooms and people; unmute some first"
             )
-        self.choices.set(MUTED, target, is_muted, must_save=True)
+        self.choices.set(MUTED, target, is_muted)
 
 
 class PreferenceFiles:
-    """
-    The directory that holds each person's ``Preferences``.
-
-    Raises:
-        StoreError: The directory cannot be created.
-    """
+    """Each local person's ``Preferences``. All files are read at once, at startup."""
 
     def __init__(
         self,
-        reactor: IReactorTime,
+        files: StateFiles,
         data_dir: Path,
         *,
         rooms: ReadableRooms,
         order_key: Callable[[], int],
     ) -> None:
+        self._files = files
         self._rooms = rooms
         self._order_key = order_key
-        self._reactor = reactor
-        self._directory = data_dir / "conversations"
-        try:
-            self._directory.mkdir(mode=0o700, exist_ok=True)
-        except OSError as exc:
-            raise StoreError(
-                f"cannot create {self._directory}: {exc.strerror}"
-            ) from None
         self._loaded: dict[PersonId, Preferences] = {}
-        self._saved = {path.name for path in self._directory.iterdir()}
+        for path in CHOICES_FILE.find(data_dir):
+            person = PersonId(path.name.partition(".")[0])
+            saved = files.read(CHOICES_FILE.named(person), list[HeldItem])
+            self._load(person, saved or [])
 
     def of(self, person: PersonId) -> Preferences:
         """Return a person's preferences."""
         if person not in self._loaded:
-            path = self._path(person)
-            subjects = Subjects(person, self._rooms)
-            choices = Choices(self._reactor, path, subjects, self._order_key)
-            self._loaded[person] = Preferences(person, choices)
+            self._load(person, saved=[])
         return self._loaded[person]
-
-    def write_newcomer(self, data_dir: Path, person: PersonId, joined_ms: int) -> None:
-        """
-        Write the preferences of someone who has joined a team to a new data directory.
-
-        Raises:
-            StoreError: They cannot be written.
-        """
-        files = PreferenceFiles(
-            self._reactor, data_dir, rooms=self._rooms, order_key=self._order_key
-        )
-        files.start_newcomer(person, joined_ms)
-
-    def start_newcomer(self, person: PersonId, joined_ms: int) -> None:
-        """Record that the history from before a person joined is not unread."""
-        order_key = clamp_to_plausible(joined_ms - NEWCOMER_BACKLOG_MS) << COUNTER_BITS
-        choices = self.of(person).choices
-        choices.set(UNREAD_FROM, person, order_key, must_save=True)
 
     def handle_rooms_changed(self) -> None:
         """Take into account that a private room has become readable or unreadable."""
@@ -159,22 +123,12 @@ class PreferenceFiles:
 
     def delete(self, person: PersonId) -> bool:
         """Delete a removed person's preferences, and return whether there were any."""
-        path = self._path(person)
         preferences = self._loaded.pop(person, None)
         if preferences is not None:
-            preferences.choices.file.cancel()
-        elif path.name not in self._saved:
-            return False
-        self._saved.discard(path.name)
-        # A file that stays behind can be read only by the same person.
-        with suppress(OSError):
-            path.unlink()
-        return True
+            preferences.choices.delete()
+        return preferences is not None
 
-    def flush(self) -> None:
-        """Write all pending changes."""
-        for preferences in self._loaded.values():
-            preferences.choices.file.flush()
-
-    def _path(self, person: PersonId) -> Path:
-        return self._directory / f"{person}.choices.json"
+    def _load(self, person: PersonId, saved: list[HeldItem]) -> None:
+        subjects = Subjects(person, self._rooms)
+        choices = Choices(self._files, person, saved, subjects, self._order_key)
+        self._loaded[person] = Preferences(person, choices)

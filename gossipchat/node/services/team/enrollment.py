@@ -16,12 +16,26 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.base.data_files import (
+    CHOICES_FILE,
+    CONTACTS_FILE,
+    CREDENTIALS_FILE,
+    IDENTITY_FILE,
+    LISTEN_FILE,
+    OWNER_FILE,
+    RECOVERY_KEY_FILE,
+    SAVED_OPTIONS_FILE,
+    TEAM_STATE_FILE,
+    DataFile,
+)
 from gossipchat.base.errors import (
     ConfirmationNeededError,
     DecodeError,
     RefusedError,
+    StoreError,
     UsageError,
 )
 from gossipchat.base.types import (
@@ -31,29 +45,16 @@ from gossipchat.base.types import (
     escape_invisible,
     split_host_port,
 )
-from gossipchat.node.async_utils import deferred
+from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.config.settings import (
     ALL_INTERFACES,
-    SAVED_OPTIONS_FILE,
     NodeSettings,
     is_loopback,
 )
-from gossipchat.node.datadir.auto_listen import write_listen_address
-from gossipchat.node.datadir.data_dir import (
-    read_encryption_key,
-    replace_file,
-    write_identity,
-    write_json,
-)
-from gossipchat.node.datadir.data_switch import next_former_directory, stage_switch
-from gossipchat.node.datadir.recovery_key import format_recovery_key, recovery_key_path
-from gossipchat.node.datadir.starting_point import (
-    OwnerName,
-    take_owner_name,
-    write_first_contacts,
-    write_owner_name,
-)
-from gossipchat.node.datadir.team_files import write_team
+from gossipchat.node.datadir.data_dir import Identity, read_encryption_key
+from gossipchat.node.datadir.data_switch import commit_switch, next_former_directory
+from gossipchat.node.datadir.recovery_key import format_recovery_key
+from gossipchat.node.datadir.team_files import encode_team
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.addresses import canonical_ip
 from gossipchat.node.net.connections import wall_ms
@@ -92,6 +93,7 @@ from gossipchat.team.roster.statements import (
 
 if TYPE_CHECKING:
     # A node without chat can join a team too, and does not load these.
+    from gossipchat.node.services.durable_log.chat_storage import ChatStorage
     from gossipchat.node.services.people.accounts import Accounts
     from gossipchat.node.services.people.directory import PeopleService
     from gossipchat.node.services.team.host import Host
@@ -122,7 +124,14 @@ class OwnerServices(NamedTuple):
     team_admin: TeamAdmin | None
     host_requests: HostRequests
     host: Host | None
-    prepare_newcomer: Callable[[Path, PersonId, int], None]
+    storage: ChatStorage
+
+
+class OwnerName(Struct, frozen=True, kw_only=True):
+    """The owner's name, saved so that it survives the switch to a new database."""
+
+    handle: str
+    display_name: str = ""
 
 
 class InviteEffect(NamedTuple):
@@ -145,7 +154,8 @@ class Enrollment:
     """
     Move a node into a team, or out of one.
 
-    A method that raises ``GossipChatError`` or is canceled leaves the node unchanged.
+    A method that raises ``GossipChatError`` leaves the node unchanged. So does one that
+    is canceled before it has begun to write the new files.
 
     Args:
         node: The running node.
@@ -166,23 +176,34 @@ class Enrollment:
         self._data_dir = configured.data
         self._configured = configured
         self._restart = restart
+        self._encryption_key = read_encryption_key(configured.data)
+        self._is_switching = False
         self.is_busy = False
         """Whether the node is in the middle of creating, joining or leaving a team."""
 
-    def restore_owner_name(self) -> None:
+    @deferred
+    async def restore_owner_name(self) -> None:
         """
         Restore the name that the node's owner had before joining or leaving a team.
 
         Joining and leaving both start a new database, so the name is carried across the
         restart in a file.
         """
-        name = take_owner_name(self._data_dir)
-        if name is not None and self._chat is not None:
-            people = self._chat.people
-            with suppress(UsageError):
-                people.rename(people.owner, name.handle, name.display_name)
+        name = self._node.files.read(OWNER_FILE, OwnerName)
+        if name is None:
+            return
+        # After a failure, the next start tries again.
+        with suppress(StoreError):
+            if self._chat is not None:
+                people = self._chat.people
+                with suppress(UsageError):
+                    people.rename(people.owner, name.handle, name.display_name)
+                await self._chat.storage.settled()
+                await self._chat.storage.sync()
+            await self._node.files.write(OWNER_FILE, None)
 
-    def create_team(self, name: str) -> str:
+    @deferred
+    async def create_team(self, name: str) -> str:
         """
         Create a team with this node's user as its owner, and restart the node.
 
@@ -207,17 +228,16 @@ class Enrollment:
 
         recovery_key = Ed25519PrivateKey.generate()
         identity = node.transport.identity
-        encryption_key = read_encryption_key(self._data_dir)
         stored = found_team(
-            recovery_key, identity, encryption_key, name=name, handle=handle
+            recovery_key, identity, self._encryption_key, name=name, handle=handle
         )
         with self._exclusively():
-            with stage_switch(self._data_dir, replaces_identity=False) as staging:
-                content = format_recovery_key(recovery_key).encode()
-                replace_file(recovery_key_path(staging), content, sync=True)
-                write_team(staging, stored)
-                self._write_network_settings(staging, needs_ipv6=False)
-            self._restart(is_alone=False)
+            contents = {
+                RECOVERY_KEY_FILE: format_recovery_key(recovery_key).encode(),
+                TEAM_STATE_FILE: encode_team(stored),
+                **self._network_settings(needs_ipv6=False),
+            }
+            await self._switch(contents)
         return name
 
     @deferred
@@ -275,9 +295,7 @@ class Enrollment:
         self._require_free_to_join(code, may_leave=may_leave)
         transport = self._node.transport
         key = derive_device_key(transport.identity, code)
-        encryption_key = derive_encryption_key(
-            read_encryption_key(self._data_dir), code
-        )
+        encryption_key = derive_encryption_key(self._encryption_key, code)
         client = self._join_client(code, on_waiting)
 
         with self._exclusively():
@@ -305,17 +323,16 @@ class Enrollment:
             handle = suggest_handle(approval.handle)
             # A linked device gets its person's name from the other devices.
             name = None if offer.person else replace(self._owner_name(), handle=handle)
-            with stage_switch(self._data_dir, replaces_identity=True) as staging:
-                write_identity(staging, key, encryption_key)
-                self._write_owner(staging, stored.person, name)
-                write_team(staging, stored)
-                write_first_contacts(staging, contacts)
-                if self._chat and not offer.person:
-                    self._chat.prepare_newcomer(staging, stored.person, wall_ms())
-                self._write_network_settings(
-                    staging, needs_ipv6=":" in contacts[0].host
-                )
-            self._restart(is_alone=False)
+            contents = {
+                IDENTITY_FILE: Identity.of(key, encryption_key),
+                TEAM_STATE_FILE: encode_team(stored),
+                CONTACTS_FILE: contacts,
+                **self._owner_files(stored.person, name),
+                **self._network_settings(needs_ipv6=":" in contacts[0].host),
+            }
+            if self._chat and not offer.person:
+                contents |= _newcomer_files(stored.person)
+            await self._switch(contents)
         team_name = escape_invisible(offer.team_name)
         if offer.person:
             return f"Joined {team_name} as another device of {handle}."
@@ -340,11 +357,12 @@ class Enrollment:
                 needs_removal = not await self._chat.team_admin.ask_for_removal()
             former_data = next_former_directory(self._data_dir)
             key = Ed25519PrivateKey.generate()
-            with stage_switch(self._data_dir, replaces_identity=True) as staging:
-                owner = person_id(public_key_of(key), OWNER)
-                write_identity(staging, key, X25519PrivateKey.generate())
-                self._write_owner(staging, owner, self._owner_name())
-            self._restart(is_alone=True)
+            owner = person_id(public_key_of(key), OWNER)
+            contents = {
+                IDENTITY_FILE: Identity.of(key, X25519PrivateKey.generate()),
+                **self._owner_files(owner, self._owner_name()),
+            }
+            await self._switch(contents)
         return Departure(needs_removal=needs_removal, former_data=former_data)
 
     def _join_client(
@@ -361,7 +379,7 @@ class Enrollment:
 
     @contextmanager
     def _exclusively(self) -> Iterator[None]:
-        if self._node.is_leaving:
+        if self._node.is_leaving or self._is_switching:
             raise RefusedError("this node is restarting; try again in a moment")
         if self.is_busy:
             raise RefusedError(
@@ -447,29 +465,50 @@ class Enrollment:
         owner = self._chat.people.table.get(self._chat.people.owner)
         return OwnerName(handle=owner.handle, display_name=owner.name)
 
-    def _write_owner(
-        self, staging: Path, person: PersonId, name: OwnerName | None
-    ) -> None:
-        if name is not None:
-            write_owner_name(staging, name)
+    def _owner_files(
+        self, person: PersonId, name: OwnerName | None
+    ) -> dict[DataFile, object]:
+        contents: dict[DataFile, object] = {OWNER_FILE: name}
         if self._chat is not None:
-            self._chat.accounts.export(self._chat.people.owner, staging, new_id=person)
+            owner = self._chat.people.owner
+            sessions = self._chat.accounts.export(owner, new_id=person)
+            contents[CREDENTIALS_FILE] = sessions
+        return contents
 
-    def _write_network_settings(self, staging: Path, *, needs_ipv6: bool) -> None:
-        """
-        Save the settings that a node needs to run in a team without any options.
-
-        Its configured name and its listen address are written to the ``staging``
-        directory.
-        """
+    def _network_settings(self, *, needs_ipv6: bool) -> dict[DataFile, object]:
+        """Return the files with which a node can run in a team without any options."""
         configured = self._configured
+        contents: dict[DataFile, object] = {}
         if configured.name is not None:
-            options = {"name": configured.name}
-            write_json(staging / SAVED_OPTIONS_FILE, options, sync=True)
+            contents[SAVED_OPTIONS_FILE] = {"name": configured.name}
         host, port = configured.listen
         if configured.auto_listen or not is_loopback(host):
             wildcard = "::" if needs_ipv6 or ":" in host else ALL_INTERFACES
-            write_listen_address(staging, Address(wildcard, port or DEFAULT_PORT))
+            contents[LISTEN_FILE] = {"host": wildcard, "port": port or DEFAULT_PORT}
+        return contents
+
+    async def _switch(self, contents: dict[DataFile, object]) -> None:
+        """Commit the new files and restart, even if the caller cancels meanwhile."""
+        done: Signal[None] = Signal()
+        self._commit_and_restart(contents).addBoth(done.fire)
+        await done.wait()
+
+    @deferred
+    async def _commit_and_restart(self, contents: dict[DataFile, object]) -> None:
+        commit = partial(commit_switch, replaces_identity=IDENTITY_FILE in contents)
+        self._is_switching = True
+        try:
+            await self._node.files.run(commit, self._data_dir, contents)
+        finally:
+            self._is_switching = False
+        self._restart(is_alone=TEAM_STATE_FILE not in contents)
+
+
+def _newcomer_files(person: PersonId) -> dict[DataFile, object]:
+    # A node without chat does not load this module.
+    from gossipchat.node.services.people.choices import newcomer_choices
+
+    return {CHOICES_FILE.named(person): newcomer_choices(person, wall_ms())}
 
 
 def _explain_approval(offer: JoinOffer, device: AuthorKey) -> str:

@@ -14,13 +14,14 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
+from gossipchat.base.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.events import AddHostedDevice
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.wire.frames import Key
 from gossipchat.node.async_utils import deferred, poll_until
-from gossipchat.node.datadir.hosted_keys import read_hosted_keys, write_hosted_keys
+from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.people.accounts import Accounts
 from gossipchat.node.services.people.directory import PeopleService
@@ -126,7 +127,7 @@ class HostingNode(Protocol):
     web_url: str | None
     web_access: WebAccess | None
 
-    def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> None:
+    def start_hosting(self, person: PersonId, *, is_newcomer: bool) -> Deferred[None]:
         """Start syncing a newly hosted person's preferences with their devices."""
 
     def forget_hosted(self, person: PersonId) -> Deferred[None]:
@@ -146,8 +147,7 @@ class Host:
         self._member = node.member
         self._chat = node.member.peer.chat
         self._people = self._chat.people
-        self._data_dir = node.member.settings.data
-        saved = read_hosted_keys(self._data_dir, self._roster)
+        saved = read_hosted_keys(node.member.settings.data, self._roster)
         self._keys = {keys.device: keys for keys in saved}
         self._lock = DeferredLock()
         requests = node.host_requests
@@ -316,12 +316,12 @@ class Host:
         keys = HostedKeys.create(person, os.urandom)
         await self._save({**self._keys, keys.device: keys})
         self._member.driver.feed(AddHostedDevice(keys))
-        self._node.start_hosting(keys.person, is_newcomer=person is None)
+        await self._node.start_hosting(keys.person, is_newcomer=person is None)
         return keys
 
     async def _save(self, keys: dict[AuthorKey, HostedKeys]) -> None:
-        in_thread = self._member.transport.in_thread
-        await in_thread(write_hosted_keys, self._data_dir, keys.values())
+        content = HostedFile(version=1, devices=list(keys.values()))
+        await self._member.files.write(HOSTED_KEYS_FILE, content)
         self._keys = keys
 
     async def _wait_for_device(self, person: PersonId) -> None:

@@ -9,7 +9,6 @@ told why it no longer works.
 import os
 from collections.abc import Callable, Set
 from contextlib import suppress
-from pathlib import Path
 from typing import Literal
 
 from msgspec import Struct
@@ -17,6 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
+from gossipchat.base.data_files import INVITES_FILE
 from gossipchat.base.errors import (
     DecodeError,
     GossipChatError,
@@ -32,8 +32,7 @@ from gossipchat.gossip.membership.identity import IPV6_TAG
 from gossipchat.gossip.wire.frames import MAX_INVITE_REPLY_BYTES
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.node.async_utils import deferred
-from gossipchat.node.config.settings import TEAM_DIRECTORY, is_loopback
-from gossipchat.node.datadir.data_dir import read_json_strictly, write_json
+from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.addresses import canonical_ip, external_addresses
 from gossipchat.node.net.connections import wall_ms
@@ -68,7 +67,6 @@ from gossipchat.team.sync.events import AddStatementsRequest
 
 log = Logger()
 
-INVITES_FILE = "invites.json"
 
 MAX_OPEN_INVITES = 256
 
@@ -128,8 +126,9 @@ class InviteManager:
         self._member = member
         self._revocations = revocations
         self._known_people = known_people
-        self._path = member.settings.data / TEAM_DIRECTORY / INVITES_FILE
-        self._invites = {invite.id: invite for invite in _read_invites(self._path)}
+        saved = member.files.read(INVITES_FILE, _InviteFile)
+        invites: list[IssuedInvite] = [] if saved is None else saved.invites
+        self._invites = {invite.id: invite for invite in invites}
         # This lock is held from validating an invite until the updated invite is on
         # disk.
         self._lock = DeferredLock()
@@ -250,8 +249,7 @@ class InviteManager:
     def write(self) -> Deferred[None]:
         """Durably write ``invites.json``."""
         content = _InviteFile(version=1, invites=list(self._invites.values()))
-        in_thread = self._member.transport.in_thread
-        return in_thread(write_json, self._path, content, sync=True)
+        return self._member.files.write(INVITES_FILE, content)
 
     # --- The joiner's requests --------------------------------------------------------
 
@@ -455,9 +453,3 @@ class InviteManager:
         for key in closed[:-MAX_CLOSED_INVITES]:
             del invites[key]
         self._invites = invites
-
-
-def _read_invites(path: Path) -> list[IssuedInvite]:
-    advice = "move it aside, which cancels this device's open invites"
-    content = read_json_strictly(path, _InviteFile, advice=advice)
-    return [] if content is None else content.invites

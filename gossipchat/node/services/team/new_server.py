@@ -6,9 +6,11 @@ memory, so every start until the server has joined prints a new one.
 """
 
 import os
+from functools import partial
 
 from twisted.logger import Logger
 
+from gossipchat.base.data_files import IDENTITY_FILE, TEAM_STATE_FILE
 from gossipchat.base.errors import DecodeError, StoreError
 from gossipchat.gossip.wire.frames import (
     MAX_FRAME_BYTES,
@@ -17,9 +19,9 @@ from gossipchat.gossip.wire.frames import (
     InviteReply,
 )
 from gossipchat.node.async_utils import deferred
-from gossipchat.node.datadir.data_dir import read_encryption_key, write_identity
-from gossipchat.node.datadir.data_switch import stage_switch
-from gossipchat.node.datadir.team_files import write_team
+from gossipchat.node.datadir.data_dir import Identity, read_encryption_key
+from gossipchat.node.datadir.data_switch import commit_switch
+from gossipchat.node.datadir.team_files import encode_team
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.team.enrollment import Restart
 from gossipchat.node.services.team.join_relay import (
@@ -132,17 +134,20 @@ class NewServer:
             return JoinDenial(reason=DenialReason.INVALID)
         if self.has_joined:  # Another team was faster during the verification.
             return JoinDenial(reason=DenialReason.USED)
+        # The server starts over with an empty database. It keeps its key, so it can
+        # still sign the refusal of a code that is used again.
+        contents = {
+            IDENTITY_FILE: Identity.of(key, self._encryption_key),
+            TEAM_STATE_FILE: encode_team(stored),
+        }
+        commit = partial(commit_switch, replaces_identity=True)
+        self.has_joined = True  # No other team may start writing meanwhile.
         try:
-            # The server starts over with an empty database. It keeps its key, so it can
-            # still sign the refusal of a code that is used again.
-            data_dir = self._member.settings.data
-            with stage_switch(data_dir, replaces_identity=True) as staging:
-                write_identity(staging, key, self._encryption_key)
-                write_team(staging, stored)
+            await self._member.files.run(commit, self._member.settings.data, contents)
         except StoreError as exc:
+            self.has_joined = False
             log.error("cannot join the team: {error}", error=str(exc))
             return JoinDenial(reason=DenialReason.UNAVAILABLE)
-        self.has_joined = True
         log.info("joined the team {name!r}; restarting", name=message.offer.team_name)
         self._restart(is_alone=False)
         return ServerJoined()

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 
 from gossipchat.base import warnings
+from gossipchat.base.data_files import DISMISSED_FILE
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
@@ -27,7 +28,6 @@ from gossipchat.node.async_utils import (
     deferred,
     poll_until,
 )
-from gossipchat.node.datadir.data_dir import read_json, write_json
 from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
@@ -59,8 +59,6 @@ from gossipchat.team.roster.statements import (
 )
 from gossipchat.team.sync.events import AddStatementsRequest
 from gossipchat.team.sync.machine import TeamMachine
-
-DISMISSED_FILE = "team/dismissed.json"
 
 MAX_REPORTS = 20
 """Maximum number of overruled roster changes that are reported to the user at a
@@ -132,8 +130,7 @@ class TeamAdmin:
         self._member = member
         self._people = people
         self._reactor = reactor
-        self._dismissed_path = member.settings.data / DISMISSED_FILE
-        self._dismissed = set(read_json(self._dismissed_path, list[str]) or ())
+        self._dismissed = set(member.files.read(DISMISSED_FILE, list[str]) or ())
         # Edits are serialized, because each statement must build on the previous one.
         self._lock = DeferredLock()
         self._watchers: Watchers[None] = Watchers()
@@ -531,8 +528,7 @@ class TeamAdmin:
     async def _dismiss(self, changes: Iterable[str]) -> None:
         void = {item.statement.id.hex() for item in self.roster.void}
         dismissed = void & self._dismissed.union(changes)
-        in_thread = self._member.transport.in_thread
-        await in_thread(write_json, self._dismissed_path, sorted(dismissed))
+        await self._member.files.write(DISMISSED_FILE, sorted(dismissed))
         self._dismissed = dismissed
         self._watchers.notify(None)
 

@@ -40,7 +40,7 @@ class WebServer:
 
     def __init__(self, data_dir: Path) -> None:
         self.node = FakeNode()
-        self.data_dir = data_dir
+        self.data_dir = self.node.member.settings.data
         self._static_dir = data_dir / "static"
         self._static_dir.mkdir()
         (self._static_dir / "index.html").write_text("<!doctype html><title>Hi</title>")
@@ -56,7 +56,6 @@ class WebServer:
         return WebFrontend(
             node=self.node,
             endpoint=endpoint,
-            data_dir=self.data_dir,
             reactor=reactor,
             static=self._static_dir,
             public_url=public_url,
@@ -407,7 +406,7 @@ async def test_web_ui_cannot_disable_network_access_that_the_web_option_enabled(
 ) -> None:
     assert web.node.web_access is not None
     with pytest.raises(RefusedError, match="because --web"):
-        web.node.web_access.close()
+        await web.node.web_access.close()
 
 
 async def test_invalid_certificate_is_reported_at_startup(web: WebServer) -> None:
@@ -687,24 +686,25 @@ async def test_port_clash_causes_a_warning_and_does_not_change_the_usual_port(
     web: WebServer,
 ) -> None:
     frontend = web.make_frontend(endpoint=None)
-    taken = str(web.port)
-    for name in ("web-port.json", "web-lan-port.json"):
-        (web.data_dir / name).write_text(taken)
+    taken = web.port
+    addresses = web.node.member.frontend_addresses
+    addresses.update(ports={"web": taken}, lan_port=taken)
 
     frontend.startService()
     warnings = [each.text for each in web.node.member.warnings.list()]
     await frontend.stopService()
 
     assert [f"port {taken} is in use" in text for text in warnings] == [True, True]
-    saved = {path.read_text() for path in web.data_dir.glob("*-port.json")}
-    assert saved == {taken}
+    assert addresses.saved.ports == {"web": taken}
+    assert addresses.saved.lan_port == taken
 
 
 async def test_changed_address_causes_a_warning_for_one_run(web: WebServer) -> None:
     (await web.follow_messages()).close()
-    (web.data_dir / "web-url.json").write_text('"https://old.example/"')
+    addresses = web.node.member.frontend_addresses
+    addresses.update(web_url="https://old.example/")
     for is_expected in (True, False):
-        (web.data_dir / "web-port.json").unlink(missing_ok=True)
+        addresses.update(ports={})
         frontend = web.make_frontend(endpoint=None)
         frontend.startService()
         warnings = str(web.node.member.warnings.list())

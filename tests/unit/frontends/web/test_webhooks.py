@@ -18,6 +18,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 
+from gossipchat.base.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import NotPersistedError, UsageError
 from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
@@ -25,7 +26,7 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.frontends.http import MAX_HEAD_BYTES
 from gossipchat.frontends.web.webhooks import MAX_POST_BYTES
-from gossipchat.node.services.webhooks import REFUSAL_WARNING_DURATION, WEBHOOKS_FILE
+from gossipchat.node.services.webhooks import REFUSAL_WARNING_DURATION
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient, stall_requests

@@ -6,12 +6,11 @@ from typing import Any
 
 import pytest
 
+from gossipchat.base.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.types import Address
 from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings
 from gossipchat.node.datadir.auto_listen import (
-    ADVERTISE_FILE,
-    LISTEN_FILE,
     ListenPlan,
     plan_listen_address,
     save_listen_address,
@@ -19,6 +18,7 @@ from gossipchat.node.datadir.auto_listen import (
 )
 from gossipchat.node.net.addresses import canonical_ip
 from gossipchat.tap import build_settings
+from testbed.inline import inline_files
 
 DNS = {
     "ipv4.example": ["10.0.0.1"],
@@ -37,7 +37,8 @@ def fake_resolve(host: str, port: int) -> list[Address]:
 
 def plan(data_dir: Path, *seeds: str, **options: Any) -> ListenPlan | None:
     command_line = {"data": str(data_dir), "seed": list(seeds), **options}
-    return plan_listen_address(build_settings(command_line, {}), fake_resolve)
+    settings = build_settings(command_line, {})
+    return plan_listen_address(settings, inline_files(settings.data), fake_resolve)
 
 
 def planned_address(data_dir: Path, *seeds: str) -> Address | None:
@@ -73,7 +74,7 @@ def test_node_listens_on_the_network_only_if_a_seed_may_be_remote(
 
 
 def test_explicit_listen_address_is_never_replaced(tmp_path: Path) -> None:
-    save_listen_address(tmp_path, Address(ALL_INTERFACES, 4000))
+    save_listen_address(inline_files(tmp_path), Address(ALL_INTERFACES, 4000))
 
     assert plan(tmp_path, "10.0.0.1:1", listen="127.0.0.1:7946") is None
 
@@ -83,7 +84,7 @@ def test_node_without_seeds_uses_the_default_or_else_its_saved_address(
 ) -> None:
     assert planned_address(tmp_path) is None
 
-    save_listen_address(tmp_path, Address(ALL_INTERFACES, 4000))
+    save_listen_address(inline_files(tmp_path), Address(ALL_INTERFACES, 4000))
 
     assert planned_address(tmp_path) == Address(ALL_INTERFACES, 4000)
     assert planned_address(tmp_path, "localhost:1") == Address(ALL_INTERFACES, 4000)
@@ -92,7 +93,7 @@ def test_node_without_seeds_uses_the_default_or_else_its_saved_address(
 def test_remote_seed_overrides_a_saved_loopback_host_but_not_its_port(
     tmp_path: Path,
 ) -> None:
-    save_listen_address(tmp_path, Address("127.0.0.1", 4000))
+    save_listen_address(inline_files(tmp_path), Address("127.0.0.1", 4000))
 
     assert planned_address(tmp_path, "10.0.0.1:1") == Address(ALL_INTERFACES, 4000)
 
@@ -109,7 +110,7 @@ def test_invalid_saved_address_is_ignored(tmp_path: Path, content: str) -> None:
 def test_advertised_port_overrides_the_saved_port_and_allows_no_fallback(
     tmp_path: Path,
 ) -> None:
-    save_listen_address(tmp_path, Address(ALL_INTERFACES, 4000))
+    save_listen_address(inline_files(tmp_path), Address(ALL_INTERFACES, 4000))
 
     result = plan(tmp_path, "10.0.0.1:1", advertise="192.0.2.1:7946")
 
@@ -127,7 +128,9 @@ def test_hanging_lookup_does_not_block_startup_or_other_seeds(tmp_path: Path) ->
         return fake_resolve(host, port)
 
     options = {"data": str(tmp_path), "seed": ["slow.example:1", "ipv4.example:1"]}
-    result = plan_listen_address(build_settings(options, {}), resolve)
+    result = plan_listen_address(
+        build_settings(options, {}), inline_files(None), resolve
+    )
     test_finished.set()
 
     assert result is not None
@@ -145,12 +148,16 @@ def test_hanging_lookup_does_not_block_startup_or_other_seeds(tmp_path: Path) ->
 def test_warning_about_omitted_advertise_option_lasts_until_saved_value_is_deleted(
     tmp_path: Path, advertise: tuple[str, int], option: str
 ) -> None:
+    files = inline_files(tmp_path)
     plain = NodeSettings(tmp_path)
-    assert track_advertise_option(plain) is None
-    assert track_advertise_option(NodeSettings(tmp_path, advertise=advertise)) is None
+    assert track_advertise_option(plain, files) is None
+    assert (
+        track_advertise_option(NodeSettings(tmp_path, advertise=advertise), files)
+        is None
+    )
 
     for _ in range(2):
-        assert f"--advertise {option}," in str(track_advertise_option(plain))
+        assert f"--advertise {option}," in str(track_advertise_option(plain, files))
 
     (tmp_path / ADVERTISE_FILE).unlink()
-    assert track_advertise_option(plain) is None
+    assert track_advertise_option(plain, files) is None

@@ -27,9 +27,10 @@ from gossipchat.node.datadir.data_dir import (
     lock_data_dir,
     read_identity,
     read_keyring,
-    replace_file,
 )
+from gossipchat.node.datadir.state_files import replace_file
 from gossipchat.store.store import Store
+from testbed.inline import inline_files
 from tests.privileges import requires_other_users
 from tests.unit.node.builders import outcome
 
@@ -215,7 +216,7 @@ def test_member_file_is_limited_and_retains_the_members_seen_last(
     tmp_path: Path,
 ) -> None:
     clock = Clock()
-    file = MemberFile(clock, tmp_path)
+    file = MemberFile(inline_files(tmp_path, clock))
     older = [
         PersistMember(NodeName(f"m{n}"), BEN.address, wall_ms=BEN.wall_ms - 1)
         for n in range(MAX_MEMBERS + 100)
@@ -225,7 +226,7 @@ def test_member_file_is_limited_and_retains_the_members_seen_last(
     clock.advance(WRITE_DELAY)
 
     assert (tmp_path / "members.json").read_text().count('"name"') == MAX_MEMBERS
-    assert MemberFile(clock, tmp_path).open()[0][0] == BEN
+    assert MemberFile(inline_files(tmp_path, clock)).open()[0][0] == BEN
 
 
 def test_member_file_saves_members_after_a_delay_and_counters_immediately(
@@ -236,19 +237,19 @@ def test_member_file_saves_members_after_a_delay_and_counters_immediately(
     clock = Clock()
 
     def saved_members() -> tuple[PersistMember, ...]:
-        return MemberFile(clock, tmp_path).open()[0]
+        return MemberFile(inline_files(tmp_path, clock)).open()[0]
 
-    file = MemberFile(clock, tmp_path)
+    file = MemberFile(inline_files(tmp_path, clock))
     file.remember([BEN, CLEO])
     assert saved_members() == ()
     clock.advance(WRITE_DELAY)
     assert saved_members() == (BEN, CLEO)
 
     file.remember([PersistCounter("clock", 7), ForgetMember(BEN.name)])
-    _, counters = MemberFile(clock, tmp_path).open()
+    _, counters = MemberFile(inline_files(tmp_path, clock)).open()
     assert counters == {"clock": 7}
 
-    file.flush()
+    clock.advance(WRITE_DELAY)
     assert saved_members() == (CLEO,)
     assert clock.getDelayedCalls() == []
 
@@ -260,16 +261,13 @@ def test_member_file_format_is_stable(tmp_path: Path) -> None:
         '"wall_ms":9,"left":true}],"counters":{"clock":7}}'
     )
 
-    assert MemberFile(Clock(), tmp_path).open() == ((CLEO,), {"clock": 7})
+    assert MemberFile(inline_files(tmp_path)).open() == ((CLEO,), {"clock": 7})
 
 
-@pytest.mark.parametrize("data_dir", [None, Path("/nowhere")], ids=str)
-def test_member_file_skips_saving_if_there_is_no_writable_directory(
-    data_dir: Path | None,
-) -> None:
+def test_member_file_skips_saving_if_there_is_no_directory() -> None:
     clock = Clock()
 
-    MemberFile(clock, data_dir).remember([BEN, PersistCounter("clock", 1)])
+    MemberFile(inline_files(None, clock)).remember([BEN, PersistCounter("clock", 1)])
 
     assert clock.getDelayedCalls() == []
 
@@ -291,7 +289,7 @@ def test_identity_is_not_replaced_when_its_file_cannot_be_examined(
     path = tmp_path / "identity.json"
     path.symlink_to(path)
 
-    with pytest.raises(StoreError, match="cannot use the data directory"):
+    with pytest.raises(StoreError, match=r"cannot read .*identity\.json"):
         read_identity(tmp_path)
 
     assert path.is_symlink()
@@ -301,7 +299,7 @@ def test_members_that_have_left_neither_displace_nor_precede_the_others(
     tmp_path: Path,
 ) -> None:
     clock = Clock()
-    file = MemberFile(clock, tmp_path)
+    file = MemberFile(inline_files(tmp_path, clock))
     server = PersistMember(NodeName("server"), BEN.address, wall_ms=1)
     departed = [
         PersistMember(NodeName(f"m{n}"), BEN.address, wall_ms=2, left=True)
@@ -311,5 +309,5 @@ def test_members_that_have_left_neither_displace_nor_precede_the_others(
     file.remember([server, *departed])
     clock.advance(WRITE_DELAY)
 
-    members, _ = MemberFile(clock, tmp_path).open()
+    members, _ = MemberFile(inline_files(tmp_path, clock)).open()
     assert members == (server, *departed[:MAX_DEPARTED])

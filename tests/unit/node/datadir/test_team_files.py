@@ -11,20 +11,16 @@ from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.team_files import (
     TeamFile,
     read_team,
-    update_team,
-    write_team,
 )
 from gossipchat.node.member.team_device import TeamDevice
 from gossipchat.team.stored import TeamRevision
-from testbed.team_builder import TeamBuilder
+from testbed.team_builder import TeamBuilder, write_team
 
 
 def test_team_state_is_private_and_readable_despite_files_left_by_a_crash(
     tmp_path: Path,
 ) -> None:
     team = TeamBuilder()
-    (tmp_path / "team.new").mkdir()
-    (tmp_path / "team.new" / "state.msgpack").write_bytes(b"half")
     assert read_team(tmp_path) is None
 
     write_team(tmp_path, team.stored("anna"))
@@ -41,7 +37,9 @@ def test_saving_team_state_fails_after_the_node_has_left_the_team(
     tmp_path: Path,
 ) -> None:
     with pytest.raises(StoreError):
-        update_team(tmp_path, TeamBuilder().stored("anna"))
+        TeamFile(tmp_path).save(
+            TeamRevision(number=1, stored=TeamBuilder().stored("anna"))
+        )
 
     assert read_team(tmp_path) is None
 

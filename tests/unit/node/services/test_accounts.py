@@ -3,13 +3,12 @@
 from pathlib import Path
 
 import pytest
-from twisted.internet.defer import maybeDeferred
 from twisted.logger import capturedLogs
 
+from gossipchat.base.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
 from gossipchat.node.services.people.accounts import (
-    CREDENTIALS_FILE,
     LINK_LIFETIME_MS,
     MAX_IDLE_MS,
     MAX_LINKS,
@@ -20,6 +19,7 @@ from gossipchat.node.services.people.accounts import (
 )
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.team.person import PersonId
+from testbed.inline import inline_files
 from tests.fakes import FakeNode
 
 
@@ -36,13 +36,12 @@ class Host:
 
     def restart(self) -> None:
         self.accounts = Accounts(
-            data_dir=self.data_dir,
+            files=inline_files(self.data_dir),
             people=self.people,
             revocations=Revocations(
                 StoredRevocationFeed(self.node.member, self.node.storage),
                 self.node.clock,
             ),
-            in_thread=maybeDeferred,
             wall_ms=lambda: self.wall_ms,
         )
 

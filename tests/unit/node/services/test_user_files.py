@@ -6,19 +6,23 @@ import pytest
 from msgspec import msgpack
 from twisted.internet.task import Clock
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.shared_items import HeldItem, ItemKind, SharedItem
 from gossipchat.chat.model.conversation import DirectConversation, PublicRoom
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.gossip.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
+from gossipchat.node.datadir.state_files import RETRY_DELAY
 from gossipchat.node.services.people.choices import MUTED, OPEN, SAVE_DELAY, OpenState
 from gossipchat.node.services.people.preferences import (
     MAX_MUTED,
+    MuteTarget,
     PreferenceFiles,
     Preferences,
 )
 from gossipchat.team.person import PersonId
+from testbed.inline import inline_files
+from tests.unit.node.builders import outcome
 
 ANNA = PersonId("a" * 32)
 BERT = PersonId("b" * 32)
@@ -35,11 +39,19 @@ class NoRooms:
 
 
 def files_in(data_dir: Path, clock: Clock) -> PreferenceFiles:
-    return PreferenceFiles(clock, data_dir, rooms=NoRooms(), order_key=int)
+    return PreferenceFiles(
+        inline_files(data_dir, clock), data_dir, rooms=NoRooms(), order_key=int
+    )
 
 
 def load(data_dir: Path, clock: Clock | None = None) -> Preferences:
     return files_in(data_dir, clock or Clock()).of(ANNA)
+
+
+def save_mute(data_dir: Path, target: MuteTarget, *, is_muted: bool) -> None:
+    preferences = load(data_dir)
+    preferences.set_muted(target, is_muted=is_muted)
+    preferences.choices.file.flush()
 
 
 def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
@@ -54,7 +66,7 @@ def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -
     assert load(tmp_path).choices.all(OPEN) == {LOBBY: opened}
 
     choices.set(OPEN, DIRECT, opened)
-    files.flush()
+    choices.file.flush()
     assert load(tmp_path).choices.get(OPEN, DIRECT) == opened
     assert clock.getDelayedCalls() == []
 
@@ -65,31 +77,35 @@ def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -
 def test_invalid_preferences_file_is_treated_as_empty(
     tmp_path: Path, content: str
 ) -> None:
-    load(tmp_path).set_muted(BERT, is_muted=True)
+    save_mute(tmp_path, BERT, is_muted=True)
     (tmp_path / "conversations" / f"{ANNA}.choices.json").write_text(content)
 
     assert not load(tmp_path).muted_people
 
 
-def test_mutes_are_saved_immediately(tmp_path: Path) -> None:
-    load(tmp_path).set_muted(BERT, is_muted=True)
-    load(tmp_path).set_muted(LOBBY, is_muted=True)
+def test_mutes_survive_a_restart(tmp_path: Path) -> None:
+    save_mute(tmp_path, BERT, is_muted=True)
+    save_mute(tmp_path, LOBBY, is_muted=True)
     assert load(tmp_path).muted_people == {BERT}
 
-    load(tmp_path).set_muted(BERT, is_muted=False)
+    save_mute(tmp_path, BERT, is_muted=False)
 
     assert load(tmp_path).muted_people == set()
     assert load(tmp_path).muted_conversations == {LOBBY}
 
 
-def test_mute_that_cannot_be_saved_changes_nothing(tmp_path: Path) -> None:
-    preferences = load(tmp_path)
-    (tmp_path / "conversations").rmdir()
+def test_mute_that_cannot_be_saved_is_reported_and_saved_later(tmp_path: Path) -> None:
+    clock = Clock()
+    preferences = load(tmp_path, clock)
+    (tmp_path / "conversations").touch()
 
-    with pytest.raises(StoreError, match="cannot write"):
-        preferences.set_muted(BERT, is_muted=True)
+    preferences.set_muted(BERT, is_muted=True)
+    (error,) = outcome(preferences.choices.file.flush())
+    assert "cannot write" in str(error)
 
-    assert not preferences.muted_people
+    (tmp_path / "conversations").unlink()
+    clock.advance(RETRY_DELAY)
+    assert load(tmp_path).muted_people == {BERT}
 
 
 def test_number_of_mutes_is_limited(tmp_path: Path) -> None:
@@ -101,7 +117,7 @@ def test_number_of_mutes_is_limited(tmp_path: Path) -> None:
         preferences.set_muted(LOBBY, is_muted=True)
 
 
-def test_choice_from_another_device_is_saved_before_merge_returns(
+def test_choice_from_another_device_is_saved_without_a_delay(
     tmp_path: Path,
 ) -> None:
     """The log entry is stored next, after which the node would not fetch it again."""
@@ -133,10 +149,10 @@ def test_no_preferences_file_remains_for_a_removed_person(
     files = files_in(tmp_path, clock)
     preferences = files.of(ANNA)
     preferences.set_muted(LOBBY, is_muted=True)
+    preferences.choices.file.flush()
     preferences.choices.set(OPEN, LOBBY, OpenState(is_open=True))
 
     files.delete(ANNA)
     clock.advance(SAVE_DELAY)
-    files.flush()
 
     assert list((tmp_path / "conversations").iterdir()) == []
