@@ -138,11 +138,11 @@ def _irssi_commands(settings: IrcSettingsInfo, password: str) -> list[str]:
     # holds back what the user types for as long as a room is busy.
     pacing = "-cmdspeed 1 -cmdmax 10000"
     # Leaving out the nick makes the rule outlast a rename.
-    label_start = MENTION_LABEL.partition("{nick}")[0]
+    label_start = MENTION_LABEL.partition(" {nick}")[0]
     return [
         f"/network add -nick {settings.nick} {pacing} -sasl_mechanism PLAIN"
         f" -sasl_username {settings.username} -sasl_password {password} gossip",
         f"/server add -network gossip {tls} {settings.host} {settings.port}",
-        f'/hilight -network gossip -level "PUBLIC ACTIONS NOTICES" "{label_start}"',
+        f'/hilight -network gossip -level "PUBLIC ACTIONS NOTICES" {label_start}',
         "/connect gossip",
     ]
