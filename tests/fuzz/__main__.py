@@ -1,5 +1,5 @@
 """
-Search for inputs that crash a parser or make it slow, with atheris.
+Search for inputs that crash a parser or make it expensive, with atheris.
 
 Usage: python -m tests.fuzz SECONDS [TARGET]...
 
@@ -8,7 +8,7 @@ Each target runs for SECONDS. Its corpus and its findings are kept in build/fuzz
 
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -16,10 +16,14 @@ from time import process_time
 
 import atheris
 
-MAX_INPUT_BYTES = 20_000
+from tests.fuzz.costs import Parser, check_costs
 
-MAX_CPU_SECONDS = 0.1
-"""The most that one input may cost. Instrumented code is several times slower."""
+MAX_INPUT_BYTES = 2000
+"""The size of an input before ``costs.Shape`` stretches it."""
+
+MAX_CPU_SECONDS = 2.0
+"""The most that one input of up to 64 KiB may cost. Instrumenting the code and tracing
+its memory make it tens of times slower."""
 
 INSTRUMENTED = (
     "gossipchat.frontends",
@@ -51,12 +55,11 @@ def main() -> None:
     target = TARGETS[names[0]]
     corpus = Path("build/fuzz", names[0])
     corpus.mkdir(parents=True, exist_ok=True)
-    for number, seed in enumerate(target.seeds):
+    for number, seed in enumerate(target.inputs()):
         (corpus / f"seed-{number}").write_bytes(seed)
     options = [
         f"-max_total_time={seconds}",
         f"-max_len={MAX_INPUT_BYTES}",
-        "-len_control=0",  # Slow inputs tend to be long, so try those from the start.
         f"-artifact_prefix={corpus}-",
     ]
     atheris.Setup([sys.argv[0], str(corpus), *options], partial(_check, target.run))
@@ -71,15 +74,15 @@ def _modules_in(package: str) -> Iterator[str]:
         yield ".".join(path.relative_to(root.parent).with_suffix("").parts)
 
 
-def _check(run: Callable[[bytes], None], data: bytes) -> None:
+def _check(run: Parser, data: bytes) -> None:
     # A single slow run may be due to an import or to the garbage collector.
     for _ in range(3):
         started = process_time()
-        run(data)
+        check_costs(run, data)
         cost = process_time() - started
         if cost <= MAX_CPU_SECONDS:
             return
-    raise AssertionError(f"{len(data)} bytes took {cost:.2f} s of CPU time")
+    raise AssertionError(f"the input took {cost:.2f} s of CPU time")
 
 
 if __name__ == "__main__":

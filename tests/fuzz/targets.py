@@ -1,15 +1,19 @@
 """
 Each target passes arbitrary bytes to a parser, as a stranger's connection would.
 
-A target may raise nothing. It suppresses only the errors that the real caller handles.
+A target is a ``costs.Parser``, and may raise nothing.
+It suppresses only the errors that the real caller handles.
 """
 
-from collections.abc import Callable
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
+from itertools import chain
 from typing import Any, NamedTuple
+from urllib.parse import urlsplit
 
 import msgpack
+import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
@@ -17,8 +21,10 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.logger import LogLevel, capturedLogs
 
-from gossipchat.base.errors import DecodeError
+from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES
+from gossipchat.chat.model.validation import validate_body
 from gossipchat.frontends.irc.connection import IrcConnection
 from gossipchat.frontends.preauth_limits import ConnectionSlots
 from gossipchat.frontends.serf_rpc.protocol import MalformedRpcError, RpcDecoder
@@ -26,6 +32,7 @@ from gossipchat.frontends.serf_rpc.server import BODY_TYPES
 from gossipchat.frontends.web.attachments import FILE_PREFIX, UPLOAD_PREFIX
 from gossipchat.frontends.web.server import WEB_LIMITS
 from gossipchat.frontends.web.site import WebSite
+from gossipchat.frontends.web.slack_payloads import parse_request
 from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.packets import PacketCodec, label_header
@@ -35,9 +42,12 @@ from gossipchat.team.joining.join_messages import (
     EncryptedJoinRequest,
     JoinDenial,
 )
+from testbed.deferreds import result_of
 from tests.compat.captures import read_captures
 from tests.compat.releases import RELEASES
 from tests.fakes import FakeNode
+from tests.fuzz.costs import Parser, Shape
+from tests.unit.api.builders import InMemoryClient
 from tests.unit.frontends.irc.builders import Server
 
 _CLOCK = Clock()
@@ -54,57 +64,108 @@ _UPGRADE = (
 
 
 class Target(NamedTuple):
-    """A parser, and the inputs from which the fuzzer starts."""
+    """A parser, and the data from which the fuzzer starts."""
 
-    run: Callable[[bytes], None]
+    run: Parser
     seeds: list[bytes]
 
+    def inputs(self) -> list[bytes]:
+        """Return each seed as one read, and in fragments."""
+        shapes = (Shape(), Shape(fragment_bytes=1))
+        return [shape.encode(seed) for seed in self.seeds for shape in shapes]
 
-def http(data: bytes) -> None:
-    """Send a request to the web UI, in two reads."""
-    middle = len(data) // 2
-    _send_to_web_ui(data[:middle], data[middle:])
+
+def http(reads: Iterable[bytes]) -> bytes:
+    """Send a request to the web UI."""
+    return _send_to_web_ui(reads)
 
 
-def websocket(data: bytes) -> None:
+def websocket(reads: Iterable[bytes]) -> bytes:
     """Send WebSocket frames before signing in."""
-    assert _send_to_web_ui(_UPGRADE, data).startswith(b"HTTP/1.1 101")
+    output = _send_to_web_ui(chain([_UPGRADE], reads))
+    assert output.startswith(b"HTTP/1.1 101")
+    return output
 
 
-def memberlist(data: bytes) -> None:
-    """Send a packet and a stream to the cluster port, without having the key."""
+def signed_in(reads: Iterable[bytes]) -> bytes:
+    """Send the rest of a signed-in browser's message, which cannot be valid JSON."""
+    sign_in = _masked_frame(0x81, b'{"token": "%b"}' % _web_ui().token)
+    start = _masked_frame(0x01, "x\N{FIRE}".encode())
+    output = _send_to_web_ui(chain([_UPGRADE, sign_in, start], reads))
+    assert b'"gossipchat"' in output
+    return output
+
+
+def webhook(reads: Iterable[bytes]) -> bytes:
+    """Send the rest of a request that has a webhook's secret."""
+    output = _send_to_web_ui(chain([b"POST " + _web_ui().webhook_path + _HTTP], reads))
+    assert not output.startswith(b"HTTP/1.1 500")
+    return output
+
+
+def alert(reads: Iterable[bytes]) -> bytes:
+    """Turn a webhook's content type and body, with a newline between, into an alert."""
+    content_type, _, body = b"".join(reads).partition(b"\n")
+    try:
+        notice = parse_request(content_type.decode("latin-1"), body)
+    except UsageError:
+        return b""
+    return msgspec.msgpack.encode(validate_body(notice, MAX_TEXT_BYTES))
+
+
+def packet(reads: Iterable[bytes]) -> bytes:
+    """Send a packet to the cluster port, without having the key."""
+    data = b"".join(reads)
     for label in (b"", b"prod"):
         with suppress(DecodeError):
             PacketCodec(_KEYRING, label).unpack(data)
-        with suppress(DecodeError):
-            reader = StreamReader(_KEYRING, label)
-            if reader.feed(data):
-                reader.finish()
+    return b""
 
 
-def first_frame(data: bytes) -> None:
+def stream(reads: Iterable[bytes]) -> bytes:
+    """Send a memberlist stream to nodes with and without a key and a label."""
+    readers = [StreamReader(_KEYRING), StreamReader(_KEYRING, b"prod"), StreamReader()]
+    for data in reads:
+        readers = [reader for reader in readers if _wants_more(reader, data)]
+    return b""
+
+
+def first_frame(reads: Iterable[bytes]) -> bytes:
     """Send the first frame of a link or a join connection, or the request in it."""
+    data = b"".join(reads)
     with suppress(DecodeError):
         frames.decode_frame(data)
     with suppress(DecodeError):
         request = EncryptedJoinRequest.parse(data)
         request.respond(JoinDenial(reason=DenialReason.UNKNOWN), _IDENTITY)
         request.decrypt(bytes(16), AuthorKey(bytes(32)))
+    return b""
 
 
-def irc(data: bytes) -> None:
+def irc(reads: Iterable[bytes]) -> bytes:
     """Send lines to the IRC gateway before signing in."""
     server = _irc_server()
     connection = IrcConnection(server.gateway, server.slots, lambda: None)
     transport = StringTransport(_LOOPBACK, _LOOPBACK, lenient=True)
     # The empty line keeps the data from being taken for a TLS handshake.
-    _send(connection, transport, (b"\r\n", data), server.node.clock)
+    return _send(connection, transport, chain([b"\r\n"], reads), server.node.clock)
 
 
-def serf_rpc(data: bytes) -> None:
+def serf_rpc(reads: Iterable[bytes]) -> bytes:
     """Send requests to the port for Serf's RPC protocol."""
+    decoder = RpcDecoder(BODY_TYPES)
     with suppress(MalformedRpcError):
-        list(RpcDecoder(BODY_TYPES).feed(data))
+        for data in reads:
+            list(decoder.feed(data))
+    return b""
+
+
+def _wants_more(reader: StreamReader, data: bytes) -> bool:
+    with suppress(DecodeError):
+        if not reader.feed(data):
+            return True
+        reader.finish()
+    return False
 
 
 @cache
@@ -112,20 +173,36 @@ def _irc_server() -> Server:
     return Server()
 
 
+class _WebUi(NamedTuple):
+    site: WebSite
+    token: bytes
+    """The session token of a bot."""
+    webhook_path: bytes
+    """The path of a webhook whose room is archived, so that nothing is stored."""
+
+
 @cache
-def _site() -> WebSite:
-    return WebSite(FakeNode(), _CLOCK)
+def _web_ui() -> _WebUi:
+    node = FakeNode()
+    node.member.frontends["web"] = "http://127.0.0.1/"
+    api = InMemoryClient(node)
+    url = api.call("add_webhook", room="#ops", nick="alerts")["url"]
+    api.call("archive", room="#ops")
+    token = result_of(node.accounts.create_browser_token(node.people.bot("a").id, ""))
+    return _WebUi(
+        site=WebSite(node, _CLOCK),
+        token=token.encode(),
+        webhook_path=urlsplit(url).path.encode(),
+    )
 
 
-def _send_to_web_ui(*reads: bytes) -> bytes:
+def _send_to_web_ui(reads: Iterable[bytes]) -> bytes:
     transport = StringTransport(_LOOPBACK, _LOOPBACK, lenient=True)
     slot = ConnectionSlots(WEB_LIMITS, _CLOCK).admit(transport)
-    _send(_site().create_protocol(slot), transport, reads, _CLOCK)
-    slot.release()
-    return bytes(transport.value())
+    return _send(_web_ui().site.create_protocol(slot), transport, reads, _CLOCK)
 
 
-def _send(protocol: Any, transport: Any, reads: tuple[bytes, ...], clock: Any) -> None:
+def _send(protocol: Any, transport: Any, reads: Iterable[bytes], clock: Any) -> bytes:
     """Run a connection to its end. A stranger must not be able to log an error."""
     with capturedLogs() as events:
         protocol.makeConnection(transport)
@@ -135,6 +212,7 @@ def _send(protocol: Any, transport: Any, reads: tuple[bytes, ...], clock: Any) -
                 clock.advance(0)
         protocol.connectionLost(connectionDone)
     assert not [event for event in events if event["log_level"] >= LogLevel.error]
+    return bytes(transport.value())
 
 
 def _masked_frame(first_byte: int, payload: bytes) -> bytes:
@@ -168,9 +246,36 @@ TARGETS = {
             _masked_frame(0x89, b"ping") + _masked_frame(0x88, b"\x03\xe8bye"),
         ],
     ),
-    "memberlist": Target(
-        memberlist, [label_header(b"prod"), *_captured("packet"), *_captured("stream")]
+    "signed_in": Target(
+        signed_in,
+        [
+            _masked_frame(0x00, b"a")
+            + _masked_frame(0x89, b"")
+            + _masked_frame(0x80, b"")
+        ],
     ),
+    "webhook": Target(
+        webhook,
+        [
+            b"Content-Length: 2\r\nExpect: 100-continue\r\n\r\nhi",
+            b"Transfer-Encoding: chunked\r\n\r\n1;a=b\r\nx\r\n0\r\nA: b\r\n\r\n",
+        ],
+    ),
+    "alert": Target(
+        alert,
+        [
+            b'\n{"text": {"the hosts that failed their health check": [1,2,3]}}',
+            b'\n{"text": "*a* _b_ `c` :fire: <!here> <http://a|b>\n> d\n```e```"}',
+            b'\n{"attachments": [{"title": "a", "image_url": "http://a b",'
+            b' "fields": ["a",{"value": 1}], "mrkdwn_in": ["text"]}]}',
+            b'\n{"blocks": [{"type": "section", "fields": ["*a*\nb"]},'
+            b' {"type": "rich_text", "elements": [{"elements": ["a"]}]}]}',
+            b"application/x-www-form-urlencoded\ntext=a+%FC&blocks=%5B%5D",
+            b'multipart/form-data; boundary=x\n--x\r\nname="text"\r\n\r\na\r\n--x--',
+        ],
+    ),
+    "packet": Target(packet, [label_header(b"prod"), *_captured("packet")]),
+    "stream": Target(stream, [label_header(b"prod"), *_captured("stream")]),
     "first_frame": Target(
         first_frame, [frame[frames.LENGTH_BYTES :] for frame in _captured("frame")]
     ),
