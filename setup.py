@@ -55,8 +55,9 @@ setup(
         ]
     },
     install_requires=[
-        "Twisted[tls,websocket]>=26.10",
+        "Twisted[tls]>=26.10",
         "h11>=0.16",
+        "wsproto>=1.2",
         "msgpack>=1.2",
         "msgspec>=0.21",
         "cryptography>=50",

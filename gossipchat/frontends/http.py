@@ -19,8 +19,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel, Request
-from twisted.web.http_headers import Headers
-from twisted.web.websocket import WebSocketResource
+from wsproto import ConnectionType, WSConnection
+from wsproto.events import AcceptConnection
 
 from gossipchat.frontends.preauth_limits import (
     ConnectionSlots,
@@ -90,7 +90,6 @@ class SingleRequestChannel(HTTPChannel):
 
     def dataReceived(self, data: bytes) -> None:
         """Pass the request's head to Twisted, and the rest to ``consume_body``."""
-        # After an upgrade to WebSocket, Twisted no longer calls this method.
         if self._is_aborted or self.transport.disconnecting:
             return
         if not self._head.endswith(_END_OF_HEAD):
@@ -207,28 +206,27 @@ def is_websocket_handshake(request: Any) -> bool:
     )
 
 
-def accept_websocket(request: Any, factory: Any) -> None:
+def accept_websocket(request: Any) -> WSConnection:
     """
-    Upgrade a request that has passed ``is_websocket_handshake``.
+    Accept a request that has passed ``is_websocket_handshake``.
 
-    Args:
-        request: The request.
-        factory: A Twisted ``WebSocketServerFactory``.
+    The caller must pass all further input to the returned codec, instead of to the HTTP
+    channel. Twisted's own WebSockets copy a whole message for each of its fragments.
     """
-    # WebSocketResource parses the request again with stricter rules, and logs an error
-    # if that fails. Give it only what has been validated, so that anonymous clients
-    # cannot fill the log.
-    request.path = b"/"
-    request.requestHeaders = Headers(
-        {
-            b"host": [b"localhost"],
-            b"connection": [b"Upgrade"],
-            b"upgrade": [b"websocket"],
-            b"sec-websocket-version": [b"13"],
-            b"sec-websocket-key": [request.getHeader(b"sec-websocket-key")],
-        }
-    )
-    WebSocketResource(factory).render_GET(request)
+    codec = WSConnection(ConnectionType.SERVER)
+    # wsproto parses the request again with stricter rules, so it gets only what has
+    # been validated.
+    headers = [
+        (b"host", b"localhost"),
+        (b"connection", b"Upgrade"),
+        (b"upgrade", b"websocket"),
+        (b"sec-websocket-version", b"13"),
+        (b"sec-websocket-key", request.getHeader(b"sec-websocket-key")),
+    ]
+    codec.handshake.initiate_upgrade_connection(headers, "/")
+    list(codec.events())  # This is the request itself.
+    request.channel.transport.write(codec.send(AcceptConnection()))
+    return codec
 
 
 def send_response(request: Any, content_type: bytes, body: bytes) -> None:

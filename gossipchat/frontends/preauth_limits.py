@@ -33,7 +33,7 @@ from gossipchat.base.types import BoundedDict
 from gossipchat.node.async_utils import CoalescedCall
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import canonical_address
-from gossipchat.node.net.connections import site_of
+from gossipchat.node.net.connections import limit_read_size, site_of
 
 CLOSE_TIMEOUT = 5.0
 """Seconds that a client has to read its remaining output once it is being closed."""
@@ -247,6 +247,7 @@ class Slot:
         self._slots = slots
         self._transport = transport
         self.source = source_of(transport)
+        limit_read_size(transport, is_stranger=True)
         self.is_authenticated = False
         self.is_released = False
         self.on_deadline: Callable[[], None] = self.abort
@@ -268,6 +269,7 @@ class Slot:
         """
         if not self.is_authenticated and self.can_authenticate:
             self._slots.promote(self)
+            limit_read_size(self._transport, is_stranger=False)
             self.is_authenticated = True
             self._cancel_timer()
         return self.is_authenticated
@@ -280,6 +282,7 @@ class Slot:
         """
         self._cancel_timer()
         self._slots.remove(self)
+        limit_read_size(self._transport, is_stranger=False)
 
     def resume(self) -> None:
         """
@@ -288,6 +291,7 @@ class Slot:
         if not self.is_released:
             deadline = self._slots.limits.deadline
             self._timer = self._slots.clock.callLater(deadline, self._handle_deadline)
+            limit_read_size(self._transport, is_stranger=True)
             self._slots.add_anonymous(self)
 
     def abort_soon(self) -> None:

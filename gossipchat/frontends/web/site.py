@@ -333,12 +333,7 @@ def startup_modules(bodies: Mapping[str, bytes]) -> list[str]:
 
 
 class _HttpConnection(Protocol):
-    """
-    Wrap an HTTP channel, so that its input can still be limited after an upgrade.
-
-    Twisted replaces the channel's ``dataReceived`` when it upgrades to a WebSocket, so
-    a subclass of the channel would not see that input.
-    """
+    """Pass input to an HTTP channel or, after an upgrade, to a WebSocket."""
 
     transport: Any
 
@@ -362,10 +357,8 @@ class _HttpConnection(Protocol):
             self.slot,
             label=describe_browser(request.getHeader(b"user-agent") or b""),
             is_local=is_local,
-            # Look the method up late, because the upgrade replaces it.
-            parse=lambda data: self._channel.dataReceived(data),
+            codec=accept_websocket(request),
         )
-        accept_websocket(request, self._socket)
 
     def connectionMade(self) -> None:
         self._channel.makeConnection(self.transport)
@@ -379,6 +372,8 @@ class _HttpConnection(Protocol):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self.slot.release()  # This tells the request's handler not to respond.
         self._channel.connectionLost(reason)
+        if self._socket is not None:
+            self._socket.connection_lost()
         if head := self._channel.unhandled_head:
             self._handle_unreadable(head)
 

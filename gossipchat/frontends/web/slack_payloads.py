@@ -425,7 +425,7 @@ def _values_in(content: object) -> Iterator[tuple[str, str]]:
     stack: list[Iterator[tuple[str, object]]] = [iter([("", content)])]
     while stack:
         for key, value in stack[-1]:
-            if isinstance(value, dict | list):
+            if isinstance(value, (dict, list)):
                 stack.append(_children(key, value))
                 break
             if value not in (None, ""):
@@ -448,4 +448,6 @@ def _mentions_in(content: object) -> set[str]:
 
 
 def _valid_unicode(text: str) -> str:
+    if text.isascii():
+        return text
     return _SURROGATE.sub("\N{REPLACEMENT CHARACTER}", text)

@@ -322,6 +322,8 @@ class AlertWriter:
 
 def mentions_in(text: str) -> list[str]:
     """Return the markup of each mention in a text."""
+    if "@" not in text and "<" not in text:
+        return []
     return [match[0] for match in _ANY_MENTION.finditer(text)]
 
 

@@ -15,7 +15,6 @@ is hopeless. Wrong tokens therefore never delay the right one, as a rate limit w
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
 from enum import StrEnum
 from typing import Any
 
@@ -23,9 +22,9 @@ from msgspec import Struct, json
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import connectionDone
-from twisted.python.failure import Failure
-from twisted.web.websocket import WebSocketTransport
-from wsproto.utilities import ProtocolError
+from wsproto import WSConnection
+from wsproto.events import BytesMessage, CloseConnection, Event, Ping, TextMessage
+from wsproto.frame_protocol import CloseReason
 
 from gossipchat.api.chat_api import ChatConnection
 from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
@@ -43,8 +42,7 @@ MAX_ANONYMOUS_BYTES = 4096
 """Maximum number of bytes that a browser can send before it has signed in."""
 
 MAX_INCOMPLETE_BYTES = 2 * MAX_REQUEST_BYTES
-"""Maximum number of bytes that a browser can send without completing a message. Twisted
-buffers a message of any size."""
+"""Maximum number of bytes that a browser can send without completing a message."""
 
 MAX_TABS_PER_ACCOUNT = 12
 MAX_TABS_OF_ALL_ACCOUNTS = 48
@@ -103,8 +101,8 @@ class ApiSocket:
     """
     The WebSocket of one browser tab.
 
-    The socket is a Twisted ``WebSocketProtocol``. Once the user is authenticated, it is
-    also the transport of the ``ApiConnection`` that handles their requests.
+    Once the user is authenticated, the socket is the transport of the ``ApiConnection``
+    that handles their requests.
 
     Args:
         context: The state that is shared with the other sockets.
@@ -112,7 +110,7 @@ class ApiSocket:
         slot: The connection's slot, which also enforces the deadline for signing in.
         label: Describes the browser in the list of sessions.
         is_local: Whether the browser runs on the node's own computer.
-        parse: Twisted's WebSocket parser, which calls back into this object.
+        codec: The result of ``accept_websocket``.
     """
 
     def __init__(
@@ -123,14 +121,15 @@ class ApiSocket:
         *,
         label: str,
         is_local: bool,
-        parse: Callable[[bytes], None],
+        codec: WSConnection,
     ) -> None:
         self._context = context
         self._tcp = transport
         self._slot = slot
         self._label = label
         self._is_local = is_local
-        self._parse = parse
+        self._codec = codec
+        self._message = bytearray()
         self._input = PacedInput(transport, context.anonymous_pacer, self._parse_frames)
         self._api: ApiConnection | None = None
         self._has_tried_to_sign_in = False
@@ -144,8 +143,14 @@ class ApiSocket:
         """Handle bytes from the browser."""
         self._input.feed(data)
 
+    def connection_lost(self) -> None:
+        """Release the socket's buffered input and its API connection."""
+        self.disconnecting = True
+        self._input.discard()
+        self._stop_api()
+
     def _parse_frames(self, data: bytes) -> None:
-        """Pass input to Twisted, or abort the connection if it is large or invalid."""
+        """Handle some input, or abort the connection if it is too large."""
         if self.disconnecting:
             return
         self._received_bytes += len(data)
@@ -156,60 +161,52 @@ class ApiSocket:
         if exceeds_anonymous_limit or self._incomplete_bytes > MAX_INCOMPLETE_BYTES:
             self.abortConnection()
             return
-        try:
-            self._parse(data)
-        except ProtocolError:
-            self.abortConnection()
-        # Twisted answers a Close frame itself, and does not report it until the TCP
-        # connection has ended. Sending a message in between would raise an exception.
-        if self._tcp.disconnecting:
-            self.disconnecting = True
-            self._slot.abort_soon()
+        self._codec.receive_data(data)
+        for event in self._codec.events():
+            if not self.disconnecting:
+                self._handle_event(event)
 
-    # --- Twisted's WebSocketServerFactory and WebSocketProtocol -----------------------
+    def _handle_event(self, event: Event) -> None:
+        match event:
+            case TextMessage():
+                self._message += event.data.encode()
+                if event.message_finished:
+                    self._finish_message()
+            case Ping():
+                self._tcp.write(self._codec.send(event.response()))
+            case CloseConnection():  # wsproto also reports an invalid frame like this.
+                self._close(event.code)
+            case BytesMessage():  # The web UI never sends any.
+                self.abortConnection()
 
-    def buildProtocol(self, request: Any) -> ApiSocket:
-        """Return this object, since it serves exactly one WebSocket."""
-        return self
-
-    def negotiationStarted(self, transport: WebSocketTransport) -> None:
-        """Store the transport for sending messages."""
-        self._socket = transport
-
-    def negotiationFinished(self) -> None:
-        """Do nothing, because the browser sends the first message."""
-
-    def textMessageReceived(self, message: str) -> None:
+    def _finish_message(self) -> None:
         """Handle a ``SignIn`` or an API request. Requests are ignored until sign-in."""
+        message = bytes(self._message)
+        self._message.clear()
         self._incomplete_bytes = 0
-        if self.disconnecting:
-            return
         if self._api is not None:
-            line = message.replace("\n", " ").encode()
+            line = message.replace(b"\n", b" ")
             self._api.dataReceived(line + b"\n")  # type: ignore[no-untyped-call]
         elif not self._has_tried_to_sign_in:
             self._has_tried_to_sign_in = True
             Deferred.fromCoroutine(self._sign_in(_parse_sign_in(message)))
 
-    def bytesMessageReceived(self, data: bytes | bytearray) -> None:
-        """Abort the connection, because the web UI never sends binary messages."""
-        self.abortConnection()
-
-    def pongReceived(self, payload: bytes) -> None:
-        """Ignore the pong, because the node never sends pings."""
-
-    def connectionLost(self, reason: Failure) -> None:
-        """Release the socket's buffered input and its API connection."""
+    def _close(self, code: int) -> None:
+        if self.disconnecting:
+            return
         self.disconnecting = True
-        self._input.discard()
-        self._stop_api()
+        self._tcp.unregisterProducer()
+        self._tcp.write(self._codec.send(CloseConnection(code)))
+        self._tcp.loseConnection()
+        self._slot.abort_soon()
 
     # --- The transport of the ApiConnection -------------------------------------------
 
     def write(self, line: bytes) -> None:
         """Send one line of JSON as a text message."""
         if not self.disconnecting:
-            self._socket.sendTextMessage(line.decode().rstrip("\n"))
+            message = TextMessage(line.decode().rstrip("\n"))
+            self._tcp.write(self._codec.send(message))
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
         """Register a producer in place of the HTTP channel, for backpressure."""
@@ -230,11 +227,7 @@ class ApiSocket:
 
     def loseConnection(self) -> None:
         """Close the connection after flushing the buffered output."""
-        if not self.disconnecting:
-            self.disconnecting = True
-            self._tcp.unregisterProducer()
-            self._socket.loseConnection()
-            self._slot.abort_soon()
+        self._close(CloseReason.NORMAL_CLOSURE)
 
     def abortConnection(self) -> None:
         """Close the connection immediately."""
@@ -318,7 +311,7 @@ class ApiSocket:
         self.write(json.encode(message))
 
 
-def _parse_sign_in(message: str) -> SignIn:
+def _parse_sign_in(message: bytes) -> SignIn:
     try:
         return json.decode(message, type=SignIn)
     except ValueError:

@@ -25,7 +25,9 @@ from twisted.internet import error
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IAddress, IConnector, IDelayedCall
 from twisted.internet.protocol import ClientFactory, Protocol
+from twisted.internet.tcp import Connection
 from twisted.internet.threads import deferToThreadPool
+from twisted.protocols.policies import ProtocolWrapper
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import (
@@ -56,6 +58,9 @@ MAX_REPORTS_PER_SECOND = 50
 """Maximum number of events per second for each kind of invalid input. Anything beyond
 that is only counted, so that a flood cannot delay the pings queued behind it."""
 
+STRANGER_READ_BYTES = 2048
+"""Bytes that are read in one reactor turn from a peer that has not authenticated."""
+
 NODE_STOPPED = "this node has stopped"
 
 NO_ANSWER_PHRASES = (
@@ -75,6 +80,21 @@ def wall_ms() -> int:
     1970 to 9999, which entries, frames, the database and ``datetime`` can all hold.
     """
     return clamp_wall_ms(time.time_ns() // 1_000_000)
+
+
+def limit_read_size(transport: Any, *, is_stranger: bool) -> None:
+    """
+    Set how much a connection reads in one turn of the reactor.
+
+    Twisted reads 64 KiB from every socket in each turn. That can be 3,000 TLS records,
+    so a hundred strangers' connections would make a turn last for over a second.
+    """
+    while isinstance(transport, ProtocolWrapper):
+        transport = transport.transport
+    if is_stranger:
+        transport.bufferSize = STRANGER_READ_BYTES
+    elif getattr(transport, "bufferSize", None) == STRANGER_READ_BYTES:
+        transport.bufferSize = Connection.bufferSize
 
 
 def site_of(address: Address) -> str:

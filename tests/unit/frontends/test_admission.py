@@ -21,6 +21,7 @@ from gossipchat.frontends.preauth_limits import (
     SlotLimits,
     source_of,
 )
+from gossipchat.node.net.connections import STRANGER_READ_BYTES
 
 ATTACKER = "203.0.113.1"
 COLLEAGUE = "198.51.100.1"
@@ -239,3 +240,16 @@ def test_connection_flood_that_reaches_the_socket_limit_leaves_other_ports_usabl
 
     assert all(sign_in() for _ in range(GUARANTEED_CONNECTIONS))
     assert not sign_in()
+
+
+def test_connection_is_read_in_small_pieces_until_it_authenticates() -> None:
+    transport: Any = transport_from(COLLEAGUE)
+    slot = Port().slots.admit(transport)
+    assert transport.bufferSize == STRANGER_READ_BYTES
+
+    slot.suspend()
+    assert transport.bufferSize > STRANGER_READ_BYTES
+    slot.resume()
+    assert transport.bufferSize == STRANGER_READ_BYTES
+    slot.authenticate()
+    assert transport.bufferSize > STRANGER_READ_BYTES

@@ -41,6 +41,7 @@ from gossipchat.node.net.connections import (
     ClockOffsetMeasured,
     NetContext,
     TcpConnection,
+    limit_read_size,
 )
 from gossipchat.node.net.delivery import AckMonitor, DeliveryMonitor, KernelMonitor
 from gossipchat.node.net.links.clocks import ClockComparison
@@ -173,6 +174,7 @@ class Link(TcpConnection):
 
     def handshakeCompleted(self) -> None:
         """Check the peer's identity, then send our hello if we are the dialer."""
+        limit_read_size(self.transport, is_stranger=not self.dialed)
         try:
             self.peer = self.handshake.identify(self.transport.getHandle())
         except PeerError as exc:
@@ -246,6 +248,7 @@ class Link(TcpConnection):
         Mark the peer as a member, and lift the limits for unauthenticated connections.
         """
         self.is_trusted = True
+        limit_read_size(self.transport, is_stranger=False)
         self.release_quotas()
         self.net.record_member_address(self.address)
         self._report_clock_offset()
