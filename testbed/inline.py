@@ -143,6 +143,7 @@ class CompleteLog:
 
     last_linked = float("-inf")
     entries = 0
+    is_next_push_full = False
 
     def __init__(self) -> None:
         self._feeds: dict[FeedId, Feed] = {}
@@ -164,6 +165,9 @@ class CompleteLog:
     @property
     def last_backfill_at(self) -> float:
         return -inf
+
+    def time_until_push(self, now: float) -> float:
+        return 0.0
 
     def gaps(self) -> list[object]:
         return []

@@ -87,7 +87,7 @@ NODES_PER_COLLECTION = 30
 _node_numbers = count(1)
 _team_epochs = count(1)
 
-CHAT_CONFIG = ChatConfig(say_rate=0, signing_interval=0, reply_wait=0, speaker_linger=0)
+CHAT_CONFIG = ChatConfig(say_rate=0, reply_wait=0, speaker_linger=0)
 """Settings with which every message is sent and shown immediately."""
 
 BODY_TYPES: dict[str, type[Say | Emote | Notice | Topic]] = {

@@ -1,18 +1,18 @@
-"""The rate limiter for signing batches and for each person's messages."""
+"""The rate limiter for pushing batches and for each person's messages."""
 
 from math import exp
 
 MAX_SLOWDOWN = 6.0
-"""Maximum factor by which other nodes' batches can slow down our signing."""
+"""Maximum factor by which other nodes' pushes can slow down ours."""
 
 
 class TokenBucket:
     """
     A bucket of ``burst`` tokens that gains one token every ``interval`` seconds.
 
-    Every node verifies every signature, so the bucket that limits signing refills more
-    slowly when other nodes sign more. The cluster's total rate then grows with the
-    square root of the number of authors: 16 busy authors sign about 35 batches per
+    Every node has to handle every push, so the bucket that limits pushes refills more
+    slowly when other nodes push more. The cluster's total rate then grows with the
+    square root of the number of authors: 16 busy authors push about 35 times per
     second instead of 160. The burst size is divided by the square of the slowdown.
     """
 
@@ -21,7 +21,7 @@ class TokenBucket:
         self._interval = interval
         self._level = float(burst)
         self._remote_rate = 0.0
-        """Other nodes' batches per second, as an exponentially decaying count."""
+        """Other nodes' pushes per second, as an exponentially decaying count."""
         self._filled_at = 0.0
 
     def record_remote_spending(self, tokens: int, now: float) -> None:

@@ -19,14 +19,6 @@ class ChatConfig:
     """Maximum number of local messages that wait to be signed and written to disk.
     Further messages are rejected."""
 
-    signing_burst: int = 20
-    """Number of batches that the node can sign without delay after an idle period.
-    Signing is rate limited because every node verifies every signature."""
-
-    signing_interval: float = 0.1
-    """Seconds between signed batches once the burst is used up. The interval grows by
-    up to six times while many other nodes are sending."""
-
     reply_wait: float = 4.0
     """Seconds for which a reply is held back if the message that it answers is missing.
     The wait is longer during backfill. Set to 0 to show replies as they arrive."""

@@ -408,9 +408,7 @@ class Chat:
         return self._sign()
 
     def _sign(self) -> list[Effect]:
-        """Sign and persist the queued entries, as soon as the signing rate allows."""
-        if self._state.is_scheduled(self._sign):
-            return []
+        """Sign and persist the queued entries, now or when ``LocalFeed`` is ready."""
         if self._local_feed.is_holding_back():
             return self._state.call_later(HOLD_CHECK_INTERVAL, self._sign_held_entries)
         wait = self._local_feed.signing_delay()
@@ -460,9 +458,6 @@ class Chat:
 
     def _handle_batches(self, arrived: effects.BatchesArrived) -> list[Effect]:
         state = self._state
-        limiter = self._local_feed.signing_limiter
-        limiter.record_remote_spending(len(arrived.batches), state.now)
-
         result: list[Effect] = []
         arrivals = []
         for batch in arrived.batches:

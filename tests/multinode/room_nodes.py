@@ -60,7 +60,7 @@ from tests.unit.store.builders import expire_at
 
 WALL = 1_790_000_000_000
 ROOM = PrivateRoom(RoomName("&family"))
-CONFIG = ChatConfig(say_rate=0, signing_interval=0, reply_wait=0, speaker_linger=0)
+CONFIG = ChatConfig(say_rate=0, reply_wait=0, speaker_linger=0)
 
 TICKS = count(1)
 """The source of times, in milliseconds after ``WALL``, and of epochs."""
@@ -153,7 +153,7 @@ class Node:
         self.author = Author(self.signing_key, next(TICKS), resume=resume)
         self.log = Replication(
             self.key,
-            ReplicationConfig(),
+            ReplicationConfig(push_interval=0),
             Random(1),
             state.feeds,
             self.author,

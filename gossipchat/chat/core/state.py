@@ -40,6 +40,13 @@ class LogView(Protocol):
     def last_backfill_at(self) -> float:
         """The monotonic time at which the latest backfilled entry arrived."""
 
+    @property
+    def is_next_push_full(self) -> bool:
+        """Whether no further local batch should be signed before the next push."""
+
+    def time_until_push(self, now: float) -> float:
+        """Return the seconds for which a new local batch would wait to be pushed."""
+
     def holds(self, entry: EntryId) -> bool:
         """Return whether an entry is on disk or waiting to be written."""
 

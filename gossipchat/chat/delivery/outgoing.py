@@ -11,6 +11,9 @@ batches of their own. So do the entries of each hosted device, which has its own
 A batch is published, and its requests complete, only after it is on disk. If the write
 fails, every queued request is rejected. The batch's IDs are then reused, which is safe
 because no other node has seen them.
+
+Replication decides when to push a published batch, and the requests do not wait for
+that (see ``gossipchat.gossip.replication.pacing``).
 """
 
 from collections import deque
@@ -84,14 +87,9 @@ MAX_WAITING_BYTES = 16 * MIB
 MAX_RATE_LIMITED_PEOPLE = 10_000
 """Maximum number of people for whom a send rate is tracked."""
 
-SINGLE_MESSAGE_COST = 0.8
-"""Tokens spent on a batch of one message. It is less than one, so that a sender at
-exactly the signing rate gradually refills the bucket and stops being delayed."""
-
-ALERT_BATCH_COST = 0.1
-"""Tokens spent on a batch that has only alerts. A sender that waits for each answer
-needs a batch for every alert, and could otherwise post only a dozen per second. The
-burst of alerts limits how long this can go on."""
+MAX_GROUPING_DELAY = 0.02
+"""Seconds after a write for which the next batch can wait for concurrent requests. See
+``LocalFeed.signing_delay``."""
 
 BYTES_PER_ALERT_TOKEN = 1000
 """A larger alert counts as several, because the limit protects every node's disk."""
@@ -153,12 +151,7 @@ class _NextBatch(Struct):
 
 
 class LocalFeed:
-    """
-    The feeds that this node writes, and the queue of entries waiting to enter them.
-
-    Attributes:
-        signing_limiter: Limits how often the node's own device signs a batch.
-    """
+    """The feeds that this node writes, and the entries that wait to enter them."""
 
     def __init__(
         self,
@@ -183,9 +176,6 @@ class LocalFeed:
             log=state.log,
             random_bytes=state.devices.own.cipher.random_bytes,
         )
-        self.signing_limiter = TokenBucket(
-            burst=state.config.signing_burst, interval=state.config.signing_interval
-        )
         self._needs_introduction = not state.log.feeds_by(state.local_key)
         """Whether to write the feed's first entry, which announces this node's name,
         even if there is nothing else to send. A node's first start needs this. So does
@@ -196,6 +186,11 @@ class LocalFeed:
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []
         """The entries of the batch that is being written."""
+        self._has_taken_all = True
+        """Whether the latest batch left the queue empty."""
+        self._concurrency = 0
+        """The number of requests that were in progress when the latest write ended."""
+        self._written_at = -inf
         self._send_limiters = BoundedDict[tuple[PersonId, bool], TokenBucket](
             MAX_RATE_LIMITED_PEOPLE
         )
@@ -259,15 +254,26 @@ class LocalFeed:
             self._push(replace(ready_entry(draft), device=device))
 
     def signing_delay(self) -> float:
-        """Return the seconds until a batch can be signed, or infinity if idle."""
+        """
+        Return the seconds until a batch should be signed, or infinity if idle.
+
+        A fast disk would give each request of a busy node a batch of its own, which
+        every member then has to store. If requests overlap, and the batch would not be
+        pushed yet anyway, it therefore waits briefly until as many have arrived as were
+        in progress before. Senders that wait for their acknowledgments reach that
+        number as soon as they are all back, and a single such sender never waits.
+        PostgreSQL's ``commit_siblings`` is the same idea.
+        """
         has_work = self._waiting or self._needs_introduction
         if self._writing or not has_work:
             return inf
-        # Sharing the node's rate would make one busy person delay all others. Each
-        # person's messages and handovers have rate limits of their own.
-        if self._waiting and self._device_of(self._waiting[0]) is not self._devices.own:
-            return 0.0
-        return self.signing_limiter.time_until_token(self._state.now)
+        now = self._state.now
+        log = self._state.log
+        if log.is_next_push_full:
+            return log.time_until_push(now)
+        if len(self._waiting) < self._concurrency and log.time_until_push(now):
+            return max(0.0, self._written_at + MAX_GROUPING_DELAY - now)
+        return 0.0
 
     def sign(self) -> tuple[StoredBatch | None, list[RequestRejected]]:
         """
@@ -289,8 +295,7 @@ class LocalFeed:
         if not ready and not must_introduce:
             return None, rejections
 
-        if author is self._author:
-            self.signing_limiter.spend(state.now, _signing_cost(ready))
+        self._has_taken_all = not self._waiting
         if is_first_batch:
             introduction = msgpack.encode(state.introduction)
             draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
@@ -303,11 +308,16 @@ class LocalFeed:
         """Complete the requests in a persisted batch, each with its entry's ID."""
         written = self._writing
         self._writing = []
-        return [
+        completed = [
             RequestCompleted(entry.request_id, batch.feed.entry(seq))
             for seq, entry in enumerate(written, batch.first)
             if entry.request_id is not None
         ]
+        self._written_at = self._state.now
+        # If the queue did not fit into one batch, waiting would not enlarge the next.
+        in_progress = len(completed) + len(self._waiting)
+        self._concurrency = in_progress if self._has_taken_all else 0
+        return completed
 
     def handle_write_failed(self, batch: Batch, reason: str) -> list[RequestRejected]:
         """Roll back a batch that failed to persist, and reject every queued request."""
@@ -515,13 +525,7 @@ def _must_last(pending: Pending) -> bool:
     return pending.draft.kind in _PERMANENT_KINDS
 
 
-def _signing_cost(ready: Sequence[ReadyEntry]) -> float:
-    if ready and all(_is_alert(entry.content) for entry in ready):
-        return ALERT_BATCH_COST
-    return SINGLE_MESSAGE_COST if len(ready) == 1 else 1.0
-
-
-def _is_alert(request: WriteRequest | None) -> bool:
+def _is_alert(request: WriteRequest) -> bool:
     return isinstance(request, SendRequest) and alert_of(request.body) is not None
 
 

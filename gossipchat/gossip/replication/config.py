@@ -61,6 +61,14 @@ class ReplicationConfig:
     they arrive. This is a quarter of ``max_pending_bytes``, and allows about 14,000
     short messages per second at a round-trip time of 100 ms."""
 
+    push_burst: int = 20
+    """Number of times that the node can push its own batches without delay after an
+    idle period."""
+
+    push_interval: float = 0.1
+    """Seconds between those pushes once the burst is used up. The interval grows by up
+    to six times while many other nodes are sending."""
+
     announce_delay: float = 0.02
     """Seconds until the first new batch after a quiet period is announced."""
 

@@ -18,6 +18,7 @@ from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import REGISTERS, Feed
+from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
 from gossipchat.gossip.wire.frames import FeedRanges
 
 ASKING_TIME = 3.0
@@ -86,19 +87,26 @@ class RecentJoins:
         self._events.append(member)
 
     def add_live_batch(self, first: EntryId) -> None:
-        """Record that a batch has just been written or pushed to this node."""
+        """Record that a batch has just been pushed by or to this node."""
         self._events.append(first)
 
     def history_for(
-        self, member: AuthorKey | None, feeds: Iterable[Feed]
+        self,
+        member: AuthorKey | None,
+        feeds: Iterable[Feed],
+        unpushed: Mapping[FeedId, Ranges],
     ) -> dict[FeedId, int]:
         """
         Return where some feeds ended when a member joined.
 
         ``member`` is None for a peer that is not listed yet, and so is joining now.
+        ``unpushed`` has the local entries that are waiting to be pushed as news.
         """
         logs = (feed for feed in feeds if feed.id.epoch not in REGISTERS)
-        ends = {feed.id: feed.ranges.highest for feed in logs}
+        ends = {
+            feed.id: feed.ranges.minus(unpushed.get(feed.id, NO_RANGES)).highest
+            for feed in logs
+        }
         if member is None:
             return ends
         for event in reversed(self._events):

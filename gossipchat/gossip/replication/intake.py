@@ -3,8 +3,8 @@ Verify incoming batches, insert them into their feeds and forward them.
 
 Neighbors are not trusted, so the node verifies every batch itself. Signatures are
 expensive, but a batch contains the hash of the previous one. In a *run* of consecutive
-backfilled batches, the last signature therefore vouches for all of them. A batch that
-is already in the cache is recognized by its bytes and dropped.
+batches, the last signature therefore vouches for all of them. A batch that is already
+in the cache is recognized by its bytes and dropped.
 
 An author with modified software can chain to a batch whose own signature is invalid. An
 honest node may accept that batch in a run, and later send it on its own. An invalid
@@ -44,7 +44,7 @@ from gossipchat.gossip.log.feed import (
     Feed,
     Segment,
 )
-from gossipchat.gossip.log.ranges import span
+from gossipchat.gossip.log.ranges import NO_RANGES, span
 from gossipchat.gossip.replication import pull, push
 from gossipchat.gossip.replication.allowance import RefusalReason
 from gossipchat.gossip.replication.comparison import (
@@ -138,17 +138,17 @@ def receive_run(
     state: ReplicationState, encoded: Sequence[bytes], sender: Neighbor, now: float
 ) -> list[Effect] | None:
     """
-    Verify and insert batches together, if they are consecutive backfill for a gap.
+    Verify and insert batches together, if they are consecutive and fill a gap.
 
     Returns:
         None if nothing was done, and the batches must be passed to ``receive``.
     """
     inventory = state.inventory
-    if not sender.requests:
+    if encoded[0] in inventory.cache.batches:
         return None
     try:
         run = [Batch.parse(each) for each in encoded]
-        if not _is_backfill_run(sender, run) or not _fits(inventory, run):
+        if not _is_run(sender, run) or not _fits(inventory, run):
             return None
         for batch, following in pairwise(run):
             verify_chained(batch, following.prev)
@@ -159,17 +159,20 @@ def receive_run(
     return intake.accept_into_gap(run, inventory[run[0].feed])
 
 
-def _is_backfill_run(sender: Neighbor, run: Sequence[Batch]) -> bool:
-    """Return whether batches are consecutive, and were all requested as backfill."""
-    feed_id = run[0].feed
-    request = sender.requests.get(feed_id)
-    if request is None or request.fresh or _is_register(feed_id):
-        return False
+def _is_run(sender: Neighbor, batches: Sequence[Batch]) -> bool:
+    """Return whether batches are consecutive, and are all live or all backfill."""
+    feed_id = batches[0].feed
     is_consecutive = all(
         following.first == batch.last + 1 and following.feed == feed_id
-        for batch, following in pairwise(run)
+        for batch, following in pairwise(batches)
     )
-    return is_consecutive and not span(run[0].last, run[-1].first).minus(request.ranges)
+    if not is_consecutive or _is_register(feed_id):
+        return False
+    request = sender.requests.get(feed_id)
+    if request is None or request.fresh:
+        return True
+    entries = span(batches[0].last, batches[-1].first)
+    return entries.minus(request.ranges) in (NO_RANGES, entries)
 
 
 def _fits(inventory: Inventory, run: Sequence[Batch]) -> bool:
@@ -522,8 +525,8 @@ class _Intake:
     def _add(self, run: Sequence[Batch]) -> None:
         """Add consecutive batches to the inventory under their ``feed``."""
         self._inventory.add(run)
-        self._stored.append(EncodedBatch.of_run(run))
         if not self._is_local:
+            self._stored.append(EncodedBatch.of_run(run))
             self._accepted += run
             return
         (batch,) = run
@@ -538,15 +541,17 @@ class _Intake:
                 first_hash=batch.tip,
             )
             self._effects.append(rename)
+        self._record_arrival()
+        self._effects += push.publish(self._state, batch, self._now)
 
     def _finish(self, *, is_repair: bool = False) -> list[Effect]:
-        """Forward the added batches, and emit ``BatchesArrived`` to persist them."""
+        """Forward the received batches, and emit ``BatchesArrived`` to persist them."""
         if not self._stored:
             return self._effects
-        is_live = self._record_arrival() or self._is_local
+        is_live = self._record_arrival()
+        if is_live:
+            self._state.pacer.record_remote_push(self._now)
         self._effects += self._forward(self._stored, is_live=is_live)
-        if not self._accepted:
-            return self._effects
         batch = self._accepted[0]
         author = self._state.author
         if author is not None and author.is_writing(batch.signed) and not is_repair:
@@ -570,7 +575,9 @@ class _Intake:
         for batch in batches:
             if sender is not None and batch.feed != self._offered.feed:
                 sender.learn(batch.feed, batch.span)
-            effects += push.forward(self._state, batch, self._now, is_live=is_live)
+            effects += push.forward(
+                self._state, batch.feed, batch.span, self._now, is_live=is_live
+            )
         return effects
 
     def _record_arrival(self) -> bool:

@@ -7,7 +7,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``overlay`` decides which members to link to.
 - ``intake`` verifies incoming batches and inserts them into their feeds.
 - ``comparison`` and ``forks`` handle batches that overlap or contradict stored entries.
-- ``push`` broadcasts live batches.
+- ``push`` broadcasts live batches, and ``pacing`` limits how often we push our own.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
 - ``health`` detects that the links do not carry messages.
@@ -52,6 +52,7 @@ from gossipchat.gossip.replication.history import History, salvaged_history
 from gossipchat.gossip.replication.intake import FROM_DISK
 from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
 from gossipchat.gossip.replication.overlay import Overlay, RedialDue
+from gossipchat.gossip.replication.pacing import PushPacer
 from gossipchat.gossip.replication.progress import STALL_TIMEOUT
 from gossipchat.gossip.replication.removals import FOR_TRACING, Removals
 from gossipchat.gossip.replication.restricted import RestrictedLogs
@@ -153,6 +154,7 @@ class Replication:
                 is_new=all(feed.author == local_key for feed in feeds),
                 max_feeds=config.max_feeds,
             ),
+            pacer=PushPacer(burst=config.push_burst, interval=config.push_interval),
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
@@ -222,6 +224,15 @@ class Replication:
     def last_backfill_at(self) -> float:
         """The monotonic time at which the latest backfilled entry arrived."""
         return self.state.backfill.last_arrival_at
+
+    @property
+    def is_next_push_full(self) -> bool:
+        """Whether no further local batch should be signed before the next push."""
+        return self.state.pacer.is_full
+
+    def time_until_push(self, now: float) -> float:
+        """Return the seconds for which a new local batch would wait to be pushed."""
+        return self.state.pacer.time_until_push(now)
 
     def holds(self, entry: EntryId) -> bool:
         """
@@ -531,8 +542,17 @@ class Replication:
                 for neighbor in self.state.neighbors:
                     neighbor.restart_timeouts(now)
             case shared.LeaveRequest():
-                return self._overlay.leave(now)
+                return self._leave(now)
         return []
+
+    def _leave(self, now: float) -> list[Effect]:
+        """Push the batches that are still held, and close the links."""
+        effects: list[Effect] = []
+        if self.state.pacer.held:
+            effects += push.release_held(self.state, now)
+            for neighbor in self.state.neighbors:
+                effects += self._flush(neighbor, now)
+        return effects + self._overlay.leave(now)
 
     # --- Frames and datagrams ---------------------------------------------------------
 
@@ -645,7 +665,9 @@ class Replication:
             sender.has_asked_for_history = True
             member = sender.peer if self._overlay.is_live(sender.peer) else None
             feeds = (self._inventory[feed] for feed in differing)
-            sender.history_ends = self.state.recent_joins.history_for(member, feeds)
+            sender.history_ends = self.state.recent_joins.history_for(
+                member, feeds, unpushed=self.state.pacer.held
+            )
 
     def _enforce_limit(self, neighbor: Neighbor, now: float) -> list[Effect]:
         if neighbor.link not in self.state.links:
@@ -732,10 +754,8 @@ class Replication:
     def _handle_timer(self, key: object, now: float) -> list[Effect]:
         self.state.timers.discard(key)
         match key:
-            case TimerKey.ANNOUNCE:
-                return push.announce(self.state, now)
-            case TimerKey.GRAFT:
-                return self._check_announced_entries(now)
+            case TimerKey.PUSH | TimerKey.ANNOUNCE | TimerKey.GRAFT:
+                return push.handle_timer(self.state, key, now)
             case TimerKey.WANTS:
                 pull.expire_requests(self.state, now)
                 return self._overlay.close_stalled_links(now)
@@ -755,13 +775,6 @@ class Replication:
             case RedialDue(peer, serial):
                 return self._overlay.end_backoff(peer, serial)
         return []
-
-    def _check_announced_entries(self, now: float) -> list[Effect]:
-        effects: list[Effect] = []
-        for neighbor in self.state.neighbors:
-            for feed in list(neighbor.awaited):
-                effects += push.wait_or_graft(self.state, neighbor, feed, now)
-        return effects
 
     def _maintain_links(self, now: float) -> list[Effect]:
         effects: list[Effect] = []

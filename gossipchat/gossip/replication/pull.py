@@ -82,7 +82,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
             # This node may be new too, and have learned of the feed only since.
             history_end = max(history_end, state.history.end_of(feed_id))
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
-        for waiting in (neighbor.unannounced, neighbor.deferred):
+        for waiting in (state.pacer.held, neighbor.unannounced, neighbor.deferred):
             if feed_id in waiting:
                 ranges = ranges.minus(waiting[feed_id])
         has_floor = inventory[feed_id].floor and not inventory.is_restricted(

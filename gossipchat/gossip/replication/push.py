@@ -17,11 +17,11 @@ parent is never pruned, so at least one link always stays eager.
 from itertools import islice
 
 from gossipchat.base.types import AuthorKey, FeedId
+from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import REGISTERS
-from gossipchat.gossip.log.ranges import NO_RANGES
+from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
 from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
 from gossipchat.gossip.replication.events import Effect
-from gossipchat.gossip.replication.inventory import EncodedBatch
 from gossipchat.gossip.replication.state import (
     AwaitedEntries,
     Neighbor,
@@ -44,11 +44,30 @@ MAX_AWAITED = 1024
 are treated as history and backfilled."""
 
 
+def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
+    """Push a batch that this node has written, as soon as ``pacing`` allows."""
+    state.pacer.hold(batch, now)
+    delay = state.pacer.time_until_push(now)
+    if delay:
+        return state.start_timer(TimerKey.PUSH, delay)
+    return release_held(state, now)
+
+
+def release_held(state: ReplicationState, now: float) -> list[Effect]:
+    """Push the local batches that are waiting."""
+    effects: list[Effect] = []
+    for feed, held in state.pacer.release(now).items():
+        # A fork may have moved entries to a branch, which has been advertised.
+        if entries := held.intersection(state.inventory[feed].ranges):
+            effects += forward(state, feed, entries, now, is_live=True)
+    return effects
+
+
 def forward(
-    state: ReplicationState, batch: EncodedBatch, now: float, *, is_live: bool
+    state: ReplicationState, feed: FeedId, entries: Ranges, now: float, *, is_live: bool
 ) -> list[Effect]:
     """
-    Forward a newly accepted batch to the neighbors that may not have it.
+    Forward newly accepted batches to the neighbors that may not have them.
 
     A live batch is pushed to eager neighbors and announced to lazy ones. A backfilled
     batch is only advertised. Otherwise, a node that returns after an outage would
@@ -59,15 +78,14 @@ def forward(
     so that members that join together share their frames and disk writes.
     """
     state.last_batch_at = now
-    feed = batch.feed
     inventory = state.inventory
     # A removed device's entries are advertised only after they are verified as valid.
     if inventory.is_restricted(feed.author):
         return []
 
     if is_live and feed.epoch not in REGISTERS:
-        state.recent_joins.add_live_batch(feed.entry(batch.first))
-    is_new_feed = batch.span.lowest == 1 and inventory[feed].ranges == batch.span
+        state.recent_joins.add_live_batch(feed.entry(entries.lowest))
+    is_new_feed = entries.lowest == 1 and inventory[feed].ranges == entries
     if is_new_feed and not is_live:
         state.new_feeds[feed] = None
         return _schedule_announcements(state, now)
@@ -79,17 +97,30 @@ def forward(
         # Skip the author. If it has lost its own batches, it will request them.
         if neighbor.peer == feed.author:
             continue
-        if not batch.span.minus(neighbor.known_ranges(feed)):
+        if not entries.minus(neighbor.known_ranges(feed)):
             continue
         if not is_live:
             neighbor.advertise(feed)
         elif feed.author in neighbor.lazy:
             unannounced = neighbor.unannounced.get(feed, NO_RANGES)
-            neighbor.unannounced[feed] = unannounced.union(batch.span)
+            neighbor.unannounced[feed] = unannounced.union(entries)
             needs_announcement = True
         else:
-            neighbor.outbox.push(feed, batch.span)
+            neighbor.outbox.push(feed, entries)
     return _schedule_announcements(state, now) if needs_announcement else []
+
+
+def handle_timer(state: ReplicationState, key: TimerKey, now: float) -> list[Effect]:
+    """Handle the ``PUSH``, ``ANNOUNCE`` or ``GRAFT`` timer."""
+    if key is TimerKey.PUSH:
+        return release_held(state, now)
+    if key is TimerKey.ANNOUNCE:
+        return announce(state, now)
+    effects: list[Effect] = []
+    for neighbor in state.neighbors:
+        for feed in list(neighbor.awaited):
+            effects += wait_or_graft(state, neighbor, feed, now)
+    return effects
 
 
 # --- Announcing batches to lazy neighbors ---------------------------------------------

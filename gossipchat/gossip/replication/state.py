@@ -36,6 +36,7 @@ from gossipchat.gossip.replication.events import Effect, Link
 from gossipchat.gossip.replication.history import History, RecentJoins
 from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
 from gossipchat.gossip.replication.outbox import Outbox
+from gossipchat.gossip.replication.pacing import PushPacer
 from gossipchat.gossip.replication.progress import Backfill
 from gossipchat.gossip.wire.frames import MAX_FEEDS_PER_FRAME, MAX_RANGES
 
@@ -51,6 +52,8 @@ requesting (``Neighbor.examined``)."""
 class TimerKey(Enum):
     """The keys of replication's timers. At most one timer runs for each key."""
 
+    PUSH = auto()
+    """Push the local batches that have been held."""
     ANNOUNCE = auto()
     """Announce new batches to lazy neighbors."""
     GRAFT = auto()
@@ -119,6 +122,7 @@ class ReplicationState(Struct):
     has_log: bool
     inventory: Inventory
     history: History
+    pacer: PushPacer
     link_memory: MemoryCap[Link]
     """Charges each link's ``Neighbor.footprint`` to its peer."""
     links: dict[Link, Neighbor] = {}

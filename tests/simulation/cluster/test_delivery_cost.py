@@ -68,7 +68,7 @@ def count_calls() -> Iterator[Counter[str]]:
 
 def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str]:
     """Count the operations on all nodes while senders take turns sending bursts."""
-    config = ChatConfig(say_rate=0, signing_burst=senders)
+    config = ChatConfig(say_rate=0)
     cluster = SimulatedCluster(1, chat_config=config)
     names = cluster.start_all(CLUSTER_SIZE)
     assert cluster.run_until(cluster.membership_converged, timeout=20)
@@ -99,7 +99,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             1,
             40,
             {
-                "calls": 116,
+                "calls": 130,
                 "events": 0.4,
                 "verifications": 0.03,
                 "commits": 0.033,
@@ -112,7 +112,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             400,
             CLUSTER_SIZE,
             CLUSTER_SIZE,
-            {"calls": 365, "events": 2.1, "verifications": 0.4, "commits": 0.47},
+            {"calls": 520, "events": 2.1, "verifications": 0.4, "commits": 0.47},
             id="simultaneous-senders",
         ),
         pytest.param(

@@ -1,6 +1,6 @@
 """Tests for validating, signing, persisting and publishing local messages."""
 
-from random import Random
+from collections.abc import Iterable
 
 import pytest
 from hypothesis import given
@@ -8,11 +8,10 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.base.errors import UsageError
-from gossipchat.base.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.base.types import EntryId, Reference, RoomName
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Persist
-from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
+from gossipchat.chat.delivery.outgoing import MAX_GROUPING_DELAY, MAX_WAITING_BYTES
 from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
@@ -31,6 +30,8 @@ from gossipchat.chat.model.spans import Bold, Mention, Text
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import RequestCompleted, RequestRejected
+from gossipchat.gossip.replication.pacing import PushPacer
+from gossipchat.gossip.replication.state import TimerKey
 from gossipchat.team.person import AccountId
 from tests.multinode.room_nodes import Node
 from tests.unit.chat.builders import (
@@ -46,7 +47,6 @@ from tests.unit.chat.builders import (
     say,
 )
 
-INTERVAL = 0.1
 TARGET = Reference(EntryId(key_of(BOB), 2**64 - 1, 1), 2**64 - 1)
 OWN_TARGET = Reference(EntryId(key_of(ANN), 2**64 - 1, 1), 2**64 - 1)
 
@@ -91,21 +91,61 @@ def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
     assert ann.feed(say("three")) and completed_seqs(ann) == {"three": 3}
 
 
-def test_messages_are_signed_immediately_until_the_signing_rate_limit_is_hit() -> None:
-    ann = chat_node(signing_burst=3)
-    ann.advance(1)  # The first batch has used a token.
-    published_counts = [
-        len(of_type(effects.Publish, ann.feed(say(text)))) for text in "abcde"
-    ]
-    assert published_counts == [1, 1, 1, 0, 0]
-    (write,) = of_type(Persist, ann.fire_next_timer())
-    assert [message.text for message in write.batches[0].messages] == ["d", "e"]
-    assert ann.now == pytest.approx(1 + 0.1 * (1 - 3 * (1 - SINGLE_MESSAGE_COST)))
+def paced_node() -> Node:
+    """Start a node whose batches wait for a push that is 0.1 s away."""
+    ann = chat_node(say_rate=0)
+    ann.log.state.pacer = PushPacer(burst=1, interval=0.1)
+    ann.feed(say("pushed at once"))
+    return ann
+
+
+def batch_sizes(writes: Iterable[Persist]) -> list[int]:
+    return [write.batches[0].batch.count for write in writes]
+
+
+def test_sender_that_waits_for_each_acknowledgment_waits_only_for_the_disk() -> None:
+    ann = paced_node()
+
+    for number in range(50):
+        assert of_type(RequestCompleted, ann.feed(say("hi", request_id=number)))
+
+    assert ann.log.state.pacer.held[ann.author.feed].size == 50
+
+
+def test_concurrent_senders_share_a_batch_as_soon_as_all_of_them_are_back() -> None:
+    ann = paced_node()
+    (first,) = ann.begin_writes(say("a"), say("b"), say("c"))
+    assert not of_type(Persist, ann.feed(first))
+
+    assert batch_sizes(ann.begin_writes(say("a again"))) == [3]
+
+
+def test_request_waits_only_briefly_for_a_sender_that_does_not_come_back() -> None:
+    ann = paced_node()
+    (first,) = ann.begin_writes(say("a"), say("b"))
+    ann.feed(first)
+
+    ann.advance(MAX_GROUPING_DELAY)
+
+    assert "b" in completed_seqs(ann)
+    assert of_type(RequestCompleted, ann.feed(say("c")))
+
+
+def test_sender_that_fills_a_push_waits_for_it_and_loses_nothing() -> None:
+    ann = paced_node()
+    for number in range(200):
+        ann.feed(say("hi", request_id=number))
+    assert 50 < len(completed_seqs(ann)) < 70
+
+    ann.feed(*ann.log.handle(effects.TimerFired(TimerKey.PUSH), 0.1))
+    ann.advance(0.1)
+
+    assert list(completed_seqs(ann))[1:] == list(range(200))
 
 
 @pytest.mark.parametrize("size", [1, 8000, MAX_TEXT_BYTES])
 def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> None:
-    ann = chat_node(signing_burst=1000, say_rate=0)
+    ann = chat_node(say_rate=0)
     (first,) = ann.begin_writes(say("x", request_id=0))
     ann.feed(*(say("x" * size, request_id=request_id) for request_id in range(1, 300)))
     ann.feed(first)
@@ -232,7 +272,7 @@ def test_sending_node_resolves_mentions_and_ignores_those_supplied_by_the_client
 
 def test_broadcast_is_delivered_once_everywhere_and_is_not_a_chat_message() -> None:
     """The rate limit for people does not apply, because programs pace themselves."""
-    ann = chat_node(signing_burst=100)
+    ann = chat_node()
     bob = chat_node("bob")
     for number in range(30):
         payload = bytes([number, 255])
@@ -272,44 +312,3 @@ def test_new_node_publishes_its_first_log_entry_together_with_its_owners_name() 
     (batch,) = chat_node().batches()
     kinds = [entry.kind for entry in batch.entries()]
     assert kinds == [EntryKind.INTRODUCTION, EntryKind.PERSON]
-
-
-@pytest.mark.parametrize(("authors", "rate"), [(1, 10), (16, 35), (24, 45)])
-def test_total_signing_rate_grows_with_square_root_of_author_count(
-    authors: int, rate: int
-) -> None:
-    buckets = [TokenBucket(20, INTERVAL) for _ in range(authors)]
-    signed = 0
-    for now in (tick / 100 for tick in range(6000)):
-        for bucket in buckets:
-            if bucket.time_until_token(now):
-                continue
-            bucket.spend(now)
-            signed += now >= 30
-            for other in set(buckets) - {bucket}:
-                other.record_remote_spending(1, now)
-    assert signed / 30 == pytest.approx(rate, rel=0.15 if authors > 1 else 0.05)
-
-
-def test_messages_sent_at_exactly_the_signing_rate_limit_soon_stop_being_delayed() -> (
-    None
-):
-    """Send 10 messages per second with 30 ms of jitter, starting with no tokens."""
-    bucket = TokenBucket(20, INTERVAL)
-    rng = Random(1)
-    waited = []
-    bucket.spend(0.0, 20)
-    for now in (n * INTERVAL + rng.uniform(-0.03, 0.03) for n in range(300)):
-        waited.append(bucket.time_until_token(now))
-        bucket.spend(now + waited[-1], SINGLE_MESSAGE_COST)
-    assert sum(waited[:20]) > sum(waited[20:]) == 0
-
-
-def test_flood_of_remote_batches_slows_signing_by_a_bounded_factor() -> None:
-    """The delay is at most six signing intervals, and it ends with the flood."""
-    bucket = TokenBucket(1, INTERVAL)
-    bucket.spend(0.0)
-    bucket.record_remote_spending(100_000, 0.0)
-    assert bucket.time_until_token(0.0) == pytest.approx(MAX_SLOWDOWN * INTERVAL)
-    bucket.spend(30.0)
-    assert bucket.time_until_token(30.0) == pytest.approx(INTERVAL, rel=0.001)

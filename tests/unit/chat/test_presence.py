@@ -52,12 +52,16 @@ class RegisterLog:
     """
 
     last_backfill_at = 0.0
+    is_next_push_full = False
 
     def __init__(self) -> None:
         self.registers: dict[FeedId, Batch] = {}
 
     def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
         return [batch for feed, batch in self.registers.items() if author in feed]
+
+    def time_until_push(self, now: float) -> float:
+        return 0.0
 
     def holds(self, entry: EntryId) -> bool:
         return False

@@ -43,7 +43,7 @@ KEYS = list(map(key_of, SIGNING_KEYS))
 
 def node_in_cluster(members: int, local: int = 0) -> Node:
     """Start a node in a cluster whose members are named by number."""
-    node = chat_node(str(local), say_rate=0, signing_interval=0)
+    node = chat_node(str(local), say_rate=0)
     numbers = range(members)
     # The members' order must not matter, so the other nodes learn of them in reverse.
     node.feed(*map(member, reversed(numbers) if local else numbers))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from math import ceil, exp
 
+from gossipchat.gossip.log.batch import claimed_author
 from gossipchat.gossip.replication import events
 from gossipchat.gossip.wire.frames import Batches, Clock, Close, LinkAck
 from gossipchat.node.net.connections import NetContext
@@ -19,9 +20,9 @@ BYTES_PER_COST = 2048
 frame has. This is about 100 small entries, or 0.6 ms of work."""
 
 BUSY_RATE = 32.0
-"""Number of incoming batches per second above which reading pauses after each turn.
-Frames that only announce batches are not counted, because even light traffic produces
-many of them."""
+"""Number of incoming pushes per second above which reading pauses after each turn. An
+author's batches in one frame count as one push. Frames that only announce batches are
+not counted, because even light traffic produces many of them."""
 
 READ_PAUSE = 0.05
 """Seconds for which a busy node pauses reading. A longer pause would save more CPU
@@ -58,9 +59,9 @@ class ReadScheduler:
         self._is_paused = False
         # The total cost of the frames read since the queue was last empty.
         self._cost = 0
-        # Batches per second, as an exponential moving average over about one second.
-        self._batch_rate = 0.0
-        self._batch_rate_updated_at = 0.0
+        # Pushes per second, as an exponential moving average over about one second.
+        self._push_rate = 0.0
+        self._push_rate_updated_at = 0.0
 
     def request_turn(self, link: Link) -> None:
         """Queue a link for reading if it has input."""
@@ -91,7 +92,7 @@ class ReadScheduler:
 
     def _take_turn(self) -> None:
         self._is_turn_scheduled = False
-        self._decay_batch_rate()
+        self._decay_push_rate()
         received = self._read_frames()
         if len(received) == 1:
             self._emit(received[0])
@@ -105,16 +106,16 @@ class ReadScheduler:
         # efficient, and pausing would only reduce throughput.
         was_light = self._cost < MAX_COST_PER_TURN
         self._cost = 0
-        if was_light and self._batch_rate > BUSY_RATE and not self._is_paused:
+        if was_light and self._push_rate > BUSY_RATE and not self._is_paused:
             self._set_paused(True)
             self._net.call_later(READ_PAUSE, self._set_paused, False)
 
-    def _decay_batch_rate(self) -> None:
+    def _decay_push_rate(self) -> None:
         now = self._net.reactor.seconds()
         # The clock can go backward when the library runs on an application's reactor.
-        elapsed = max(0.0, now - self._batch_rate_updated_at)
-        self._batch_rate *= exp(-elapsed)
-        self._batch_rate_updated_at = now
+        elapsed = max(0.0, now - self._push_rate_updated_at)
+        self._push_rate *= exp(-elapsed)
+        self._push_rate_updated_at = now
 
     def _read_frames(self) -> list[events.FrameReceived]:
         """
@@ -132,7 +133,7 @@ class ReadScheduler:
             batches = frame.batches if isinstance(frame, Batches) else ()
             size = unread_bytes - len(link.unread)
             self._cost += max(1, len(batches), ceil(size / BYTES_PER_COST))
-            self._batch_rate += len(batches)
+            self._push_rate += len(set(map(claimed_author, batches)))
 
             if frame is not None and link.has_input:
                 self._queue[link] = None  # Go to the back of the queue.

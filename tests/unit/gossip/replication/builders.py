@@ -175,6 +175,11 @@ class ReplicationHarness:
     def receive_batches(self, link: int, *batches: Batch) -> list[Effect]:
         return self.receive(link, batches_frame(*batches))
 
+    def receive_singly(self, link: int, *batches: Batch) -> None:
+        """Receive each batch in a frame of its own, so that none is part of a run."""
+        for batch in batches:
+            self.receive_batches(link, batch)
+
     def drain(self, link: int) -> list[Effect]:
         """
         Report that a link's write buffer has drained, so that the node can send more.

@@ -47,7 +47,7 @@ def has_requested(node: ReplicationHarness) -> bool:
 def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
     node = ReplicationHarness(1, allowance_bytes=THREE_BATCHES)
 
-    node.receive_batches(1, *BATCHES)
+    node.receive_singly(1, *BATCHES)
     node.receive(1, have(1, 6))
     node.receive_batches(1, next_batch(author(2)))
 

@@ -93,10 +93,12 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
 def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
     batches: list[Batch], settings: dict[str, int], reason: str
 ) -> None:
-    node = node_with(batches, **settings)
+    node = ReplicationHarness(1, **settings)
+
+    node.receive_singly(1, *batches)
 
     assert node.core.entries == len(batches) - 3
-    assert Count(f"dropped.{reason}", 3) in node.effects
+    assert node.effects.count(Count(f"dropped.{reason}")) == 3
     assert bool(node.core.refusals()) == (reason != "busy")
     # Only batches that were dropped because of a busy disk are requested at once.
     assert bool(node.core.behind()) == (reason == "busy")

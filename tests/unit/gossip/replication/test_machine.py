@@ -76,7 +76,7 @@ def test_next_frames_are_written_to_a_link_only_after_its_buffer_has_drained() -
 def test_busy_feeds_take_turns_and_do_not_delay_a_quiet_feed() -> None:
     node = ReplicationHarness(1, 2, flush_bytes=900)
     backlog = [batch for number in range(8) for batch in make_batches(number, 30)]
-    node.receive_batches(1, *backlog)
+    node.receive_batches(1, *sorted(backlog, key=lambda batch: batch.first))
 
     for flush_count in range(2, 11):
         node.drain(2)

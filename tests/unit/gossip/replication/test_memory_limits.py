@@ -136,7 +136,7 @@ def test_advertised_ranges_of_unknown_authors_are_evicted_before_those_of_member
 def test_message_gets_through_while_a_flood_waits_for_the_disk() -> None:
     node = ReplicationHarness(1, max_pending_bytes=400_000)
     flood = make_batches(2, FLOOD_SIZE)
-    node.receive_batches(1, *flood)
+    node.receive_singly(1, *flood)
 
     message = next_batch(author(1))
     node.receive_batches(1, message)

@@ -42,10 +42,11 @@ def accepted_by(node: ReplicationHarness) -> list[Batch]:
     return [batch for arrived in arrivals for batch in arrived.batches]
 
 
-def test_last_signature_of_a_run_vouches_for_the_earlier_batches() -> None:
+@pytest.mark.parametrize("is_live", [False, True])
+def test_last_signature_of_a_run_vouches_for_the_earlier_batches(is_live: bool) -> None:
     writer = author(1)
     run = [next_unsigned_batch(writer), next_unsigned_batch(writer), next_batch(writer)]
-    node = backfilling_node(3)
+    node = ReplicationHarness(1) if is_live else backfilling_node(3)
 
     assert Count("batches.accepted", 3) in node.receive_batches(1, *run)
 
