@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import GossipChatError, StoreError, UsageError
+from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.core.events import BroadcastRequest, DeliverBroadcasts
 from gossipchat.library.broadcast_message import BroadcastMessage
@@ -96,15 +96,9 @@ class BroadcastLog:
 
     async def read(self, after: int, known_expiry: int) -> BroadcastPage:
         """Return the next few broadcasts after a position. See ``read_broadcasts``."""
-        page = await self.storage.read(
+        return await self.storage.read(
             partial(read_broadcasts, after=after, known_expiry=known_expiry)
         )
-        if page.broadcasts:
-            # A power failure must not undo a position that the program has saved. A
-            # full disk is no reason to withhold broadcasts, and the status reports it.
-            with suppress(StoreError):
-                await self.storage.sync()
-        return page
 
     def describe(self, stored: StoredBroadcast) -> BroadcastMessage:
         """Convert a stored broadcast to the library's public type."""

@@ -81,7 +81,7 @@ def _load_state(
     # In one transaction, so that a file that turns out to be corrupt is unchanged.
     connection.execute("BEGIN IMMEDIATE")
     trim_members(connection, MAX_MEMBER_BYTES)
-    is_new = not fetch_value(connection, "SELECT 1 FROM marks WHERE what = 'boot'")
+    is_new = not fetch_value(connection, "SELECT 1 FROM marks WHERE what = 'open'")
     is_replacement = is_new and (has_run or local_feed.has_marker(path))
     if is_replacement:
         set_mark(connection, "first_n", wall_ms)

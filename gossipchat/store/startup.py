@@ -36,10 +36,8 @@ from gossipchat.store.writing.facts import read_facts
 from gossipchat.store.writing.message_writer import has_due_withheld
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
-"""Number of arrival numbers that are skipped after a power failure. This is more than
-the number of entries that can be written between two syncs."""
-
-BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
+"""The least number of arrival numbers that a restored database skips, in case the clock
+is wrong."""
 
 
 class StoredState(StoredChat, frozen=True):
@@ -122,11 +120,8 @@ def resume_arrival_numbers(database: sqlite3.Connection, at_least: int = 0) -> i
     """
     Return the next arrival number, and record that the store is open. Call this once.
 
-    Other nodes' entries are shown to clients before they are synced, so a power failure
-    can lose entries whose numbers a client has already seen. Those numbers must not be
-    reused. If the host has rebooted since the store was opened, and the store was not
-    closed cleanly, the numbers therefore jump ahead. They also do if ``at_least`` is
-    set, and then continue above it.
+    If ``at_least`` is set, the numbers continue above it. Use that for a database that
+    may have lost numbers which clients have seen.
     """
     # Without the parentheses, the sum could overflow and become a float.
     last_batch_end = "SELECT n + (last - first) FROM batches ORDER BY n DESC LIMIT 1"
@@ -135,15 +130,11 @@ def resume_arrival_numbers(database: sqlite3.Connection, at_least: int = 0) -> i
         fetch_value(database, last_batch_end) or 0,
         get_mark(database, "n"),
     )
-    boot_id = _boot_id()
-    previous_boot_id = get_mark(database, "boot")
-    if at_least or (previous_boot_id and previous_boot_id != boot_id):
+    if at_least:
         last_n = max(last_n + ARRIVAL_NUMBER_JUMP, at_least)
         # News numbers must not be reused either, and never exceed arrival numbers.
         set_mark(database, "news", last_n)
-    # "unknown" never matches, so without a boot ID every unclean shutdown causes a
-    # jump.
-    _save_arrival_number(database, last_n, boot_id=boot_id or "unknown")
+    _save_arrival_number(database, last_n, is_open=True)
     return last_n + 1
 
 
@@ -154,24 +145,17 @@ def has_lost_wal(database: sqlite3.Connection, path: Path) -> bool:
     Another program has then checkpointed the database after a crash, or has copied it
     while it was open. Call this before writing anything.
     """
-    return bool(get_mark(database, "boot")) and not stat_file(path, "-wal").st_size
+    return bool(get_mark(database, "open")) and not stat_file(path, "-wal").st_size
 
 
 def record_clean_shutdown(database: sqlite3.Connection, last_n: int) -> None:
-    """Record a clean shutdown, so that the next startup skips no arrival numbers."""
-    _save_arrival_number(database, last_n, boot_id="")
+    """Record a clean shutdown, and the highest arrival number that was used."""
+    _save_arrival_number(database, last_n, is_open=False)
 
 
 def _save_arrival_number(
-    database: sqlite3.Connection, last_n: int, boot_id: str
+    database: sqlite3.Connection, last_n: int, *, is_open: bool
 ) -> None:
     database.execute(
-        "REPLACE INTO marks VALUES ('n', ?), ('boot', ?)", (last_n, boot_id)
+        "REPLACE INTO marks VALUES ('n', ?), ('open', ?)", (last_n, is_open)
     )
-
-
-def _boot_id() -> str:
-    try:
-        return BOOT_ID_FILE.read_text().strip()
-    except OSError:
-        return ""

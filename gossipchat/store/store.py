@@ -235,18 +235,10 @@ class Store:
         """
         Write batches atomically.
 
-        Requests complete in the order in which they were made. Local batches are synced
-        to disk before ``done`` is called. If a local batch fails, the later batches
-        that chain to it fail too.
+        Requests complete in the order in which they were made. If a local batch fails,
+        the later batches that chain to it fail too.
         """
-        write = partial(write_batches, self._tables, request)
-        job = StoreJob(work=write, done=done, needs_sync=request.is_local)
-        self._queue(self._write_queue, job)
-
-    def sync(self, done: Callback[None]) -> None:
-        """Sync all earlier writes to disk, including those of remote batches."""
-        job = StoreJob(work=self._write_random_page, done=done, needs_sync=True)
-        self._queue(self._write_queue, job)
+        self._queue_write(partial(write_batches, self._tables, request), done)
 
     def execute(
         self,
@@ -291,7 +283,7 @@ class Store:
         if self._finished_renames == self._queued_renames:
             self.read(query, done)
         else:
-            self._queue_write(lambda: None, lambda _: self.read(query, done))
+            self.when_written(lambda _: self.read(query, done))
 
     def remember(
         self, facts: Sequence[Fact], done: Callback[None] = ignore_result
@@ -367,8 +359,12 @@ class Store:
     def write(
         self, change: Callable[[sqlite3.Connection], T], done: Callback[T]
     ) -> None:
-        """Run a small change in a transaction on the writer thread, without a sync."""
+        """Run a small change in a transaction on the writer thread."""
         self._queue_write(lambda: change(self._connection), done)
+
+    def when_written(self, done: Callback[None]) -> None:
+        """Call ``done`` once the writes that are queued have finished."""
+        self._queue_write(lambda: None, done)
 
     def _queue_write(
         self, work: Callable[[], T], done: Callback[T] = ignore_result
@@ -429,8 +425,8 @@ class Store:
         return None
 
     def _probe_disk(self) -> None:
-        """Attempt a synced write, which clears ``failure`` if it succeeds."""
-        self.transactions.run([StoreJob(work=self._write_random_page, needs_sync=True)])
+        """Attempt a write, which clears ``failure`` if it succeeds."""
+        self.transactions.run([StoreJob(work=self._write_random_page)])
 
     def _write_random_page(self) -> None:
         # SQLite does not touch the disk for a transaction that changes nothing.

@@ -85,7 +85,7 @@ from gossipchat.team.stored import StoredTeam, TeamRevision
 from gossipchat.team.sync import events as team_events
 from gossipchat.team.sync.machine import TeamMachine
 from testbed.simulator.cpu import Cpu
-from testbed.simulator.disk import SimulatedDisk, StoredRules, WriteBackDisk
+from testbed.simulator.disk import SimulatedDisk, StoredRules
 from testbed.simulator.encryption import encryption_key_for, seal_with
 from testbed.simulator.files import SimulatedFiles
 from testbed.simulator.host import Host, Process, Reply, Traffic
@@ -195,8 +195,6 @@ class SimulatedCluster:
         chat_config: The chat settings of every node. By default, users are not rate
             limited.
         components: Replacements for the state machines or the links.
-        disk_class: The type of each node's disk. Pass ``WriteBackDisk`` if a power
-            failure should lose unsynced writes.
         network: An existing network to use, in which case ``conditions`` is ignored.
         keys: The initial keyring of every node. Without keys, packets are unencrypted.
         label: The memberlist label of every node.
@@ -221,7 +219,6 @@ class SimulatedCluster:
         replication_config: ReplicationConfig | None = None,
         chat_config: ChatConfig | None = None,
         components: Components | None = None,
-        disk_class: type[SimulatedDisk] = SimulatedDisk,
         *,
         network: Network | None = None,
         keys: tuple[bytes, ...] = (),
@@ -232,7 +229,6 @@ class SimulatedCluster:
         self.replication_config = replication_config or ReplicationConfig()
         self.chat_config = chat_config or ChatConfig(say_rate=0)
         self.components = components or Components()
-        self.disk_class = disk_class
         self.keys = keys
         self.label = label
         self.membership_only = False
@@ -391,12 +387,9 @@ class SimulatedCluster:
         self.nodes[name].host.kill()
 
     def lose_power(self, name: str) -> None:
-        """Turn off a node's host. A ``WriteBackDisk`` may lose its unsynced writes."""
+        """Turn off a node's host. Writes in progress are lost."""
         self.record_action("lose_power", name)
-        node = self.nodes[name]
-        node.host.power_off()
-        if isinstance(node.disk, WriteBackDisk):
-            node.disk = node.disk.after_power_loss(self.scheduler.rng)
+        self.nodes[name].host.power_off()
 
     def pause(self, name: str) -> None:
         """Pause a node's process. Its kernel buffers up to 256 datagrams meanwhile."""
@@ -646,7 +639,7 @@ class SimulatedNode(Process):
         self.host = Host(cluster.network, hostname)
         self.host.on_exit = self._process_exited
         self.cpu: Cpu | None = None
-        self.disk = cluster.disk_class()
+        self.disk = SimulatedDisk()
         self.files = SimulatedFiles(self, cluster.links)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None

@@ -2,7 +2,7 @@
 In-memory stand-ins for the SQLite store in ``gossipchat.store``.
 
 A simulated disk belongs to a host, so its contents survive when the node's process
-crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power failure.
+crashes and power failures, because the real store syncs every commit.
 """
 
 from __future__ import annotations
@@ -752,100 +752,6 @@ class SimulatedDisk:
             if message.id.feed != feed or message.id.seq > floor
         ]
         return FloorRaised(feed, floor, last_deleted.tip, order_key)
-
-
-class WriteBackDisk(SimulatedDisk):
-    """
-    A disk that can lose its most recent unsynced writes in a power failure.
-
-    Like the real store, it syncs before it acknowledges a locally written batch, which
-    also makes all earlier writes durable. It journals every write so that it can replay
-    a prefix of them, and is therefore only suitable for short simulations.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._journal: list[Callable[[WriteBackDisk], object]] = []
-        self._synced_count = 0
-
-    def commit(self, request: Persist) -> Persisted | None:
-        """Store and journal the batches, and sync if this node wrote them."""
-        result = super().commit(request)
-        if result is not None:
-            self._journal.append(lambda disk: disk.commit(request))
-            if request.is_local:
-                self._sync()
-        return result
-
-    def rename(self, request: Rename) -> None:
-        """Move batches to another branch of a forked feed, and journal the change."""
-        super().rename(request)
-        self._journal.append(lambda disk: disk.rename(request))
-
-    def reveal(self, request: Reveal) -> Revealed:
-        """Reveal the messages that are due, and journal the change."""
-        if not self.write_error:
-            self._journal.append(lambda disk: disk.reveal(request))
-        return super().reveal(request)
-
-    def release_news(self, request: ReleaseNews) -> NewsReleased:
-        """Release messages to live streams, and journal the change."""
-        if not self.write_error:
-            self._journal.append(lambda disk: disk.release_news(request))
-        return super().release_news(request)
-
-    def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
-        """Discard or restore a removed device's messages, and journal the change."""
-        if not self.write_error:
-            self._journal.append(lambda disk: disk.apply_removal(request))
-        return super().apply_removal(request)
-
-    def judge_actions(self, request: JudgeActions) -> ActionsJudged:
-        """Show or retract the actions of admins, and journal the change."""
-        if not self.write_error:
-            self._journal.append(lambda disk: disk.judge_actions(request))
-        return super().judge_actions(request)
-
-    def remember(self, write: Fact) -> None:
-        """Persist and journal a change to the stored members, counters or people."""
-        super().remember(write)
-        if not self.is_failing:
-            self._journal.append(lambda disk: disk.remember(write))
-
-    def sync(self) -> None:
-        """Sync all writes, as a node does on a clean shutdown or a roster change."""
-        if not self.write_error:
-            self._sync()
-
-    def after_power_loss(self, rng: Random) -> WriteBackDisk:
-        """
-        Return a copy with all synced writes and a random prefix of the later ones.
-
-        Arrival numbers are never reused, even if the writes that used them are lost.
-        """
-        surviving_count = rng.randint(self._synced_count, len(self._journal))
-        recovered = WriteBackDisk()
-        for replay in self._journal[:surviving_count]:
-            replay(recovered)
-        recovered._skip_to_arrival_number(self._next_arrival_number)
-        recovered._sync()
-        recovered.erased_batches.clear()
-        recovered.is_full = self.is_full
-        recovered.is_failing = self.is_failing
-        recovered.latency = self.latency
-        return recovered
-
-    def _sync(self) -> None:
-        self._synced_count = len(self._journal)
-
-    def _abandon_local_feed(self) -> None:
-        super()._abandon_local_feed()
-        self._journal.append(lambda disk: disk._abandon_local_feed())
-        self._sync()
-
-    def _skip_to_arrival_number(self, number: int) -> None:
-        self._next_arrival_number = number
-        self._journal.append(lambda disk: disk._skip_to_arrival_number(number))
 
 
 def _is_parent(message: ChatMessage, reply: ChatMessage) -> bool:

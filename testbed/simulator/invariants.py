@@ -350,19 +350,6 @@ class InvariantChecker:
         self.streamed[node.hostname] = {}
         self.loaded_at_startup[node.hostname] = set()
 
-    def unsynced_writes_lost(self, node: SimulatedNode) -> None:
-        """Record a node's loss of unsynced messages, so that redelivery is allowed."""
-        self._members_that_lost_data.add(node.name)
-        hostname = node.hostname
-        # A held reply is stored in one write and made visible in a later one.
-        visible = set(map(Fingerprint.of, node.disk.messages))
-        self.delivered[hostname] = {
-            entry: message
-            for entry, message in self.delivered[hostname].items()
-            if entry in visible
-        }
-        self.loaded_at_startup[hostname] &= visible
-
     # --- Periodic checks --------------------------------------------------------------
 
     def check_member_lists(self) -> None:

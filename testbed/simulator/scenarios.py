@@ -37,7 +37,6 @@ from testbed.simulator.disk import (
     COMMIT_LATENCY,
     Fingerprint,
     SimulatedDisk,
-    WriteBackDisk,
 )
 from testbed.simulator.invariants import (
     FORGED_PREFIX,
@@ -140,9 +139,7 @@ class FaultScenario:
         script: Mapping[Action, int] | None = None,
         **settings: Any,
     ) -> None:
-        self.cluster = SimulatedCluster(
-            seed, LOSSY_NETWORK, disk_class=WriteBackDisk, **settings
-        )
+        self.cluster = SimulatedCluster(seed, LOSSY_NETWORK, **settings)
         self.checker = InvariantChecker(self.cluster)
         self.cluster.observer = self.checker
         # Changing this string would invalidate all of the recorded regression seeds.
@@ -283,11 +280,9 @@ class FaultScenario:
         self.cluster.crash(node.hostname)
 
     def power_off(self, node: SimulatedNode) -> None:
-        """Turn off a node's host, and tell the checker what was lost."""
+        """Turn off a node's host."""
         self.allow_link_drops([node.hostname])
         self.cluster.lose_power(node.hostname)
-        self.checker.unsynced_writes_lost(node)
-        self.record_lost_entries()
 
     def pause(self, node: SimulatedNode, seconds: float) -> None:
         """Pause a node's process, and schedule the end of the pause."""
@@ -299,7 +294,7 @@ class FaultScenario:
         """Kill a node permanently and erase its disk."""
         self.destroyed.add(node.hostname)
         self.kill(node)
-        self.replace_disk(node, WriteBackDisk())
+        self.replace_disk(node, SimulatedDisk())
 
     def replace_disk(self, node: SimulatedNode, disk: SimulatedDisk) -> None:
         """Give a stopped node a different disk, and tell the checker what was lost."""
@@ -549,7 +544,7 @@ def crash(scenario: FaultScenario) -> None:
 
 
 def lose_power(scenario: FaultScenario) -> None:
-    """Turn off a host, which may lose its unsynced writes."""
+    """Turn off a host."""
     if scenario.can_stop_a_node():
         scenario.power_off(scenario.random_node())
 
@@ -563,8 +558,6 @@ def leave(scenario: FaultScenario) -> None:
     if not node.has_left:
         # The node was paused, so it was killed before it could leave.
         scenario.allow_link_drops([node.hostname])
-    elif isinstance(node.disk, WriteBackDisk):
-        node.disk.sync()
 
 
 def restart(scenario: FaultScenario) -> None:

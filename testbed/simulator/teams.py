@@ -26,7 +26,6 @@ from gossipchat.team.stored import StoredTeam
 from gossipchat.team.sync.events import AddStatementsRequest
 from gossipchat.team.sync.keys import ClusterKey
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
-from testbed.simulator.disk import WriteBackDisk
 from testbed.simulator.roster_builder import RosterBuilder
 from testbed.simulator.sites import Site
 
@@ -144,8 +143,6 @@ class SimulatedTeam:
     ) -> None:
         self.cluster.record_action(action, name, "by", signer)
         node = self.cluster.nodes[signer]
-        if isinstance(node.disk, WriteBackDisk):
-            node.disk.sync()  # As ``TeamAdmin`` does before it publishes a statement.
         change = RosterChangeId(statement.id)
         self._changes.append((change, node, node.host.generation))
         node.handle(AddStatementsRequest(request_id=change, statements=(statement,)))

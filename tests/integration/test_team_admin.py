@@ -1,36 +1,37 @@
 """Tests for roster changes on a node that runs in this process."""
 
-from contextlib import closing
+from threading import Event
 
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.store.engine import database
+from twisted.internet.defer import ensureDeferred
+
 from gossipchat.team.roster.edits import RosterEdit
 from gossipchat.team.sync.events import AddStatementsRequest
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
 
 
-def last_forced_sync(node: ChatNode) -> object:
-    """Return the random bytes that ``Store.sync`` writes to force a sync."""
-    with closing(database.connect(node.storage.store.path, mode="ro")) as connection:
-        return database.get_mark(connection, "probe")
-
-
 class TeamAdminTests(NodeTestCase):
-    async def test_log_is_synced_before_a_removal_takes_effect(self) -> None:
+    async def test_queued_writes_finish_before_a_removal_takes_effect(self) -> None:
         """The removal may name entries of which this node has the only copy."""
         data_dir = self.make_directory()
         TeamBuilder.of("anna", "bert").install("anna", data_dir)
         node = (await self.start_service("anna", data_dir=data_dir)).node
         assert node.team_admin is not None
         (bert,) = set(node.member.team.roster.people) - {node.people.owner}
-        before = last_forced_sync(node)
-        at_removal: list[object] = []
-        node.team_admin.watch(lambda _: at_removal.append(last_forced_sync(node)))
+        order: list[str] = []
+        node.team_admin.watch(lambda _: order.append("removal"))
+        is_disk_ready = Event()
+        node.storage.store.write(
+            lambda _: is_disk_ready.wait(), lambda _: order.append("write")
+        )
 
-        await node.team_admin.edit(RosterEdit(person=bert, is_removal=True), keep=[])
+        edit = node.team_admin.edit(RosterEdit(person=bert, is_removal=True), keep=[])
+        removal = ensureDeferred(edit)
+        self.assertNoResult(removal)
+        is_disk_ready.set()
+        await removal
 
-        self.assertNotEqual(at_removal[0], before)
+        self.assertEqual(order[:2], ["write", "removal"])
 
     async def test_removing_a_stolen_device_restores_what_it_unlinked(self) -> None:
         """A thief with Bert's laptop unlinks his phone, and keeps none of its log."""

@@ -755,7 +755,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``expired_news``: the highest news number of a message that retention has deleted.
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``contacts``: the ``ContactState``, as MessagePack. See ``outages``.
-    - ``boot``: the kernel's boot ID while the store is open.
+    - ``open``: set while the store is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
     - ``written_at``: the wall time at which the node last wrote to any of its feeds.
     - ``clock``, ``clock_at``: the ``RetentionClock``, and the wall time of its reading.

@@ -80,7 +80,6 @@ class Indexer:
     def step(self) -> None:
         """Index the next few entries."""
         self._busy_threshold = jittered(INDEX_STEP)
-        self._transactions.set_sync_mode(every_commit=False)
         try:
             last_indexed = search.update_index(self._connection)
         except sqlite3.Error as exc:

@@ -1,9 +1,10 @@
 """
 Commit write jobs in groups, and keep track of whether the disk is working.
 
-If any job in a transaction contains a local batch, the commit is synced before the
-callbacks run, so a message survives a power failure once ``say`` has returned. Other
-nodes' batches do not need a sync, because they can be fetched again.
+Every commit is synced before the callbacks run, and before readers can see it. Whatever
+the node has acknowledged, shown or confirmed therefore survives a power failure, and so
+does every position that a stream has handed out. The jobs that are queued during one
+sync share the next, so a slow disk adds delay but hardly limits the rate.
 """
 
 import sqlite3
@@ -48,8 +49,6 @@ class StoreJob(NamedTuple):
     """Does the work. A write job is called inside a transaction."""
     done: Callable[[Any], None] = ignore_result
     """Receives the result or the error. For a write job, this follows the commit."""
-    needs_sync: bool = False
-    """Whether the commit must be synced to disk before ``done`` is called."""
 
 
 class Transactions:
@@ -77,7 +76,6 @@ class Transactions:
         self._wal = wal
         self._path = path
         self._inodes_at_open = self._inodes()
-        self._syncs_every_commit: bool | None = None
 
     def run(self, jobs: Sequence[StoreJob]) -> int:
         """
@@ -106,13 +104,6 @@ class Transactions:
             job.done(result)
         self.after_callbacks()
         return len(results)
-
-    def set_sync_mode(self, *, every_commit: bool) -> None:
-        """Make SQLite sync at every commit, or only at checkpoints."""
-        if every_commit is not self._syncs_every_commit:
-            level = "FULL" if every_commit else "NORMAL"
-            self._connection.execute(f"PRAGMA synchronous = {level}")
-            self._syncs_every_commit = every_commit
 
     def record_failure(self, exc: sqlite3.Error | OSError) -> None:
         """Set ``failure``, and prepare to recover from an I/O error or corruption."""
@@ -149,7 +140,6 @@ class Transactions:
 
         written_before = self._tables.counters.written_bytes
         changes_before = self._connection.total_changes
-        self.set_sync_mode(every_commit=any(job.needs_sync for job in jobs))
         self._connection.execute("BEGIN IMMEDIATE")
         for change in self.pending_renames:
             rename_feed(self._tables, change)

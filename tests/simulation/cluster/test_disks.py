@@ -1,8 +1,8 @@
-"""Test clusters with full, failing, slow or corrupt disks, power loss and retention."""
+"""Test clusters with full, failing, slow or corrupt disks, and retention."""
 
 import pytest
 
-from testbed.simulator.disk import SimulatedDisk, WriteBackDisk
+from testbed.simulator.disk import SimulatedDisk
 from tests.simulation.builders import (
     delivered_texts,
     no_duplicate_deliveries,
@@ -72,35 +72,6 @@ def test_node_with_a_failing_disk_does_not_block_other_nodes(
     faulty.disk.is_failing = False
     assert cluster.run_until(cluster.histories_match, timeout=60)
     assert len(cluster.nodes["n3"].history()) == 31
-
-
-def test_unsynced_messages_lost_in_power_failure_are_fetched_again() -> None:
-    """
-    A node syncs its own messages to disk, but it can lose recent messages from other
-    nodes. The lost messages get new arrival numbers when they are fetched again.
-    """
-    cluster = start_cluster(5, size=3, disk_class=WriteBackDisk)
-    cluster.run(3)
-    node = cluster.nodes["n1"]
-    lost_count = 0
-
-    for number in range(6):
-        cluster.say("n1", f"local {number}")
-        cluster.run(0.5)
-        cluster.say("n0", f"remote {number}")
-        cluster.run(0.5)
-        count_before = len(node.history())
-        cluster.lose_power("n1")
-        lost_count += count_before - len(node.history())
-        local_texts = [text for text in stored_texts(node) if text.startswith("local")]
-        assert len(local_texts) == number + 1
-        cluster.start("n1")
-        assert cluster.run_until(cluster.histories_match, timeout=20)
-
-    assert lost_count > 0
-    arrival_numbers = [message.n for message in node.delivered]
-    assert len(set(arrival_numbers)) == len(arrival_numbers)
-    assert len(node.history()) == 12
 
 
 def test_messages_are_not_acknowledged_or_sent_until_a_slow_disk_commits() -> None:

@@ -264,9 +264,6 @@ class BlockingStore:
     def remember(self, *facts: Fact) -> None:
         call_and_wait(self.raw.remember, facts)
 
-    def sync(self) -> None:
-        call_and_wait(self.raw.sync)
-
     def flush(self) -> None:
         """Wait until the writer has finished all jobs that are queued."""
         self.remember()

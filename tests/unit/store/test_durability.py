@@ -49,12 +49,9 @@ def trace_writes(
 
 
 @requires_strace
-@pytest.mark.parametrize(
-    ("origin", "is_synced"),
-    [("local", True), ("remote", False), ("remote-then-sync", True)],
-)
-def test_local_batches_are_always_synced_but_remote_ones_only_on_request(
-    tmp_path: Path, origin: str, is_synced: bool
+@pytest.mark.parametrize("origin", ["local", "remote"])
+def test_batch_is_synced_before_it_is_reported_as_stored(
+    tmp_path: Path, origin: str
 ) -> None:
     results, trace = trace_writes(
         tmp_path / "db", origin, 5, "-etrace=fsync,fdatasync,write"
@@ -67,7 +64,7 @@ def test_local_batches_are_always_synced_but_remote_ones_only_on_request(
         bool(re.search(r"sync\(\d+<\S*db-wal>", calls))
         for calls in calls_before_each_result
     ]
-    assert synced_wal == [is_synced] * 5
+    assert synced_wal == [True] * 5
 
 
 @requires_strace

@@ -20,7 +20,6 @@ from gossipchat.store.messages.conversations import (
     MAX_CONVERSATIONS,
     summarize_conversations,
 )
-from gossipchat.store.startup import ARRIVAL_NUMBER_JUMP
 from tests.unit.store.builders import (
     ANN,
     BOB,
@@ -78,26 +77,14 @@ def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
     assert [(feed.id, list(feed.segments)) for feed in feeds] == expected
 
 
-@pytest.mark.parametrize(
-    ("boot_id_sql", "jump"),
-    [
-        pytest.param("value", 0, id="same boot"),
-        pytest.param("'other'", ARRIVAL_NUMBER_JUMP, id="other boot"),
-        pytest.param("'unknown'", ARRIVAL_NUMBER_JUMP, id="unknown boot"),
-    ],
-)
-def test_arrival_numbers_skip_ahead_only_if_the_host_may_have_lost_power(
-    store: BlockingStore, boot_id_sql: str, jump: int
-) -> None:
+def test_arrival_numbers_continue_after_a_crash(store: BlockingStore) -> None:
     batch = store.ann.compose([make_entry("1"), make_entry()])
     store.persist(persist_request_with(batch, is_withheld=True))
-    query = f"SELECT {boot_id_sql} FROM marks WHERE what = 'boot'"
-    (boot_id,) = store.reader.database.execute(query).fetchone()
 
-    state = store.restart(f"REPLACE INTO marks VALUES ('boot', '{boot_id}')")
+    state = store.restart("REPLACE INTO marks VALUES ('open', 1), ('n', 0)")
 
     assert store.texts() == ["1"]
-    assert state.last_n == 2 + jump
+    assert state.last_n == 2
 
 
 def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence(

@@ -1,7 +1,7 @@
 """
 A program for tests to run under strace. It persists one batch per line of input.
 
-Usage: python -m tests.unit.store.writer_process PATH local|remote|remote-then-sync
+Usage: python -m tests.unit.store.writer_process PATH local|remote
 
 The program prints "open" when the store is ready. For each batch, it then prints either
 "stored" or "failed" followed by the error message.
@@ -23,8 +23,6 @@ def main(path: str, origin: str) -> None:
             batch = author.compose([make_entry(str(author.next_seq))])
             try:
                 store.put(batch, is_local=origin == "local")
-                if origin == "remote-then-sync":
-                    store.sync()
             except StoreError as exc:
                 author.roll_back(batch)
                 report(f"failed {exc}")

@@ -245,10 +245,6 @@ class ChatStorage:
         """Run a small change to the database in the store's writer thread."""
         return call_in_worker(self._reactor, self.store.write, change)
 
-    def sync(self) -> Deferred[None]:
-        """Make everything that has been written survive a power failure."""
-        return call_in_worker(self._reactor, self.store.sync)
-
     def _capacity_warnings(self) -> list[Problem]:
         """Return a warning for each limit on stored data that is close."""
         replication = self._peer.replication

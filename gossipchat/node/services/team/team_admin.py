@@ -493,10 +493,10 @@ class TeamAdmin:
 
     async def _publish(self, statements: Iterable[RosterStatement]) -> None:
         # A removal names the device's last valid entries, and this node may have their
-        # only copy. If a power failure lost them, no node could verify, and therefore
-        # fetch, the entries before them. A failing database must not prevent a removal.
+        # only copy. If a crash lost them, no node could verify, and therefore fetch,
+        # the entries before them. A failing database must not prevent a removal.
         with suppress(StoreError):
-            await call_in_worker(self._reactor, self._store.sync)
+            await call_in_worker(self._reactor, self._store.when_written)
         request = AddStatementsRequest(
             request_id=object(), statements=tuple(statements)
         )
