@@ -9,12 +9,18 @@ The workloads are:
     all      Random members send at increasing rates. A rate is sustained if every
              member has every message, in order, within 2 s of the last send. The
              benchmark stops after two rates that are not sustained.
+    loop     On three library members, one or more threads send 200 bytes and wait for
+             each acknowledgment. Then one member asks the owner of a key. The same
+             loops run on Redis Streams (two replicas, every write synced) and on NATS
+             JetStream (three replicas), if they and their Python clients are installed.
+             This workload always uses loopback, and has a result file of its own.
 
-Each message is 64 bytes long and is timed from the request on the sender's API socket
-to its delivery on another member's socket. In the light workload, the benchmark listens
-to every member. In the others, it listens to only a few, because listening has a cost,
-and it checks the remaining nodes' entry counts at the end. With --with serf, the same
-messages are sent as user events through Serf's RPC interface.
+In the first three workloads, each message is 64 bytes long and is timed from the
+request on the sender's API socket to its delivery on another member's socket. The times
+before and after its acknowledgment are also reported separately. In the light workload,
+the benchmark listens to every member. In the others, it listens to only a few, because
+listening has a cost, and it checks the remaining nodes' entry counts at the end. With
+--with serf, the same messages are sent as user events through Serf's RPC interface.
 
 Steal time is CPU time that a hypervisor withheld from this virtual machine. If it is
 high, the latencies say more about the machine than about the software.
@@ -25,6 +31,7 @@ Without namespaces, the members run on loopback.
 Examples:
     bench/throughput.py --with serf
     bench/throughput.py --workloads light --seconds 60
+    bench/throughput.py --workloads loop
 """
 
 import json
@@ -47,9 +54,11 @@ from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import SERF, System
 from bench.harness.workload import NO_RATE_LIMIT, WorkloadResult, run_workload, warm_up
+from bench.real.broadcast_loop import format_loops, measure_loops
 from testbed.network.config import NetworkConfig
 
-WORKLOADS = ("light", "single", "all")
+FIXED_RATE_WORKLOADS = ("light", "single", "all")
+WORKLOADS = (*FIXED_RATE_WORKLOADS, "loop")
 LIGHT_RATE = 10.0
 
 SETTLE_TIME = 5.0
@@ -62,8 +71,11 @@ MAX_FAILED_RATES = 2
 
 TABLE_HEADER = [
     "System and workload",
+    "Achieved rate",
     "p50 (ms)",
     "p99 (ms)",
+    "Before the ack, p50 / p99 (ms)",
+    "After the ack, p50 / p99 (ms)",
     "Last receiver, p99 (ms)",
     "Missing after 30 s",
     "Reordered",
@@ -170,9 +182,33 @@ class SystemBenchmark:
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print a table and save the results."""
     args = _parse_args(argv)
+    rows: list[Row] = []
+    reports: list[str] = []
+    for run in (_run_fixed_rates, _run_loops):
+        new_rows, report = run(args)
+        rows += new_rows
+        reports.append(report)
+    print(json.dumps(rows) if args.json else "\n".join(filter(None, reports)))
+
+
+def _run_loops(args: Namespace) -> tuple[list[Row], str]:
+    if "loop" not in args.workloads:
+        return [], ""
+    systems = options.selected_systems(args)
+    results = list(measure_loops(systems, args.senders, args.loop_seconds))
+    rows = [asdict(result) for result in results]
+    report = format_loops(results)
+    save_results("throughput-loop", {"runs": rows}, report)
+    return rows, report
+
+
+def _run_fixed_rates(args: Namespace) -> tuple[list[Row], str]:
+    workloads = [each for each in args.workloads if each in FIXED_RATE_WORKLOADS]
+    if not workloads:
+        return [], ""
     plan = Plan(
         members=args.members,
-        workloads=args.workloads,
+        workloads=workloads,
         seed=args.seed,
         seconds=args.seconds,
         single_seconds=args.single_seconds,
@@ -182,7 +218,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         network=options.selected_network(args),
     )
     name = f"throughput{plan.network.name_suffix}"
-    if tuple(plan.workloads) != WORKLOADS:
+    if tuple(plan.workloads) != FIXED_RATE_WORKLOADS:
         name = "-".join([name, *plan.workloads])
 
     systems = options.selected_systems(args)
@@ -196,7 +232,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         report = format_report(rows) + plan.network.footnote
         save_results(name, {"plan": asdict(plan), "runs": rows}, report)
     draw_charts(name, rows)
-    print(json.dumps(rows) if args.json else report)
+    return rows, report
 
 
 def format_report(rows: Sequence[Row]) -> str:
@@ -265,7 +301,7 @@ def _is_sustained(result: WorkloadResult) -> bool:
 def _summarize(workload: str, result: WorkloadResult, members: int) -> Row:
     """Convert a result to a row, replacing the lists of latencies with percentiles."""
     row = {"workload": workload, **asdict(result)}
-    for field in ("latencies", "last_latencies"):
+    for field in ("latencies", "last_latencies", "before_ack", "after_ack"):
         latencies = row.pop(field)
         for rank in (50, 99, 100):
             row[f"{field}_p{rank}_ms"] = 1000 * percentile(latencies, rank / 100)
@@ -280,8 +316,11 @@ def _format_row(row: Row) -> list[str]:
     is_drained = row["fully_replicated"] and not row["lost"]
     return [
         f"{row['system']}: {row['workload']}, {row['rate']:g}/s",
+        f"{row['achieved_rate']:.0f}",
         f"{row['latencies_p50_ms']:.0f}",
         f"{row['latencies_p99_ms']:.0f}",
+        f"{row['before_ack_p50_ms']:.0f} / {row['before_ack_p99_ms']:.0f}",
+        f"{row['after_ack_p50_ms']:.0f} / {row['after_ack_p99_ms']:.0f}",
         f"{row['last_latencies_p99_ms']:.0f}",
         f"{row['lost'] / deliveries:.1%}" if row["lost"] else "0",
         f"{row['reordered'] / deliveries:.1%}" if row["reordered"] else "0",
@@ -334,6 +373,18 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         default=3,
         help="number of members at which deliveries are timed in the 'single' and 'all'"
         " workloads (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--senders",
+        type=options.list_of(options.integer()),
+        default="1,4,32",
+        help="numbers of threads in the 'loop' workload (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--loop-seconds",
+        type=options.number(1),
+        default=5.0,
+        help="duration of each loop in the 'loop' workload (default: %(default)s)",
     )
     parser.add_argument(
         "--seed",

@@ -72,7 +72,7 @@ node_modules/installed: package.json package-lock.json
 	tools/setup-windows $(@D) $(BIN)/python
 
 .venv/benched: .venv/installed tools/requirements/bench.txt
-	$(PIP) install -q -c tools/requirements/bench.txt matplotlib
+	$(PIP) install -q -c tools/requirements/bench.txt matplotlib nats-py redis
 	$(PIP) install -q -c tools/requirements/bench.txt --only-binary :all: kinship \
 		|| echo "kinship has no wheel for this system: the benchmarks will leave it out."
 	touch $@

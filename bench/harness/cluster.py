@@ -49,6 +49,14 @@ class StatusChange(NamedTuple):
     status: str
 
 
+class SendResult(NamedTuple):
+    """A member's response to a send request. ``error`` is None on success."""
+
+    time: float
+    number: int
+    error: str | None
+
+
 class Delivery(NamedTuple):
     """The delivery of a message at one member, timed by the monotonic clock."""
 
@@ -101,7 +109,7 @@ class ProcessCluster:
         """The latest status of each member, by observer and then by subject."""
         self.changes: list[StatusChange] = []
         self.deliveries: list[Delivery] = []
-        self.send_results: list[SendCompleted] = []
+        self.send_results: list[SendResult] = []
         self.startup_time = 0.0
         """Seconds from the start of the first member until the cluster converged."""
         self._network_config = network
@@ -342,8 +350,8 @@ class ProcessCluster:
                     self.changes.append(StatusChange(now, name, subject, "suspect"))
                 case MessageDelivered(text):
                     self.deliveries.append(Delivery(now, name, text))
-                case SendCompleted():
-                    self.send_results.append(event)
+                case SendCompleted(number, error):
+                    self.send_results.append(SendResult(now, number, error))
 
     def _record_status(self, change: StatusChange) -> None:
         view = self.views[change.observer]

@@ -61,6 +61,12 @@ class WorkloadResult:
     """The latency of every delivery, except for those at the sender."""
     last_latencies: list[float] = field(default_factory=list, repr=False)
     """The latency at the slowest listener, for each message that reached them all."""
+    before_ack: list[float] = field(default_factory=list, repr=False)
+    """For each accepted message, the time from its request to its acknowledgment."""
+    after_ack: list[float] = field(default_factory=list, repr=False)
+    """For the deliveries in ``latencies``, the time since the acknowledgment."""
+    achieved_rate: float = 0.0
+    """Acknowledged messages per second, from the first request to the last response."""
     drain_time: float = 0.0
     """The time from the last send until every node had every message."""
     fully_replicated: bool = True
@@ -162,6 +168,7 @@ class _Workload:
             result.bytes_sent = sum(used.bytes_sent for used in usage)
 
         self._analyze_deliveries()
+        self._analyze_acknowledgments()
         new_after, duplicates_after = self._batch_counts()
         result.batches = new_after - new_before
         if result.batches:
@@ -268,6 +275,26 @@ class _Workload:
         result.repeated = len(self._deliveries) - len(unique_deliveries)
         expected = (result.sent - result.rejected) * result.listeners
         result.lost = expected - len(unique_deliveries)
+
+    def _analyze_acknowledgments(self) -> None:
+        result = self._result
+        acked_at = {
+            send.number - self._first_number: send.time
+            for send in self._cluster.send_results
+            if send.error is None and send.number >= self._first_number
+        }
+        if not acked_at:
+            return
+        result.before_ack = [
+            at - self._send_times[index] for index, at in acked_at.items()
+        ]
+        result.after_ack = [
+            delivery.time - acked_at[index]
+            for index, delivery in self._deliveries
+            if index in acked_at and delivery.receiver != self._sender_names[index]
+        ]
+        duration = max(result.seconds, max(acked_at.values()) - self._send_times[0])
+        result.achieved_rate = len(acked_at) / duration
 
     def _batch_counts(self) -> tuple[int, int]:
         """Return how many new and duplicate batches all nodes have received."""

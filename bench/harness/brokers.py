@@ -1,0 +1,151 @@
+"""Run the brokers that a program might use instead of broadcasts, on loopback."""
+
+import asyncio
+import shutil
+import socket
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from functools import partial
+from importlib.util import find_spec
+from pathlib import Path
+from typing import NamedTuple
+
+from bench.harness.library_member import PAYLOAD, Send
+
+HOST = "127.0.0.1"
+
+SERVERS = 3
+
+STARTUP_TIMEOUT = 60.0
+
+Connect = Callable[[], AbstractContextManager[Send]]
+
+
+class Broker(NamedTuple):
+    """A broker with three servers, each of which stores every message."""
+
+    name: str
+    program: str
+    client_module: str
+    start: Callable[[Path, ExitStack], Connect]
+    """Starts the servers in a directory. They run until the stack is closed."""
+
+    @property
+    def is_installed(self) -> bool:
+        """Whether the server and its Python client are both available."""
+        return bool(shutil.which(self.program) and find_spec(self.client_module))
+
+
+def spawn(stack: ExitStack, *command: object) -> "subprocess.Popen[str]":
+    """Start a process with pipes, which is killed when the stack is closed."""
+    process = subprocess.Popen(
+        [str(part) for part in command],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+    )
+    stack.enter_context(process)
+    stack.callback(process.kill)
+    return process
+
+
+def _start_redis(home: Path, stack: ExitStack) -> Connect:
+    import redis
+
+    primary, *replicas = _free_ports(SERVERS)
+    for port in (primary, *replicas):
+        directory = home / str(port)
+        directory.mkdir()
+        role = [] if port == primary else ["--replicaof", HOST, primary]
+        spawn(
+            stack,
+            *("redis-server", "--bind", HOST, "--port", port, "--dir", directory),
+            *("--appendonly", "yes", "--appendfsync", "always", "--logfile", "log"),
+            *("--repl-diskless-sync-delay", 0, *role),
+        )
+
+    def check_replicas() -> None:
+        with redis.Redis(HOST, primary, protocol=2) as client:
+            client.set("ready", 1)
+            if client.wait(len(replicas), 1000) != len(replicas):
+                raise TimeoutError("the replicas have not caught up")
+
+    @contextmanager
+    def connect() -> Iterator[Send]:
+        with redis.Redis(HOST, primary, protocol=2) as client:
+            yield partial(client.xadd, "stream", {"payload": PAYLOAD})
+
+    _retry(check_replicas, redis.RedisError)
+    return connect
+
+
+def _start_nats(home: Path, stack: ExitStack) -> Connect:
+    import nats
+
+    ports = _free_ports(2 * SERVERS)
+    routes = [f"nats://{HOST}:{port}" for port in ports[SERVERS:]]
+    for port, route in zip(ports[:SERVERS], routes, strict=True):
+        spawn(
+            stack,
+            *("nats-server", "--addr", HOST, "--port", port, "--name", f"n{port}"),
+            *("--jetstream", "--store_dir", home / str(port)),
+            *("--log", home / f"{port}.log", "--cluster_name", "bench"),
+            *("--cluster", route, "--routes", ",".join(routes)),
+        )
+    url = f"nats://{HOST}:{ports[0]}"
+
+    async def create_stream() -> None:
+        socket.create_connection((HOST, ports[0])).close()
+        async with await nats.connect(url) as connection:
+            await connection.jetstream().add_stream(
+                name="stream", subjects=["stream"], num_replicas=SERVERS
+            )
+
+    @contextmanager
+    def connect() -> Iterator[Send]:
+        with asyncio.Runner() as runner:
+            connection = runner.run(nats.connect(url))
+            publish = partial(connection.jetstream().publish, "stream", PAYLOAD)
+            yield lambda: runner.get_loop().run_until_complete(publish())
+            runner.run(connection.close())
+
+    _retry(lambda: asyncio.run(create_stream()), nats.errors.Error)
+    return connect
+
+
+def _free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        sockets = [
+            stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)
+        ]
+        return [each.getsockname()[1] for each in sockets]
+
+
+def _retry(attempt: Callable[[], None], error: type[Exception]) -> None:
+    """Call a function until the servers are ready for it."""
+    deadline = time.monotonic() + STARTUP_TIMEOUT
+    while True:
+        try:
+            return attempt()
+        except (OSError, error):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
+
+
+BROKERS = (
+    Broker(
+        name="Redis Streams, synced",
+        program="redis-server",
+        client_module="redis",
+        start=_start_redis,
+    ),
+    Broker(
+        name="NATS JetStream, not synced",
+        program="nats-server",
+        client_module="nats",
+        start=_start_nats,
+    ),
+)

@@ -1,0 +1,148 @@
+"""Time senders that wait for each acknowledgment, on three nodes and on brokers."""
+
+import json
+import subprocess
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from bench.harness import library_member
+from bench.harness.brokers import BROKERS, SERVERS, Broker, spawn
+from bench.harness.results import markdown_table
+from bench.harness.stats import percentile
+from bench.harness.systems import System
+
+SETTLE_TIME = 3.0
+"""Seconds before each loop, in which links open and earlier activity dies down."""
+
+TABLE_HEADER = [
+    "System and workload",
+    "Calls per second",
+    "Call, p50 (ms)",
+    "Call, p99 (ms)",
+    "Drain time (s)",
+    "Listener's CPU per message (µs)",
+]
+
+
+@dataclass
+class LoopResult:
+    """The measurements of one loop."""
+
+    system: str
+    workload: str
+    rate: float
+    p50_ms: float
+    p99_ms: float
+    drain_time: float | None = None
+    """Seconds from the last acknowledgment until both listeners had every message."""
+    listener_cpu_us: float | None = None
+
+
+def measure_loops(
+    systems: Sequence[System], concurrency: Sequence[int], seconds: float
+) -> Iterator[LoopResult]:
+    """Measure some versions of gossipchat, and the brokers that are installed."""
+    for system in systems:
+        if system.is_gossipchat:
+            yield from _measure_library(system, concurrency, seconds)
+    for broker in BROKERS:
+        if broker.is_installed:
+            yield from _measure_broker(broker, concurrency, seconds)
+
+
+def format_loops(results: Sequence[LoopResult]) -> str:
+    """Format a table of the loops, and name the brokers that were skipped."""
+    report = markdown_table(TABLE_HEADER, [_format_row(each) for each in results])
+    for broker in BROKERS:
+        if not broker.is_installed:
+            report += f"\nSkipped: {broker.program} or its Python client is missing.\n"
+    return report
+
+
+def _measure_library(
+    system: System, concurrency: Sequence[int], seconds: float
+) -> Iterator[LoopResult]:
+    with TemporaryDirectory() as home, ExitStack() as stack:
+        program = (system.executable("python"), library_member.__file__)
+        sender = spawn(stack, *program, Path(home, "sender"), "send")
+        address = _read(sender)
+        listeners = [
+            spawn(stack, *program, Path(home, str(number)), "listen", address)
+            for number in range(SERVERS - 1)
+        ]
+        for listener in listeners:
+            _read(listener)
+        # An empty loop keeps the cost of starting out of the listeners' CPU time.
+        for process in (_command(sender, "loop 1 0"), *listeners):
+            _read(process)
+
+        for senders in concurrency:
+            time.sleep(SETTLE_TIME)
+            durations = _read(_command(sender, f"loop {senders} {seconds}"))
+            finished_at = time.monotonic()
+            received = [_read(listener) for listener in listeners]
+            result = _summarize(system.name, _label(senders), durations, senders)
+            result.drain_time = time.monotonic() - finished_at
+            assert all(each["count"] == len(durations) for each in received), received
+            cpu_s = max(each["cpu_s"] for each in received)
+            result.listener_cpu_us = 1e6 * cpu_s / len(durations)
+            yield result
+
+        durations = _read(_command(sender, f"ask {seconds}"))
+        yield _summarize(system.name, "asking an owner", durations, callers=1)
+
+
+def _measure_broker(
+    broker: Broker, concurrency: Sequence[int], seconds: float
+) -> Iterator[LoopResult]:
+    with TemporaryDirectory() as home, ExitStack() as stack:
+        connect = broker.start(Path(home), stack)
+        for senders in concurrency:
+            time.sleep(SETTLE_TIME)
+            durations = library_member.run_loops(connect, senders, seconds)
+            yield _summarize(broker.name, _label(senders), durations, senders)
+
+
+def _command(process: "subprocess.Popen[str]", line: str) -> "subprocess.Popen[str]":
+    print(line, file=process.stdin, flush=True)
+    return process
+
+
+def _read(process: "subprocess.Popen[str]") -> Any:
+    assert process.stdout is not None
+    line = process.stdout.readline()
+    if not line:
+        raise RuntimeError("a member has exited; its error is printed above")
+    return json.loads(line)
+
+
+def _label(senders: int) -> str:
+    return "1 sender" if senders == 1 else f"{senders} senders"
+
+
+def _summarize(
+    system: str, workload: str, durations: Sequence[float], callers: int
+) -> LoopResult:
+    return LoopResult(
+        system=system,
+        workload=workload,
+        rate=len(durations) / (sum(durations) / callers),
+        p50_ms=1000 * percentile(durations, 0.5),
+        p99_ms=1000 * percentile(durations, 0.99),
+    )
+
+
+def _format_row(result: LoopResult) -> list[str]:
+    return [
+        f"{result.system}: {result.workload}",
+        f"{result.rate:.1f}" if result.rate < 10 else f"{result.rate:.0f}",
+        f"{result.p50_ms:.1f}",
+        f"{result.p99_ms:.1f}",
+        "-" if result.drain_time is None else f"{result.drain_time:.2f}",
+        "-" if result.listener_cpu_us is None else f"{result.listener_cpu_us:.0f}",
+    ]
