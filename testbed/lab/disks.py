@@ -1,10 +1,16 @@
-"""Give a node a small disk of its own, and fill it."""
+"""Give a node a small disk of its own, and fill it or cut its power."""
 
+import fcntl
+import os
+import struct
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from unittest import SkipTest
+
+EXT4_IOC_SHUTDOWN = 0x8004587D
+EXT4_GOING_FLAGS_NOLOGFLUSH = 2
 
 
 @contextmanager
@@ -19,6 +25,41 @@ def small_disk(directory: Path, size: str) -> Iterator[None]:
         yield
     finally:
         subprocess.run(["umount", "--lazy", str(directory)], check=True)
+
+
+@contextmanager
+def disk_with_power_switch(directory: Path) -> Iterator[Callable[[], None]]:
+    """
+    Mount an ext4 disk on a new directory, and yield a function that cuts its power.
+
+    The function discards every write that has not been synced, as xfstests does, and
+    mounts the disk again. First kill the processes that use the disk.
+    """
+    directory.mkdir()
+    image = directory.with_suffix(".img")
+    # A long commit interval keeps the kernel from syncing by itself.
+    mount = "mount", "-o", "loop,commit=600", image, directory
+    try:
+        for command in (("mkfs.ext4", "-q", "-b4096", image, "128M"), mount):
+            subprocess.run(command, capture_output=True, check=True)
+    except (OSError, subprocess.CalledProcessError) as exc:
+        raise SkipTest(f"cannot mount a loop device: {exc}") from None
+    directory.chmod(0o700)
+
+    def cut_power() -> None:
+        descriptor = os.open(directory, os.O_RDONLY)
+        try:
+            flags = struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH)
+            fcntl.ioctl(descriptor, EXT4_IOC_SHUTDOWN, flags)
+        finally:
+            os.close(descriptor)
+        subprocess.run(["umount", directory], check=True)
+        subprocess.run(mount, check=True)
+
+    try:
+        yield cut_power
+    finally:
+        subprocess.run(["umount", "--lazy", directory], check=True)
 
 
 def fill(directory: Path) -> Path:
