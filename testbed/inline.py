@@ -184,6 +184,9 @@ class CompleteLog:
     def obtainable(self, signed: FeedId) -> Ranges:
         return self.persisted(signed)
 
+    def has_expired_elsewhere(self, entry: EntryId) -> bool:
+        return False
+
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         feed = self._feeds.get(entry.feed)
         return None if feed is None else feed.segment_up_to(entry.seq)

@@ -63,6 +63,9 @@ class LogView(Protocol):
     def obtainable(self, signed: FeedId) -> Ranges:
         """Return the entries that have arrived or are on offer, in any branch."""
 
+    def has_expired_elsewhere(self, entry: EntryId) -> bool:
+        """Return whether a neighbor has said that its retention deleted an entry."""
+
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """
         Return the last range of a feed that starts at or before an entry.

@@ -2,9 +2,9 @@
 Pass news to live streams, and decide how long they wait for a missing entry.
 
 The store releases each feed's entries in order
-(``gossipchat.store.messages.news_queue``). An entry that a neighbor can supply is worth
-waiting for. Any other must not block a stream, so it is skipped after a few seconds,
-and is marked if it arrives after all.
+(``gossipchat.store.messages.news_queue``). An entry that a member has offered is worth
+waiting for, even if the connection is lost. Any other must not block a stream, so it is
+skipped after a few seconds, and is marked if it arrives after all.
 
 Waits are counted in checks, so time for which the node was paused does not count.
 """
@@ -18,6 +18,7 @@ from gossipchat.base.types import FeedId
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Effect, WaitingFeed
 from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.ranges import span
@@ -29,13 +30,9 @@ WAIT = 5.0
 """Seconds for which a stream waits for an entry that no neighbor offers, or for a
 message that is stored but not visible."""
 
-CATCH_UP_WAIT = 30.0
-"""The same during a catch-up, or after one was interrupted. The neighbors may be
-catching up too, a reply's parent may be on its way, and a link may soon be back."""
-
 OFFERED_WAIT = 300.0
-"""Seconds for which a stream waits for an entry that a neighbor offers. Without a
-limit, a malicious neighbor could block it forever."""
+"""Seconds for which a stream waits for an entry that a member has offered. Without a
+limit, a member that never returns would block it forever."""
 
 
 class _Wait(Struct):
@@ -43,16 +40,16 @@ class _Wait(Struct):
 
     seconds: float = 0.0
     unavailable_seconds: float = 0.0
-    """The latest part of that time, in which no neighbor had what is missing."""
-    is_in_catch_up: bool = False
+    """The latest part of that time, in which what is missing was not expected."""
+    was_offered: bool = False
 
-    def check(self, limit: float, *, is_offered: bool) -> bool:
+    def check(self, *, is_expected: bool) -> bool:
         """Count one check, and return whether the wait is over."""
         self.seconds += CHECK_INTERVAL
         self.unavailable_seconds += CHECK_INTERVAL
-        if is_offered:
+        if is_expected:
             self.unavailable_seconds = 0.0
-        return self.unavailable_seconds >= limit or self.seconds >= OFFERED_WAIT
+        return self.unavailable_seconds >= WAIT or self.seconds >= OFFERED_WAIT
 
 
 class NewsDelivery:
@@ -128,7 +125,8 @@ class NewsDelivery:
         earlier = self._waits.get(waiting.feed)
         if earlier is not None and earlier[0].next_seq == waiting.next_seq:
             return earlier
-        return waiting, _Wait(is_in_catch_up=self._is_resuming)
+        # A wait that a restart has interrupted was most likely a long one.
+        return waiting, _Wait(was_offered=self._is_resuming)
 
     def _next_step(self) -> list[Effect]:
         effects: list[Effect] = []
@@ -156,20 +154,36 @@ class NewsDelivery:
         obtainable = self._state.log.obtainable(waiting.feed)
         expected = waiting.missing.intersection(obtainable)
         is_offered = expected.covers(waiting.next_seq)
-        wait.is_in_catch_up |= self._is_receiving_backfill and not self._lacking_history
-        # The wait after a fork ends only by timing out, so it has to stay short.
-        is_after_fork = waiting.next_seq == 0
-        limit = CATCH_UP_WAIT if wait.is_in_catch_up and not is_after_fork else WAIT
-        if wait.check(limit, is_offered=is_offered):
+        if wait.check(
+            is_expected=self._is_expected(waiting, wait, is_offered=is_offered)
+        ):
             last = waiting.last_seq
             if expected and not is_offered:
                 last = expected.lowest - 1
             self._skip[waiting.feed] = last
             self._has_work = True
 
+    def _is_expected(
+        self, waiting: WaitingFeed, wait: _Wait, *, is_offered: bool
+    ) -> bool:
+        """Return whether the entry that a feed is waiting for will probably come."""
+        # The wait after a fork ends only by timing out, so it has to stay short.
+        if waiting.next_seq == 0:
+            return False
+        log = self._state.log
+        is_backfilling = self._state.now - log.last_backfill_at < BACKFILL_WAIT
+        is_catching_up = is_backfilling and not self._lacking_history
+        if not waiting.missing.covers(waiting.next_seq):
+            return is_catching_up  # The message's parent or key may be on its way.
+        # A neighbor that is catching up too passes on the newest entries first, and has
+        # been offered the others.
+        has_expired = log.has_expired_elsewhere(waiting.feed.entry(waiting.next_seq))
+        wait.was_offered |= is_offered or (is_catching_up and not has_expired)
+        return wait.was_offered
+
     def _check_history(self) -> None:
         log = self._state.log
-        if self._is_receiving_backfill:
+        if self._state.now - log.last_backfill_at < WAIT:
             self._history_wait = _Wait()
         is_offered = False
         for feed, last in list(self._lacking_history.items()):
@@ -183,13 +197,9 @@ class NewsDelivery:
             if is_unsure or missing.intersection(log.obtainable(feed)):
                 is_offered = True
                 break
-        if self._history_wait.check(WAIT, is_offered=is_offered):
+        if self._history_wait.check(is_expected=is_offered):
             self._lacking_history.clear()
             self._history_wait = _Wait()
-
-    @property
-    def _is_receiving_backfill(self) -> bool:
-        return self._state.now - self._state.log.last_backfill_at < WAIT
 
 
 def _deliveries(news: events.News, shown: Sequence[ChatMessage]) -> list[Effect]:

@@ -195,6 +195,10 @@ class UptimeCounted(Struct, frozen=True):
     seconds: int
 
 
+class Joined(Struct, frozen=True):
+    """The node has told its program that it has joined, perhaps while still alone."""
+
+
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
 StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
@@ -206,7 +210,11 @@ ChatEvent = (
     | shared.BackfillRequest
 )
 MembershipEvent = (
-    shared.MemberIdentified | shared.RoundTrip | shared.WantLink | shared.SendOverLinks
+    shared.MemberIdentified
+    | shared.RoundTrip
+    | shared.WantLink
+    | shared.SendOverLinks
+    | Joined
 )
 RoutingEvent = shared.KeepLinks | shared.CloseLink
 DriverEvent = shared.Started | shared.LeaveRequest | shared.TimerFired | shared.Stalled

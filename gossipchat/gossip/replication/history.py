@@ -6,19 +6,19 @@ is fetched newest first, and is kept out of live streams. Everything else is *ne
 however late it arrives. No timestamp takes part in the decision, and a node that cannot
 tell treats an entry as news.
 
-A new node asks for history in the first digest on each of its first links.
-The ``Have`` frames that answer the digest say where each feed's history ends.
+A new node asks for history in the first digest on each of its first links, and says how
+long ago it joined, because a partition can delay that link for any time. The ``Have``
+frames that answer the digest say where each feed ended back then.
 """
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from math import inf
+from math import ceil, inf
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import REGISTERS, Feed
-from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
+from gossipchat.gossip.log.feed import REGISTERS
 from gossipchat.gossip.wire.frames import FeedRanges
 
 ASKING_TIME = 3.0
@@ -26,8 +26,8 @@ ASKING_TIME = 3.0
 nodes join together, the first neighbor may be just as new."""
 
 MAX_RECENT_EVENTS = 1024
-"""Number of joins and live batches whose order is remembered. This has to cover the
-moment between a member's join and its first link."""
+"""Number of joins and arrivals that are remembered. A new member gets no history unless
+they cover the time between its join and its first link."""
 
 
 class History:
@@ -44,8 +44,21 @@ class History:
         self, ends: Mapping[FeedId, int], *, is_new: bool, max_feeds: int
     ) -> None:
         self._asks_until = inf if is_new else -inf
+        self._joined_at = inf
         self._ends = dict(ends)
         self._max_feeds = max_feeds
+
+    def record_join(self, now: float) -> None:
+        """Record that this node has joined. Only the first call counts."""
+        self._joined_at = min(self._joined_at, now)
+
+    def ms_since_join(self, now: float) -> int:
+        """Return the milliseconds since this node joined, or 0 if it has yet to."""
+        return ceil(1000 * max(0.0, now - self._joined_at))
+
+    def has_joined_long_after(self, time: float) -> bool:
+        """Return whether our history may include news for a node that joined then."""
+        return time + ASKING_TIME < self._joined_at < inf
 
     def is_wanted(self, now: float) -> bool:
         """Return whether to ask a new neighbor which entries are history."""
@@ -73,48 +86,52 @@ class History:
 
 class RecentJoins:
     """
-    The order of the latest joins and live batches.
+    The latest joins and arrivals of batches, in order.
 
-    A member is listed a moment before it has a link. Whatever is sent in that moment is
-    meant for it too, so it must not be offered as history.
+    A member joins a moment before it has a link, and may be listed here sooner or later
+    than it knows. Whatever arrives after either time is meant for it too, so it must
+    not be offered as history.
     """
 
     def __init__(self) -> None:
-        self._events: deque[AuthorKey | EntryId] = deque(maxlen=MAX_RECENT_EVENTS)
+        self._events: deque[tuple[float, AuthorKey | EntryId]] = deque()
+        self._complete_since = -inf
 
-    def add_member(self, member: AuthorKey) -> None:
-        """Record that a member has joined or returned."""
-        self._events.append(member)
+    def start(self, now: float) -> None:
+        """Record that this node knows nothing about earlier times."""
+        self._complete_since = now
 
-    def add_live_batch(self, first: EntryId) -> None:
-        """Record that a batch has just been pushed by or to this node."""
-        self._events.append(first)
+    def add(self, event: AuthorKey | EntryId, now: float) -> None:
+        """Record a member's join or return, or the first of some new entries."""
+        self._events.append((now, event))
+        if len(self._events) > MAX_RECENT_EVENTS:
+            self._complete_since, _ = self._events.popleft()
 
     def history_for(
-        self,
-        member: AuthorKey | None,
-        feeds: Iterable[Feed],
-        unpushed: Mapping[FeedId, Ranges],
+        self, member: AuthorKey | None, joined_at: float, ends: Mapping[FeedId, int]
     ) -> dict[FeedId, int]:
         """
-        Return where some feeds ended when a member joined.
+        Return where some feeds ended when a member joined, if this node can tell.
 
-        ``member`` is None for a peer that is not listed yet, and so is joining now.
-        ``unpushed`` has the local entries that are waiting to be pushed as news.
+        Args:
+            member: The member, or None if it is not listed yet.
+            joined_at: The time at which it says that it joined.
+            ends: Where the feeds end now.
         """
-        logs = (feed for feed in feeds if feed.id.epoch not in REGISTERS)
-        ends = {
-            feed.id: feed.ranges.minus(unpushed.get(feed.id, NO_RANGES)).highest
-            for feed in logs
+        if joined_at < self._complete_since:
+            return {}
+        history = {
+            feed: end for feed, end in ends.items() if feed.epoch not in REGISTERS
         }
-        if member is None:
-            return ends
-        for event in reversed(self._events):
-            if event == member:
+        is_listed = member is not None
+        for time, event in reversed(self._events):
+            if not is_listed and time <= joined_at:
                 break
-            if isinstance(event, EntryId) and event.feed in ends:
-                ends[event.feed] = min(ends[event.feed], event.seq - 1)
-        return ends
+            if event == member:
+                is_listed = False
+            elif isinstance(event, EntryId) and event.feed in history:
+                history[event.feed] = min(history[event.feed], event.seq - 1)
+        return history
 
 
 def salvaged_history(batches: Iterable[Batch]) -> list[HistoryFound]:

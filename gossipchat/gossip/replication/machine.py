@@ -265,6 +265,11 @@ class Replication:
             ranges = ranges.union(feed.ranges).union(offered)
         return ranges
 
+    def has_expired_elsewhere(self, entry: EntryId) -> bool:
+        """Return whether a neighbor has said that its retention deleted an entry."""
+        floors = (each.floors.get(entry.feed, 0) for each in self.state.neighbors)
+        return entry.seq <= max(floors, default=0)
+
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """Return the last range of a feed that starts at or before an entry."""
         return self._inventory[entry.feed].segment_up_to(entry.seq)
@@ -412,7 +417,7 @@ class Replication:
         if isinstance(event, events.ChatEvent):
             return self._handle_chat_event(event, now)
         if isinstance(event, events.MembershipEvent):
-            return self._handle_membership_event(event)
+            return self._handle_membership_event(event, now)
         if isinstance(event, events.RoutingEvent):
             return self._overlay.handle_routing_event(event, now)
         if isinstance(event, events.StoreEvent):
@@ -490,12 +495,16 @@ class Replication:
                 pull.request_urgently(state, gaps, now)
         return []
 
-    def _handle_membership_event(self, event: events.MembershipEvent) -> list[Effect]:
+    def _handle_membership_event(
+        self, event: events.MembershipEvent, now: float
+    ) -> list[Effect]:
         match event:
             case shared.RoundTrip(peer, seconds) if self._overlay.is_live(peer):
                 self.state.round_trips[peer] = seconds
             case shared.MemberIdentified():
-                return self._update_member(event)
+                return self._update_member(event, now)
+            case events.Joined():
+                self.state.history.record_join(now)
             case shared.WantLink(peer, address):
                 return self._overlay.ensure_link(peer, address)
             case shared.SendOverLinks(frame, to, exclude):
@@ -507,7 +516,11 @@ class Replication:
                 ]
         return []
 
-    def _update_member(self, member: shared.MemberIdentified) -> list[Effect]:
+    def _update_member(
+        self, member: shared.MemberIdentified, now: float
+    ) -> list[Effect]:
+        if member.reachable and member.key != self.local_key:
+            self.state.history.record_join(now)
         # A node that stores logs dials only other such nodes, so that they form a
         # connected overlay of their own. A node without logs can dial any member.
         is_suitable = member.has_log or not self.state.has_log
@@ -515,7 +528,7 @@ class Replication:
         self.health.member_changed(member)
         if member.reachable and is_suitable:
             if not self._overlay.is_live(member.key):
-                self.state.recent_joins.add_member(member.key)
+                self.state.recent_joins.add(member.key, now)
             self._inventory.member_up(member.key)
             return self._overlay.member_up(
                 member.key, member.address, is_suspect=member.is_suspect
@@ -533,6 +546,7 @@ class Replication:
             case shared.TimerFired(key):
                 return self._handle_timer(key, now)
             case shared.Started():
+                self.state.recent_joins.start(now)
                 return [
                     *self._schedule(TimerKey.DIGEST),
                     *self._schedule(TimerKey.ANTI_ENTROPY),
@@ -661,13 +675,22 @@ class Replication:
         differing = sender.digests.compare(digest)
         for feed in differing:
             sender.advertise(feed)
-        if digest.wants_history:
-            sender.has_asked_for_history = True
-            member = sender.peer if self._overlay.is_live(sender.peer) else None
-            feeds = (self._inventory[feed] for feed in differing)
-            sender.history_ends = self.state.recent_joins.history_for(
-                member, feeds, unpushed=self.state.pacer.held
-            )
+        if digest.ms_since_join is not None:
+            self._offer_history(sender, differing, digest.ms_since_join)
+
+    def _offer_history(
+        self, sender: Neighbor, feeds: Iterable[FeedId], ms_since_join: int
+    ) -> None:
+        state = self.state
+        ends = {}
+        for feed in feeds:
+            unpushed = state.pacer.held.get(feed, NO_RANGES)
+            ends[feed] = self._inventory[feed].ranges.minus(unpushed).highest
+        member = sender.peer if self._overlay.is_live(sender.peer) else None
+        # Both ends count from the link's opening, however long the digest has taken.
+        joined_at = sender.opened_at - ms_since_join / 1000
+        sender.shares_our_history = not state.history.has_joined_long_after(joined_at)
+        sender.history_ends = state.recent_joins.history_for(member, joined_at, ends)
 
     def _enforce_limit(self, neighbor: Neighbor, now: float) -> list[Effect]:
         if neighbor.link not in self.state.links:
@@ -824,7 +847,8 @@ class Replication:
             digest = neighbor.digests.take_digest()
             if self.state.history.is_wanted(now) and not neighbor.was_asked_for_history:
                 neighbor.was_asked_for_history = True
-                digest = replace(digest, wants_history=True)
+                ms_since_join = self.state.history.ms_since_join(neighbor.opened_at)
+                digest = replace(digest, ms_since_join=ms_since_join)
             outgoing.append(digest)
 
         effects: list[Effect] = []

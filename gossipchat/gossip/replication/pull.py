@@ -78,7 +78,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
             break
         fresh = neighbor.haves.pop(feed_id)
         history_end = neighbor.history_ends.pop(feed_id, 0)
-        if neighbor.has_asked_for_history:
+        if neighbor.shares_our_history:
             # This node may be new too, and have learned of the feed only since.
             history_end = max(history_end, state.history.end_of(feed_id))
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
@@ -139,6 +139,7 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
     sender.learn(feed_id, ranges, may_differ=may_differ)
     sender.last_order_keys[feed_id] = item.order_key
     if item.floor:
+        sender.floors[feed_id] = item.floor
         sender.unlearn(feed_id, span(1, item.floor))
     return bool(inventory.missing(feed_id, sender.offered_ranges(feed_id)))
 

@@ -83,8 +83,8 @@ def forward(
     if inventory.is_restricted(feed.author):
         return []
 
-    if is_live and feed.epoch not in REGISTERS:
-        state.recent_joins.add_live_batch(feed.entry(entries.lowest))
+    if feed.epoch not in REGISTERS:
+        state.recent_joins.add(feed.entry(entries.lowest), now)
     is_new_feed = entries.lowest == 1 and inventory[feed].ranges == entries
     if is_new_feed and not is_live:
         state.new_feeds[feed] = None

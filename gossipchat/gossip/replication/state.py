@@ -234,6 +234,8 @@ class Neighbor(Struct, eq=False):
     """The total number of ranges in ``known``. A feed without any counts as one."""
     last_order_keys: dict[FeedId, int] = {}
     """For feeds in ``known``, the last entry's timestamp according to the peer."""
+    floors: dict[FeedId, int] = {}
+    """For feeds in ``known``, the last entry that the peer's retention has deleted."""
     offers: dict[FeedId, bool] = {}
     """Feeds in which the peer may have entries that we lack, and whether those entries
     are live."""
@@ -266,7 +268,8 @@ class Neighbor(Struct, eq=False):
     one's entries as live traffic instead of history."""
     history_ends: dict[FeedId, int] = {}
     """For the feeds in ``haves``, where their history ends if the peer has asked."""
-    has_asked_for_history: bool = False
+    shares_our_history: bool = False
+    """Whether the peer has asked for history, and what is history here is so for it."""
     was_asked_for_history: bool = False
 
     # State for ``push``.
@@ -446,6 +449,7 @@ class Neighbor(Struct, eq=False):
             self.known_range_count -= len(self.known.pop(feed)) or 1
             self.offer_table(feed).pop(feed, None)
             self.last_order_keys.pop(feed, None)
+            self.floors.pop(feed, None)
 
     def _value(self, feed_id: FeedId, inventory: Inventory) -> tuple[int, int]:
         """

@@ -205,7 +205,7 @@ class FeedRanges(ArrayMessage, frozen=True):
     """In a ``Have`` frame, the timestamp of the feed's last entry, or 0 if unknown. The
     receiver fetches the feeds with the newest entries first."""
     history: Seq = 0
-    """In the answer to a digest with ``wants_history``, the last entry that the sender
+    """In the answer to a digest with ``ms_since_join``, the last entry that the sender
     had before the receiver joined."""
 
     @classmethod
@@ -322,8 +322,9 @@ class Digest(ArrayMessage, frozen=True, tag=7):
     day_hashes: bytes = b""
     """In a link's first digest, as many hashes again, with the feeds grouped by the day
     of their last entry. The receiver skips the feeds in the groups that match."""
-    wants_history: bool = False
-    """Whether the sender's database is new. See ``FeedRanges.history``."""
+    ms_since_join: Seq | None = None
+    """If the sender's database is new, the milliseconds from its join until the link
+    opened. See ``FeedRanges.history``."""
 
     def is_valid(self) -> bool:
         """Check that there are between 1 and ``MAX_BUCKETS`` complete hashes."""

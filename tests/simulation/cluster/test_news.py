@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.config import ReplicationConfig
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.network import NetworkConditions
@@ -81,8 +82,35 @@ def test_newcomers_that_start_together_stream_no_history(seed: int) -> None:
         assert streamed(node) == []
 
 
+@pytest.mark.parametrize("seconds_apart", [0.5, 20])
+@pytest.mark.parametrize("sender_restarts", [False, True])
+def test_newcomer_streams_what_was_sent_behind_a_partition_after_it_joined(
+    seconds_apart: float, sender_restarts: bool
+) -> None:
+    """The seed has no log, so the newcomer's first neighbor comes after the heal."""
+    cluster = start_cluster(0, size=1)
+    cluster.start("seed", seeds=["n0"], tags={KIND_TAG: "member"})
+    cluster.say("n0", "old")
+    cluster.run(5)
+    cluster.partition(["n0"], ["seed", "new"])
+    cluster.run(30)
+
+    newcomer = cluster.start("new", seeds=["seed"])
+    assert cluster.run_until(lambda: newcomer.status_of("seed") is not None, 10)
+    cluster.say("n0", "news")
+    cluster.run(seconds_apart)
+    if sender_restarts:
+        cluster.crash("n0")
+        cluster.start("n0")
+    cluster.heal()
+
+    assert cluster.run_until(lambda: "news" in streamed(newcomer), 60)
+    # A sender that has restarted cannot tell what it had when the newcomer joined.
+    assert ("old" in streamed(newcomer)) == sender_restarts
+
+
 @pytest.mark.parametrize("restarts", [False, True])
-def test_briefly_interrupted_catch_up_keeps_the_order(restarts: bool) -> None:
+def test_interrupted_catch_up_keeps_the_order(restarts: bool) -> None:
     conditions = NetworkConditions(latency=0.2)
     cluster = start_cluster(
         0, size=2, conditions=conditions, replication_config=SMALL_WINDOW
@@ -99,11 +127,27 @@ def test_briefly_interrupted_catch_up_keeps_the_order(restarts: bool) -> None:
     if restarts:
         cluster.crash("n1")
         cluster.start("n1")
-    cluster.run(15)
+    cluster.run(120)
     cluster.heal()
     cluster.run(60)
 
     assert streamed(reader) == streamed(cluster.nodes["n0"])
+
+
+def test_gap_that_retention_has_left_delays_a_stream_only_briefly() -> None:
+    cluster = start_cluster(0, size=2)
+    cluster.run(5)
+    cluster.crash("n1")
+    send_messages(cluster, ["n0"], count=10)
+    cluster.run(1)
+    author = cluster.nodes["n0"]
+    while len(author.history()) == 10:
+        author.handle(author.disk.trim_random_feed(cluster.scheduler.rng))
+    cluster.say("n0", "kept")
+
+    reader = cluster.start("n1")
+
+    assert cluster.run_until(lambda: "kept" in streamed(reader), 15)
 
 
 def test_each_branch_of_a_forked_feed_is_streamed_in_order() -> None:

@@ -75,6 +75,9 @@ class RegisterLog:
     def obtainable(self, signed: FeedId) -> Ranges:
         return NO_RANGES
 
+    def has_expired_elsewhere(self, entry: EntryId) -> bool:
+        return False
+
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         return None
 

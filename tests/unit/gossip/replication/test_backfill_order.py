@@ -47,7 +47,10 @@ def backfill(feeds: Sequence[list[Batch]], *, as_news: bool = False) -> list[Bat
     ]
     old = ReplicationHarness(1, feeds=stored)
     new = ReplicationHarness(1, **SMALL_WINDOW)
-    old.receive(1, Digest(new.core.state.inventory.digest(), wants_history=not as_news))
+    old.receive(
+        1,
+        Digest(new.core.state.inventory.digest(), ms_since_join=None if as_news else 0),
+    )
 
     arrived: list[Batch] = []
     while old.effects or new.effects:
