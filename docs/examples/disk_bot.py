@@ -1,5 +1,6 @@
 """Answer `!disk` in #alerts. Pass a data directory, and a file for the position."""
 
+import os
 import shutil
 import socket
 import sys
@@ -26,7 +27,10 @@ with connect(data_dir) as listener, connect(data_dir) as speaker:
             speaker.request(
                 schema.ReplyRequest(target=message.id, text=text, nick="disk")
             )
-        # Replace the file in one step, so that a crash cannot leave it empty.
+        # Sync, and replace the file in one step, so that a power cut cannot empty it.
         unfinished = position_file.with_suffix(".new")
-        unfinished.write_text(message.position)
+        with unfinished.open("w") as file:
+            file.write(message.position)
+            file.flush()
+            os.fsync(file.fileno())
         unfinished.replace(position_file)

@@ -19,7 +19,7 @@ from twisted.python.failure import Failure
 from gossipchat import __version__
 from gossipchat.base import warnings
 from gossipchat.base.data_files import DATABASE_FILE, LOG_FILE
-from gossipchat.base.errors import GossipChatError
+from gossipchat.base.errors import GossipChatError, StoreError
 from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.base.types import AuthorKey, DurationHistogram, FileUsage, NodeName
 from gossipchat.base.warnings import Problem
@@ -244,6 +244,12 @@ class ChatStorage:
     def write(self, change: Callable[[sqlite3.Connection], T]) -> Deferred[T]:
         """Run a small change to the database in the store's writer thread."""
         return call_in_worker(self._reactor, self.store.write, change)
+
+    async def flush(self) -> None:
+        """Wait for the queued writes, and raise ``StoreError`` if they are failing."""
+        await call_in_worker(self._reactor, self.store.when_written)
+        if not self.store.ok:
+            raise StoreError(self.store.transactions.failure)
 
     def _capacity_warnings(self) -> list[Problem]:
         """Return a warning for each limit on stored data that is close."""

@@ -199,7 +199,7 @@ class Enrollment:
                 with suppress(UsageError):
                     people.rename(people.owner, name.handle, name.display_name)
                 await self._chat.storage.settled()
-                await self._chat.storage.sync()
+                await self._chat.storage.flush()
             await self._node.files.write(OWNER_FILE, None)
 
     @deferred
