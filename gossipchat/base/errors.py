@@ -60,6 +60,10 @@ class RefusedError(UsageError):
     """A well-formed request cannot be carried out now. No state was changed."""
 
 
+class NotMountedError(RefusedError):
+    """A data directory that should exist is missing or empty. It may appear later."""
+
+
 class NodeNotRunningError(RefusedError):
     """No node is running in the given data directory."""
 

@@ -1,5 +1,7 @@
 """Tests for the systemd unit files and for the notifications that a node sends."""
 
+import re
+import shlex
 import shutil
 import socket
 import subprocess
@@ -7,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.base.system.autostart import SystemdUnit
 from testbed.lab import Lab
 from testbed.lab.processes import BIN
 from testbed.lab.waiting import DEFAULT_TIMEOUT
@@ -77,6 +80,37 @@ def test_autostart_installs_a_valid_unit_completely_or_not_at_all(lab: Lab) -> N
     assert unit.name not in run_systemd_analyze(home, "--user", "verify", unit)
 
     assert autostart("off") == ("", [])
+
+
+@pytest.mark.skipif(shutil.which("flock") is None, reason="flock is not installed")
+def test_node_that_starts_at_login_waits_for_its_disk_and_keeps_its_identity(
+    lab: Lab, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(lab.home))
+    lab.command_prefixes["anna"] = ("env", f"XDG_CONFIG_HOME={lab.home}")
+    anna = lab.start("anna")
+    identity = anna.status()["id"]
+    item = SystemdUnit(anna.data_dir)
+    item.path.parent.mkdir(parents=True)
+    item.path.write_bytes(item.files([])[item.path])
+    (condition,) = re.findall("^ExecCondition=:(.*)", item.path.read_text(), re.M)
+
+    def is_condition_met() -> bool:
+        return lab.run(*shlex.split(condition)).returncode == 0
+
+    assert not is_condition_met(), "a running node is left alone"
+    anna.stop()
+    assert is_condition_met()
+    unmounted = anna.data_dir.rename(lab.home / "unmounted")
+    assert is_condition_met(), "systemd would never try again"
+    anna.data_dir.mkdir()
+    assert is_condition_met()
+
+    anna.launch()
+    lab.wait_for(lambda: "waiting for the data directory" in anna.output())
+    unmounted.rename(anna.data_dir)  # This fails unless the directory is still empty.
+    anna.wait_until_up()
+    assert anna.status()["id"] == identity
 
 
 @pytest.mark.parametrize("name", [UNIT_NAME, SERVER_UNIT_NAME])

@@ -18,7 +18,7 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.base.system.autostart import LoginItem
+from gossipchat.base.system.autostart import LoginItem, require_mounted
 from gossipchat.base.system.platforms import (
     DETACHED,
     GOSSIPCHAT,
@@ -116,6 +116,8 @@ class BackgroundNode:
         if self._awaits_team:
             environment[AWAIT_TEAM_VARIABLE] = "1"
 
+        # Some file systems cannot be mounted over a directory that has a log.
+        require_mounted(self._data_dir)
         log_fd = self._open_log()
         try:
             # On Windows, the child does not inherit O_APPEND, only the position.

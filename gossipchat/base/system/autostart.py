@@ -21,11 +21,12 @@ from html import escape
 from pathlib import Path
 from tempfile import TemporaryFile
 
-from gossipchat.base.data_files import LOG_FILE, SCHEDULED_TASK_FILE
-from gossipchat.base.errors import RefusedError
+from gossipchat.base.data_files import IDENTITY_FILE, LOG_FILE, SCHEDULED_TASK_FILE
+from gossipchat.base.errors import NotMountedError, RefusedError
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.system.platforms import (
     GOSSIPCHAT,
+    command_for,
     create_private_directory,
     open_private,
 )
@@ -49,7 +50,7 @@ SYSTEMD_UNIT = """\
 
 [Unit]
 Description=gossipchat node
-# Keep restarting, however long the network takes to come up.
+# Keep restarting, however long the network or the data directory takes to appear.
 StartLimitIntervalSec=0
 
 [Service]
@@ -82,6 +83,11 @@ UMask=0077
 [Install]
 WantedBy=default.target
 """
+
+IS_UNLOCKED = 'test ! -e "$1" || { "$0" --shared --nonblock "$1" true; test $? != 1; }'
+"""A shell script that fails only if ``flock``, which is ``$0``, finds the file ``$1``
+locked. systemd never retries after a failed condition, so a data directory that is not
+mounted yet must pass, and must not get a lock file."""
 
 DESKTOP_ENTRY = """\
 [Desktop Entry]
@@ -130,6 +136,24 @@ def login_item(data_dir: Path) -> "LoginItem":
     return SystemdUnit(data_dir)
 
 
+def require_mounted(data_dir: Path) -> None:
+    """
+    Keep a node that starts at login from creating a new identity in an empty place.
+
+    Raises:
+        NotMountedError: The directory has a login item, but has never been used.
+    """
+    is_used = any(
+        os.path.exists(data_dir / file) for file in (DATA_DIR_LOCK, IDENTITY_FILE)
+    )
+    if not is_used and os.path.exists(login_item(data_dir).path):
+        raise NotMountedError(
+            f"{data_dir} is missing or has no node, although autostart is on for it;"
+            " mount its disk or, to start a new node there, run"
+            f" `{command_for(data_dir, 'autostart off')}` first"
+        )
+
+
 class LoginItem(ABC):
     """A node's entry in the user's service manager. Failures raise ``RefusedError``."""
 
@@ -176,6 +200,8 @@ class LoginItem(ABC):
             )
         is_new = not os.path.exists(self.path)
         try:
+            if is_new:
+                self._claim_data_dir()
             self._write_files(options)
             self._enable()
         except RefusedError:
@@ -207,10 +233,17 @@ class LoginItem(ABC):
     def _command(self, name: str, options: Sequence[str] = ()) -> list[str]:
         return [*GOSSIPCHAT, name, "--data", str(self._data_dir), *options]
 
+    def _claim_data_dir(self) -> None:
+        """Leave a lock file, by which ``require_mounted`` recognizes the directory."""
+        try:
+            create_private_directory(self._data_dir)
+            (self._data_dir / DATA_DIR_LOCK).touch(mode=0o600)
+        except OSError as exc:
+            raise RefusedError(f"cannot use {self._data_dir}: {exc.strerror}") from None
+
     def _write_files(self, options: Sequence[str]) -> None:
         for path, content in self.files(options).items():
             try:
-                create_private_directory(self._data_dir)
                 path.parent.mkdir(parents=True, exist_ok=True)
                 # The options and the environment can contain a proxy's password.
                 with open(path, "wb", opener=open_private) as file:
@@ -239,7 +272,7 @@ class SystemdUnit(LoginItem):
         """Return the unit file and the desktop entry."""
         flock = shutil.which("flock")
         lock = str(self._data_dir / DATA_DIR_LOCK)
-        condition = [flock, "--shared", "--nonblock", lock, "true"] if flock else []
+        condition = ["/bin/sh", "-c", IS_UNLOCKED, flock, lock] if flock else []
         variables = [f"{name}={value}" for name, value in _environment().items()]
         # The colon keeps systemd from expanding $ in the arguments.
         unit = SYSTEMD_UNIT.format(

@@ -11,7 +11,7 @@ import os
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, replace
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import maybeDeferred
@@ -20,7 +20,13 @@ from twisted.logger import ILogObserver, Logger
 
 from gossipchat.base import warnings
 from gossipchat.base.data_files import KEYRING_FILE
-from gossipchat.base.errors import AddressUnavailableError, GossipChatError, UsageError
+from gossipchat.base.errors import (
+    AddressUnavailableError,
+    GossipChatError,
+    NotMountedError,
+    UsageError,
+)
+from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem
 from gossipchat.node.async_utils import CoalescedCall, deferred
@@ -52,11 +58,13 @@ if TYPE_CHECKING:
 
 log = Logger()
 
-NETWORK_TIMEOUT = 60.0
-"""Maximum seconds that startup waits for this host to get its network address."""
+T = TypeVar("T")
 
-NETWORK_POLL_INTERVAL = 0.5
-"""Seconds between checks for the network address during startup."""
+BOOT_TIMEOUT = 60.0
+"""Maximum seconds that startup waits for the network, or for the data directory."""
+
+BOOT_POLL_INTERVAL = 0.5
+"""Seconds between checks during that wait."""
 
 FIRST_JOIN_TIMEOUT = 5.0
 """Maximum seconds that ``twistd gossipchat`` waits for a seed to respond before it
@@ -146,6 +154,7 @@ class MemberService(Service):
     def _open_node(self) -> None:
         member = self.member
         configured = member.settings
+        self._wait_for_data_dir()
         # The lock tells clients that the node is starting, so take it before waiting.
         member.lock_data_dir()
         finish_switch(configured.data)
@@ -310,27 +319,42 @@ class MemberService(Service):
         log.warn("{text}", text=text)
         self._startup_warnings.append(text)
 
-    def _wait_for_addresses(self) -> tuple[Address, Address | None]:
-        """
-        Resolve the listen and advertise addresses, blocking until the host has them.
+    def _wait_for_data_dir(self) -> None:
+        data_dir = self.member.settings.data
+        if not os.path.exists(data_dir / DATA_DIR_LOCK):
+            # Only a node's first start needs this module.
+            from gossipchat.base.system.autostart import require_mounted
 
-        At boot, the node may start before the network does. If a user or a client is
-        waiting for the node to start, a missing address is an immediate error instead.
-        """
+            self._wait_for("the data directory", lambda: require_mounted(data_dir))
+
+    def _wait_for_addresses(self) -> tuple[Address, Address | None]:
+        """Resolve the listen and advertise addresses, once the host has them."""
         settings = self.member.settings
-        deadline = time.monotonic() + NETWORK_TIMEOUT
+        return self._wait_for(
+            "the network",
+            lambda: resolve_local_addresses(settings.listen, settings.advertise),
+        )
+
+    def _wait_for(self, what: str, attempt: Callable[[], T]) -> T:
+        """
+        Block until an attempt succeeds, and return its result.
+
+        At boot, the node may start before the network or a disk does. If a user or a
+        client is waiting for the node to start, that is an immediate error instead.
+        """
+        deadline = time.monotonic() + BOOT_TIMEOUT
         has_logged = False
         while True:
             try:
-                return resolve_local_addresses(settings.listen, settings.advertise)
-            except AddressUnavailableError as exc:
+                return attempt()
+            except (AddressUnavailableError, NotMountedError) as exc:
                 if self._process.is_attended or time.monotonic() > deadline:
                     raise
                 if not has_logged:
                     has_logged = True
-                    log.warn("waiting for the network: {error}", error=str(exc))
-                    notify_systemd(f"STATUS=waiting for the network: {exc}")
-            time.sleep(NETWORK_POLL_INTERVAL)
+                    log.warn("waiting for {what}: {error}", what=what, error=str(exc))
+                    notify_systemd(f"STATUS=waiting for {what}: {exc}")
+            time.sleep(BOOT_POLL_INTERVAL)
             if self._process.is_stop_requested:
                 raise self._process.startup_canceled()
 
