@@ -62,6 +62,10 @@ class DataFile(Struct, frozen=True, kw_only=True):
         return (path for path in data_dir.glob(self.name) if not path.is_dir())
 
 
+USER_FILE_SUFFIXES = (".json", ".pem", ".toml", ".txt")
+"""The kinds of undeclared file that a backup takes from the top of the directory. The
+owner may keep a configuration, a keyring or a certificate there."""
+
 DATA_FILES: list[DataFile] = []
 """All declarations, in the order of the reference page."""
 
@@ -202,7 +206,7 @@ ATTACHMENT_FILES = _declare(
         is_backed_up=True,
         belongs_to_identity=False,
         if_damaged=IfDamaged.REBUILD,
-        loss="the node fetches the attachment again if another member has it",
+        loss="an attachment opens only if another member has a copy",
     )
 )
 

@@ -5,20 +5,37 @@ Both run in the command's own process, so a running node only sees another reade
 database. A backup has the database and the state files as they were at one moment,
 which is what a crash at that moment would have left. Attachments never change, and are
 copied afterward.
+
+A file that is damaged is skipped and named, unless it is declared as essential.
 """
 
+import json
 import os
 import shutil
 import sqlite3
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryFile, gettempdir
+from typing import IO, Any
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
-from gossipchat.base.data_files import RECOVERY_KEY_FILE, SAVED_OPTIONS_FILE
+from gossipchat.base.data_files import (
+    ATTACHMENT_FILES,
+    DATA_FILES,
+    DATABASE_FILE,
+    IDENTITY_FILE,
+    RECOVERY_KEY_FILE,
+    SAVED_OPTIONS_FILE,
+    USER_FILE_SUFFIXES,
+    IfDamaged,
+    declaration_of,
+)
 from gossipchat.base.errors import RefusedError, StoreError, check_data_format
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
@@ -48,18 +65,14 @@ from gossipchat.store.people import read_people
 
 FORMAT_VERSION = 1
 MANIFEST = "gossipchat-backup.json"
-DATABASE = "gossipchat.db"
+DATABASE = DATABASE_FILE.name
 
-STATE_FILES = (
-    "*.json",
-    "*.pem",
-    "*.toml",
-    "*.txt",
-    "team/*",
-    "conversations/*",
-    "acme/**/*",
-)
-"""Glob patterns for the small files that must match the database."""
+STATE_FILES = [
+    file
+    for file in DATA_FILES
+    if file.is_backed_up and file not in (DATABASE_FILE, ATTACHMENT_FILES)
+]
+"""The small files, which must match the database."""
 
 LEFTOVERS = (DATA_DIR_LOCK, STAGING_DIRECTORY, "lost+found")
 """What an interrupted restore or a new file system leaves in an empty directory."""
@@ -72,12 +85,22 @@ Progress = Callable[[str, int, int], None]
 """Receives the name of a stage, the amount that is done, and the stage's total."""
 
 
+class SkippedFile(Struct, frozen=True, kw_only=True):
+    """A damaged file that was left out."""
+
+    name: str
+    """The path within the data directory."""
+    loss: str
+    """What happens without the file, if that is known."""
+
+
 class BackupWritten(Struct, frozen=True, kw_only=True):
     """A new archive."""
 
     path: str
     size: int
     has_recovery_key: bool
+    skipped: list[SkippedFile]
 
 
 class RestoredCredential(Struct, frozen=True, kw_only=True):
@@ -95,6 +118,7 @@ class BackupRestored(Struct, frozen=True, kw_only=True):
     created: str
     is_server: bool
     credentials: list[RestoredCredential]
+    skipped: list[SkippedFile]
 
 
 class _Manifest(Struct, frozen=True, kw_only=True):
@@ -113,59 +137,74 @@ def write_backup(data_dir: Path, path: Path, report: Progress) -> BackupWritten:
         StoreError: The data cannot be read, or the archive cannot be written.
     """
     with _explained(f"cannot back up to {path}"):
-        if not path_exists(data_dir / "identity.json"):
-            raise RefusedError(f"{data_dir} has no node to back up; check --data")
+        _require_node(data_dir)
         if os.path.lexists(path):
             raise RefusedError(f"{path} already exists; choose a new file")
-        with _workspace(path) as workspace:
-            created = iso_time(wall_ms())
-            state = _snapshot(data_dir, workspace / DATABASE, report)
-            large_files = _list_large_files(data_dir, workspace / DATABASE)
+        # Beside the archive, the workspace cannot fill up the node's own disk.
+        with _workspace(path.parent) as workspace:
             draft = workspace / "archive"
             with open(draft, "wb", opener=open_private) as file:
-                with ZipFile(file, "w", ZIP_DEFLATED, compresslevel=1) as archive:
-                    for name, content in state.items():
-                        archive.writestr(name, content)
-                    _add_large_files(archive, large_files, report)
-                    manifest = _Manifest(
-                        version=FORMAT_VERSION,
-                        created=created,
-                        files=archive.namelist(),
-                    )
-                    archive.writestr(MANIFEST, msgspec.json.encode(manifest))
-                file.flush()
+                written = _write_archive(data_dir, file, workspace, report)
                 sync_file(file.fileno())
             move_file(draft, path)
             sync_directory(path.parent)
-        return BackupWritten(
-            path=str(path),
-            size=path.stat().st_size,
-            has_recovery_key=RECOVERY_KEY_FILE.name in state,
-        )
+        return replace(written, path=str(path), size=path.stat().st_size)
 
 
-def restore_backup(path: Path, data_dir: Path, report: Progress) -> BackupRestored:
+def stream_backup(data_dir: Path, output: IO[bytes], report: Progress) -> BackupWritten:
+    """
+    Write an archive to a pipe, like ``write_backup``. The result has no path or size.
+
+    The database is first copied to the system's temporary directory. The keys are not.
+    """
+    with _explained("cannot back up to standard output"):
+        _require_node(data_dir)
+        with _workspace(Path(gettempdir())) as workspace:
+            return _write_archive(data_dir, _Unseekable(output), workspace, report)
+
+
+def restore_backup(
+    path: Path | None, data_dir: Path, report: Progress
+) -> BackupRestored:
     """
     Unpack and check an archive, and only then move it into an empty data directory.
 
+    Args:
+        path: The archive, or None for standard input.
+        data_dir: The directory.
+        report: Receives the progress.
+
     Raises:
         RefusedError: The directory is not empty.
-        StoreError: The archive is unusable, or the files cannot be written.
+        StoreError: The archive's keys or messages are damaged, or a write has failed.
     """
-    with (
-        _explained(f"cannot restore {path}"),
-        open(path, "rb") as file,
-        _lock_empty_directory(data_dir),
-    ):
+    label = str(path or "standard input")
+    with _explained(f"cannot restore {label}"), ExitStack() as stack:
+        file: IO[bytes] = sys.stdin.buffer
+        if path is not None:
+            file = stack.enter_context(open(path, "rb"))
+        stack.enter_context(_lock_empty_directory(data_dir))
         with stage_switch(data_dir, replaces_identity=False) as staging:
-            with _reading_archive(path):
-                archive = ZipFile(file)
-                manifest = _read_manifest(archive, path)
-            _unpack(archive, manifest, allow_long_paths(staging), report)
-            restored = _inspect(staging, manifest)
+            with _seekable(file, staging) as source:
+                with _reading_archive(label):
+                    archive = ZipFile(source)
+                    manifest = _read_manifest(archive, label)
+                root = allow_long_paths(staging)
+                skipped = _unpack(archive, label, manifest, root, report)
+            restored = _inspect(staging, manifest, skipped)
         # If this is interrupted, the node finishes it when it starts.
         finish_switch(data_dir)
     return restored
+
+
+def _is_essential(name: str) -> bool:
+    file = declaration_of(name)
+    return file is not None and file.is_essential
+
+
+def _skipped(name: str) -> SkippedFile:
+    file = declaration_of(name)
+    return SkippedFile(name=name, loss="" if file is None else file.loss)
 
 
 @contextmanager
@@ -182,21 +221,60 @@ def _explained(failure: str) -> Iterator[None]:
 # --- Backing up -----------------------------------------------------------------------
 
 
-@contextmanager
-def _workspace(path: Path) -> Iterator[Path]:
-    """
-    Yield a private directory beside the archive, so the node's own disk cannot fill up.
+def _require_node(data_dir: Path) -> None:
+    if not path_exists(data_dir / IDENTITY_FILE):
+        raise RefusedError(f"{data_dir} has no node to back up; check --data")
 
-    The workspaces of backups that were killed are deleted first.
-    """
-    for abandoned in path.parent.glob(".gossipchat-backup-*"):
+
+def _write_archive(
+    data_dir: Path, output: Any, workspace: Path, report: Progress
+) -> BackupWritten:
+    created = iso_time(wall_ms())
+    state = _snapshot(data_dir, workspace / DATABASE, report)
+    large_files = _list_large_files(data_dir, workspace / DATABASE)
+    with ZipFile(output, "w", ZIP_DEFLATED, compresslevel=1) as archive:
+        unreadable = []
+        for name, content in state.items():
+            if content is None:
+                unreadable.append(name)
+            else:
+                archive.writestr(name, content)
+        unreadable += _add_large_files(archive, large_files, report)
+        # An archive that was interrupted has no manifest, and cannot be restored.
+        manifest = _Manifest(
+            version=FORMAT_VERSION,
+            created=created,
+            files=[name for name in archive.namelist() if name not in unreadable],
+        )
+        archive.writestr(MANIFEST, msgspec.json.encode(manifest))
+    output.flush()
+    return BackupWritten(
+        path="",
+        size=0,
+        has_recovery_key=RECOVERY_KEY_FILE.name in state,
+        skipped=[_skipped(name) for name in unreadable],
+    )
+
+
+class _Unseekable:
+    """Keeps ``ZipFile`` from seeking, which would corrupt a file opened with ``>>``."""
+
+    def __init__(self, output: IO[bytes]) -> None:
+        self.write = output.write
+        self.flush = output.flush
+
+
+@contextmanager
+def _workspace(parent: Path) -> Iterator[Path]:
+    """Yield a private directory, after deleting those of backups that were killed."""
+    for abandoned in parent.glob(".gossipchat-backup-*"):
         with suppress(OSError):
             with open(abandoned / DATA_DIR_LOCK, "r+b") as lock:
                 is_unused = try_lock(lock.fileno())
             if is_unused:
                 shutil.rmtree(abandoned)
-    path.parent.stat()  # A missing directory may be a disk that is not mounted.
-    workspace = path.with_name(f".gossipchat-backup-{os.urandom(8).hex()}")
+    parent.stat()  # A missing directory may be a disk that is not mounted.
+    workspace = parent / f".gossipchat-backup-{os.urandom(8).hex()}"
     try:
         create_private_directory(workspace)
         with open(workspace / DATA_DIR_LOCK, "w+b") as lock:
@@ -207,7 +285,7 @@ def _workspace(path: Path) -> Iterator[Path]:
         shutil.rmtree(workspace, ignore_errors=True)
 
 
-def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes]:
+def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes | None]:
     """Copy the database, and return the state files of the same moment by name."""
     for _ in range(MAX_SNAPSHOT_ATTEMPTS):
         state = _read_state_files(data_dir)
@@ -217,6 +295,9 @@ def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes]:
                 " again"
             )
         if not path_exists(data_dir / DATABASE):
+            return state
+        if _is_stopped_and_read_only(data_dir):
+            _copy_database_files(data_dir / DATABASE, copy)
             return state
         with closing(database.connect(data_dir / DATABASE, mode="ro")) as source:
             # The transaction's first read fixes what the connection sees.
@@ -228,15 +309,41 @@ def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes]:
     raise StoreError(f"the files in {data_dir} keep changing; try again")
 
 
-def _read_state_files(data_dir: Path) -> dict[str, bytes]:
-    state = {}
-    for pattern in STATE_FILES:
-        for path in data_dir.glob(pattern):
-            is_temporary = path.suffix == ".new" or path.name == "api.json"
-            if not (is_temporary or path.is_dir()):
-                with suppress(FileNotFoundError):
-                    state[path.relative_to(data_dir).as_posix()] = path.read_bytes()
+def _read_state_files(data_dir: Path) -> dict[str, bytes | None]:
+    """Return each small file's content, or None for one that has to be skipped."""
+    paths = [path for file in STATE_FILES for path in file.find(data_dir)]
+    paths += [
+        path
+        for path in data_dir.iterdir()
+        if path.suffix in USER_FILE_SUFFIXES and not declaration_of(path.name)
+    ]
+    state: dict[str, bytes | None] = {}
+    for path in paths:
+        name = path.relative_to(data_dir).as_posix()
+        try:
+            state[name] = path.read_bytes()
+        except FileNotFoundError:
+            continue
+        except OSError:
+            if _is_essential(name):
+                raise
+            state[name] = None
     return state
+
+
+def _is_stopped_and_read_only(data_dir: Path) -> bool:
+    """Return whether SQLite would need a WAL index that it cannot create."""
+    has_index = path_exists(data_dir / f"{DATABASE}-shm")
+    return not has_index and not os.access(data_dir, os.W_OK)
+
+
+def _copy_database_files(source: Path, path: Path) -> None:
+    database.create(path)
+    shutil.copyfile(source, path)
+    with suppress(FileNotFoundError):  # Only a crash leaves a WAL.
+        shutil.copyfile(f"{source}-wal", f"{path}-wal")
+    with closing(_open_copy(path)) as copy:
+        _finish_copy(copy)
 
 
 def _copy_database(source: sqlite3.Connection, path: Path, report: Progress) -> None:
@@ -244,26 +351,35 @@ def _copy_database(source: sqlite3.Connection, path: Path, report: Progress) -> 
         report("Copying", total - remaining, total)
 
     database.create(path)
-    with closing(sqlite3.connect(path, isolation_level=None)) as copy:
-        # This needs no shared memory, which a network share does not offer.
-        copy.execute("PRAGMA locking_mode = EXCLUSIVE")
+    with closing(_open_copy(path)) as copy:
         source.backup(copy, pages=PAGES_PER_STEP, progress=on_progress)
         source.rollback()
-        if database.fetch_value(copy, "PRAGMA quick_check(1)") != "ok":
-            raise StoreError(
-                "the node's database is corrupt, so no backup was written; to repair"
-                f" it, stop the node, delete {DATABASE}.marker, and start the node"
-            )
-        # The restored node must not dismiss its missing marker as another false alarm.
-        database.set_mark(copy, "alarms", 0)
-        copy.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+        _finish_copy(copy)
+
+
+def _open_copy(path: Path) -> sqlite3.Connection:
+    copy = sqlite3.connect(path, isolation_level=None)
+    # This needs no shared memory, which a network share does not offer.
+    copy.execute("PRAGMA locking_mode = EXCLUSIVE")
+    return copy
+
+
+def _finish_copy(copy: sqlite3.Connection) -> None:
+    if database.fetch_value(copy, "PRAGMA quick_check(1)") != "ok":
+        raise StoreError(
+            "the node's database is corrupt, so no backup was written; to repair it,"
+            f" stop the node, delete {DATABASE}.marker, and start the node"
+        )
+    # The restored node must not dismiss its missing marker as another false alarm.
+    database.set_mark(copy, "alarms", 0)
+    copy.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def _list_large_files(data_dir: Path, database_copy: Path) -> dict[str, Path]:
     """Return the database and the complete attachments, by their archived names."""
     files = {DATABASE: database_copy} if path_exists(database_copy) else {}
     root = allow_long_paths(data_dir)
-    for path in root.glob("files/*/*"):
+    for path in ATTACHMENT_FILES.find(root):
         if path.suffix in (".persistent", ".cached"):
             files[path.relative_to(root).as_posix()] = path
     return files
@@ -271,25 +387,52 @@ def _list_large_files(data_dir: Path, database_copy: Path) -> dict[str, Path]:
 
 def _add_large_files(
     archive: ZipFile, files: dict[str, Path], report: Progress
-) -> None:
+) -> list[str]:
+    """Add files to an archive, and return the names of the unreadable attachments."""
     total = sum(database.stat_file(path, "").st_size for path in files.values())
     done = 0
+    unreadable = []
     for name, path in files.items():
-        try:
-            source = path.open("rb")
-        except FileNotFoundError:
-            # The node renames an attachment when its role changes, or has deleted it.
-            digest = path.name.partition("-")[0]
-            renamed = next(path.parent.glob(f"{digest}-*"), None)
-            if renamed is None or renamed.suffix == ".partial":
-                continue
-            source = renamed.open("rb")
         # Attachments are encrypted, and a bare ZipInfo turns compression off.
         entry = name if name == DATABASE else ZipInfo(name)
-        with source, archive.open(entry, "w", force_zip64=True) as target:
-            while chunk := source.read(CHUNK_BYTES):
-                done += target.write(chunk)
-                report("Writing", done, total)
+        try:
+            source = _open_current(path)
+            if source is None:
+                continue
+            with source, archive.open(entry, "w", force_zip64=True) as target:
+                while chunk := _read_chunk(source):
+                    done += target.write(chunk)
+                    report("Writing", done, total)
+        except _UnreadableError:
+            if _is_essential(name):
+                raise
+            unreadable.append(name)
+    return unreadable
+
+
+class _UnreadableError(OSError):
+    """A failure of the file that is being archived, as opposed to the archive."""
+
+
+def _open_current(path: Path) -> IO[bytes] | None:
+    try:
+        with suppress(FileNotFoundError):
+            return path.open("rb")
+        # The node renames an attachment when its role changes, or has deleted it.
+        digest = path.name.partition("-")[0]
+        renamed = next(path.parent.glob(f"{digest}-*"), None)
+        if renamed is None or renamed.suffix == ".partial":
+            return None
+        return renamed.open("rb")
+    except OSError as exc:
+        raise _UnreadableError(*exc.args) from None
+
+
+def _read_chunk(source: IO[bytes]) -> bytes:
+    try:
+        return source.read(CHUNK_BYTES)
+    except OSError as exc:
+        raise _UnreadableError(*exc.args) from None
 
 
 # --- Restoring ------------------------------------------------------------------------
@@ -309,7 +452,7 @@ def _lock_empty_directory(data_dir: Path) -> Iterator[None]:
         yield
     finally:
         os.close(lock)
-        if not path_exists(data_dir / "identity.json"):
+        if not path_exists(data_dir / IDENTITY_FILE):
             with suppress(OSError):
                 (data_dir / DATA_DIR_LOCK).unlink()
                 if is_new:
@@ -317,22 +460,37 @@ def _lock_empty_directory(data_dir: Path) -> Iterator[None]:
 
 
 @contextmanager
-def _reading_archive(path: object) -> Iterator[None]:
+def _seekable(file: IO[bytes], directory: Path) -> Iterator[IO[bytes]]:
+    """Yield a file or, because ZIP is read from its end, a nameless copy of a pipe."""
+    if file.seekable():
+        yield file
+        return
+    with TemporaryFile(dir=directory) as copy:
+        shutil.copyfileobj(file, copy)
+        yield copy
+
+
+class _DamagedArchiveError(StoreError):
+    pass
+
+
+@contextmanager
+def _reading_archive(label: str) -> Iterator[None]:
     try:
         yield
     except StoreError:
         raise
     except Exception as exc:
         # For damaged headers, zipfile and its decompressors raise many kinds of error.
-        raise StoreError(
-            f"{path} is damaged or is not a gossipchat backup ({exc}), so nothing was"
+        raise _DamagedArchiveError(
+            f"{label} is damaged or is not a gossipchat backup ({exc}), so nothing was"
             " restored; try another backup"
         ) from None
 
 
-def _read_manifest(archive: ZipFile, path: Path) -> _Manifest:
+def _read_manifest(archive: ZipFile, label: str) -> _Manifest:
     manifest = msgspec.json.decode(archive.read(MANIFEST), type=_Manifest)
-    check_data_format(str(path), manifest.version, supported=FORMAT_VERSION)
+    check_data_format(label, manifest.version, supported=FORMAT_VERSION)
     for name in manifest.files:
         if Path(name).anchor or ".." in Path(name).parts:
             raise BadZipFile(f"{name} is outside the data directory")
@@ -340,10 +498,10 @@ def _read_manifest(archive: ZipFile, path: Path) -> _Manifest:
 
 
 def _unpack(
-    archive: ZipFile, manifest: _Manifest, staging: Path, report: Progress
-) -> None:
+    archive: ZipFile, label: str, manifest: _Manifest, staging: Path, report: Progress
+) -> list[SkippedFile]:
     def read_chunks(name: str) -> Iterator[bytes]:
-        with _reading_archive(archive.filename), archive.open(name) as source:
+        with _reading_archive(label), archive.open(name) as source:
             while chunk := source.read(CHUNK_BYTES):
                 yield chunk
 
@@ -352,18 +510,37 @@ def _unpack(
     directories = {staging / up for name in manifest.files for up in Path(name).parents}
     for directory in sorted(directories):
         directory.mkdir(mode=0o700, exist_ok=True)
+    skipped = []
     for name in manifest.files:
-        with open(staging / name, "xb", opener=open_private) as target:
-            for chunk in read_chunks(name):
-                done += target.write(chunk)
-                report("Checking", done, total)
-            target.flush()
-            sync_file(target.fileno())
+        try:
+            with open(staging / name, "xb", opener=open_private) as target:
+                for chunk in read_chunks(name):
+                    done += target.write(chunk)
+                    report("Checking", done, total)
+                target.flush()
+                sync_file(target.fileno())
+            _check_content(staging / name, name, label)
+        except _DamagedArchiveError:
+            if _is_essential(name):
+                raise
+            (staging / name).unlink()
+            skipped.append(_skipped(name))
     for directory in directories:
         sync_directory(directory)
+    return skipped
 
 
-def _inspect(staging: Path, manifest: _Manifest) -> BackupRestored:
+def _check_content(path: Path, name: str, label: str) -> None:
+    """Reject a file that was already corrupt when it was archived, if that matters."""
+    file = declaration_of(name)
+    if file and file.if_damaged is IfDamaged.STOP and path.suffix == ".json":
+        with _reading_archive(f"{name} in {label}"):
+            json.loads(path.read_bytes())
+
+
+def _inspect(
+    staging: Path, manifest: _Manifest, skipped: list[SkippedFile]
+) -> BackupRestored:
     """Check that this release can read the unpacked files, and describe them."""
     read_team(staging)
     nicks = {}
@@ -394,4 +571,5 @@ def _inspect(staging: Path, manifest: _Manifest) -> BackupRestored:
         created=manifest.created,
         is_server="server" in options,
         credentials=sessions + webhooks,
+        skipped=skipped,
     )

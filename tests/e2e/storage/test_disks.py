@@ -171,6 +171,27 @@ def test_node_refuses_to_start_on_a_read_only_disk(lab: Lab, disk: Path) -> None
     assert sick.ids() == [first_id]
 
 
+@pytest.mark.parametrize("ending", ["stopped", "killed", "killed, without an index"])
+def test_node_on_a_read_only_disk_is_backed_up_and_restored_through_a_pipe(
+    lab: Lab, disk: Path, ending: str
+) -> None:
+    sick = lab.start("sick")
+    first_id = sick.say("before")
+    if ending == "stopped":
+        sick.stop()
+    else:
+        sick.kill()
+    if ending == "killed, without an index":
+        (disk / "gossipchat.db-shm").unlink()
+    subprocess.run(["mount", "-o", "remount,bind,ro", disk], check=True)
+
+    script = "gossipchat backup - --data sick | gossipchat restore - --data restored"
+    result = lab.run("sh", "-c", script)
+
+    assert result.returncode == 0, result
+    assert lab.start("restored").ids() == [first_id]
+
+
 def test_node_that_cannot_start_on_a_full_disk_says_that_it_is_full(
     lab: Lab, disk: Path
 ) -> None:

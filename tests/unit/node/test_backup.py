@@ -1,6 +1,7 @@
 """Tests for the failures of backups. tests/e2e/team restores a real server."""
 
 import errno
+import io
 import os
 from pathlib import Path
 from zipfile import ZipFile
@@ -8,7 +9,7 @@ from zipfile import ZipFile
 import pytest
 
 from gossipchat.base.errors import RefusedError, StoreError
-from gossipchat.node.backup import MANIFEST, restore_backup, write_backup
+from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
 from gossipchat.node.datadir.data_dir import read_identity
 from tests.unit.store.builders import WALL, open_store
 
@@ -27,6 +28,7 @@ def archive(tmp_path: Path) -> Path:
     attachment.parent.mkdir(parents=True)
     attachment.write_bytes(b"ciphertext")
     read_identity(data)
+    (data / "webhooks.json").write_text('{"version": 1, "webhooks": []}')
     with open_store(data / "gossipchat.db") as store:
         store.write("before")
 
@@ -37,6 +39,15 @@ def archive(tmp_path: Path) -> Path:
 
         write_backup(data, tmp_path / "backup", interfere)
     return tmp_path / "backup"
+
+
+def damage_entry(archive: Path, name: str) -> None:
+    with ZipFile(archive) as opened:
+        entries = opened.infolist()
+        following = entries[opened.namelist().index(name) + 1]
+    with archive.open("r+b") as file:
+        file.seek(following.header_offset - 8)
+        file.write(b"damaged!")
 
 
 def test_restore_brings_back_one_moment_and_overwrites_nothing(archive: Path) -> None:
@@ -58,12 +69,14 @@ def test_restore_brings_back_one_moment_and_overwrites_nothing(archive: Path) ->
         write_backup(data, archive, ignore_progress)
 
 
-@pytest.mark.parametrize("damage", ["truncated", "changed", "escaping"])
+@pytest.mark.parametrize(
+    "damage", ["truncated", "identity.json", "gossipchat.db", "escaping"]
+)
 def test_damaged_archive_restores_nothing(archive: Path, damage: str) -> None:
     if damage == "truncated":
         os.truncate(archive, archive.stat().st_size - 100)
-    elif damage == "changed":
-        archive.write_bytes(archive.read_bytes().replace(b"ciphertext", b"ciphertest"))
+    elif damage != "escaping":
+        damage_entry(archive, damage)
     else:
         with ZipFile(archive, "w") as forged:
             forged.writestr("../../x", "")
@@ -73,6 +86,50 @@ def test_damaged_archive_restores_nothing(archive: Path, damage: str) -> None:
         restore_backup(archive, archive.with_name("restored"), ignore_progress)
 
     assert sorted(os.listdir(archive.parent)) == ["backup", "data"]
+
+
+@pytest.mark.parametrize("name", [ATTACHMENT, "webhooks.json"])
+def test_damaged_file_that_is_not_essential_is_named_and_skipped(
+    archive: Path, name: str
+) -> None:
+    damage_entry(archive, name)
+    data = archive.with_name("restored")
+
+    (skipped,) = restore_backup(archive, data, ignore_progress).skipped
+
+    assert skipped.name == name
+    assert skipped.loss
+    assert not (data / name).exists()
+    with open_store(data / "gossipchat.db") as store:
+        assert store.texts() == ["before"]
+
+
+def test_files_that_were_damaged_before_the_backup_are_skipped(archive: Path) -> None:
+    """A loop of symbolic links stands in for a disk that reports an I/O error."""
+    data = archive.with_name("data")
+    (data / "webhooks.json").write_text("{")
+    (data / ATTACHMENT).symlink_to(data / ATTACHMENT)
+    second = archive.with_name("second")
+
+    written = write_backup(data, second, ignore_progress)
+    restored = restore_backup(second, archive.with_name("restored"), ignore_progress)
+
+    assert [file.name for file in written.skipped] == [ATTACHMENT]
+    assert [file.name for file in restored.skipped] == ["webhooks.json"]
+
+
+def test_backup_takes_the_declared_files_and_the_owners_own(archive: Path) -> None:
+    data = archive.with_name("data")
+    kept = {"conversations/a.choices.json", "acme/a/account.pem", "mine.toml"}
+    left_out = {"api.json", "node.log", "push.json.new", "former/1/identity.json"}
+    for name in kept | left_out:
+        (data / name).parent.mkdir(parents=True, exist_ok=True)
+        (data / name).touch()
+    output = io.BytesIO()
+
+    stream_backup(data, output, ignore_progress)
+
+    assert set(ZipFile(output).namelist()) & (kept | left_out) == kept
 
 
 def test_full_disk_leaves_nothing_behind(archive: Path) -> None:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import click
 import msgspec
@@ -30,11 +32,14 @@ from gossipchat.base.wording import format_size
 from gossipchat.client.connection import connect
 from gossipchat.client.formatting import format_table, format_time
 
+if TYPE_CHECKING:
+    from gossipchat.node.backup import SkippedFile
+
 AUTOSTART = CommandGroup(
     Section.NODE, "autostart", "Start the node when you log in.", default="status"
 )
 
-file_argument = click.argument("file", type=click.Path(path_type=Path))
+file_argument = click.argument("file", type=click.Path(allow_dash=True))
 
 
 @command(AUTOSTART, "on", example="gossipchat autostart on", cls=NodeOptionsCommand)
@@ -106,42 +111,61 @@ def show_autostart(data_dir: Path, as_json: bool) -> None:
 @file_argument
 @data_option
 @json_option
-def backup(file: Path, data_dir: Path, as_json: bool) -> None:
+def backup(file: str, data_dir: Path, as_json: bool) -> None:
     """
     Archive the node's keys, messages and files.
 
     The node can keep running. The archive is readable only by you, but is not
     encrypted: whoever has it can read your conversations and act as this device.
+    If FILE is `-`, the archive goes to standard output, so that you can encrypt it.
     """
-    from gossipchat.node.backup import write_backup
+    from gossipchat.node.backup import stream_backup, write_backup
 
+    is_standard_output = file == "-"
+    if is_standard_output and sys.stdout.isatty():
+        raise click.UsageError(
+            "standard output is a terminal; give a file name, or pipe the archive to"
+            " another program"
+        )
+    if is_standard_output and as_json:
+        raise click.UsageError("--json cannot share standard output with the archive")
     exit_on_termination()
     with progress_bars() as report:
-        written = write_backup(data_dir, file.absolute(), report)
+        if is_standard_output:
+            written = stream_backup(data_dir, sys.stdout.buffer, report)
+        else:
+            written = write_backup(data_dir, Path(file).absolute(), report)
+    _report_skipped(written.skipped, "cannot be read")
     if as_json:
         print_json(msgspec.to_builtins(written))
-        return
-    print_line(f"Wrote {file} ({format_size(written.size)}).")
-    also = ", and the team's recovery key" if written.has_recovery_key else ""
-    print_wrapped(f"Keep it private: it has this device's keys and messages{also}.")
+    elif not is_standard_output:
+        print_line(f"Wrote {file} ({format_size(written.size)}).")
+        also = ", and the team's recovery key" if written.has_recovery_key else ""
+        print_wrapped(f"Keep it private: it has this device's keys and messages{also}.")
 
 
 @command(Section.NODE, example="gossipchat restore /mnt/backups/monday.zip")
 @file_argument
 @data_option
 @json_option
-def restore(file: Path, data_dir: Path, as_json: bool) -> None:
+def restore(file: str, data_dir: Path, as_json: bool) -> None:
     """
     Restore a backup into a new or empty data directory.
 
-    The archive is checked first. The command lists the sessions and webhooks that will
-    work again. When you start the node, it fetches newer messages from other members.
+    The archive is checked first. Damaged keys or messages stop the restore, and any
+    other damaged file is named and skipped. The command lists the sessions and webhooks
+    that will work again. When you start the node, it fetches newer messages from other
+    members. If FILE is `-`, the archive comes from standard input.
     """
     from gossipchat.node.backup import restore_backup
 
+    path = None if file == "-" else Path(file)
+    if path is None and sys.stdin.isatty():
+        raise click.UsageError("standard input is a terminal; give a file name")
     exit_on_termination()
     with progress_bars() as report:
-        restored = restore_backup(file, data_dir, report)
+        restored = restore_backup(path, data_dir, report)
+    _report_skipped(restored.skipped, "is damaged")
     if as_json:
         print_json(msgspec.to_builtins(restored))
         return
@@ -160,3 +184,9 @@ def restore(file: Path, data_dir: Path, as_json: bool) -> None:
         print_line("It has no sessions or webhooks.")
     start = command_for(data_dir, "server run" if restored.is_server else "web")
     print_wrapped(f"Make sure that the original node is stopped, then run `{start}`.")
+
+
+def _report_skipped(skipped: list[SkippedFile], reason: str) -> None:
+    for file in skipped:
+        loss = f"; without it, {file.loss}" if file.loss else ""
+        print_note(f"skipped {file.name}, which {reason}{loss}")
