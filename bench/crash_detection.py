@@ -17,7 +17,7 @@ last detection, and counts false positives. In the two firewall scenarios, no me
 has failed, so none should be declared dead.
 
 By default, the clusters are simulated, with 2 ± 1 ms of one-way delay and 1% packet
-loss, and every protocol gets the same random seeds.
+loss.
 
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf or kinship in the same run. Without namespaces, the
@@ -42,7 +42,6 @@ if not __package__:
 
 from bench.harness import options
 from bench.harness.charts import draw_cdf
-from bench.harness.protocols import PROTOCOLS
 from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.sweep import sweep
@@ -58,7 +57,6 @@ from testbed.simulator.experiments import (
 class Job:
     """The parameters of one simulated run."""
 
-    protocol: str
     size: int
     fault: str
     seed: int
@@ -78,18 +76,16 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 def simulate(job: Job) -> Detection:
     """Simulate one fault."""
-    protocol = PROTOCOLS[job.protocol]
     if job.fault == "rejected":
-        return measure_firewall(protocol, job.size, job.seed)
-    return measure_crash_detection(protocol, job.size, job.seed, job.fault)
+        return measure_firewall(job.size, job.seed)
+    return measure_crash_detection(job.size, job.seed, job.fault)
 
 
 def _run_simulated(args: Namespace) -> None:
     jobs = [
-        Job(protocol=protocol, size=size, fault=fault, seed=seed)
+        Job(size=size, fault=fault, seed=seed)
         for size in args.sizes
         for fault in args.faults
-        for protocol in args.protocols
         for seed in options.selected_seeds(args)
     ]
     outcomes = sweep(simulate, jobs, args.workers, args.dask)
@@ -105,7 +101,7 @@ def _run_simulated(args: Namespace) -> None:
 
 def _format_table(results: Results) -> str:
     header = [
-        "Protocol, fault and size",
+        "Fault and size",
         "First suspicion",
         "First detection",
         "Detected by all",
@@ -127,7 +123,7 @@ def _format_table(results: Results) -> str:
 
 
 def _row_label(job: Job) -> str:
-    return f"{job.protocol}, {job.fault}, {job.size} members"
+    return f"{job.fault}, {job.size} members"
 
 
 def _p50_and_p99(times: Sequence[float | None]) -> str:
@@ -138,36 +134,16 @@ def _p50_and_p99(times: Sequence[float | None]) -> str:
 
 
 def _draw_chart(name: str, results: Results) -> None:
-    """
-    Draw the distribution of detection times for the last cluster size measured.
-
-    The chart compares the protocols under the first fault. If only one protocol was
-    measured, the chart compares the faults instead.
-    """
+    """Draw each fault's distribution of detection times at the last cluster size."""
     size = results[-1][0].size
-    failures = [
-        (job, detection)
-        for job, detection in results
-        if job.size == size and job.fault != "rejected"
-    ]
-    if not failures:
-        return
-    first_job = failures[0][0]
-    compare_faults = all(job.protocol == first_job.protocol for job, _ in failures)
-
     samples: dict[str, list[float]] = {}
-    for job, detection in failures:
-        if detection.last is None:
-            continue
-        if compare_faults:
+    for job, detection in results:
+        if job.size == size and detection.last is not None:
             samples.setdefault(job.fault, []).append(detection.last)
-        elif job.fault == first_job.fault:
-            samples.setdefault(job.protocol, []).append(detection.last)
     if samples:
-        subject = first_job.protocol if compare_faults else first_job.fault
         draw_cdf(
             name,
-            title=f"Time until all {size} members detect a failure ({subject})",
+            title=f"Time until all {size} members detect a failure (simulated)",
             samples=samples,
             x_label="Seconds after the failure",
         )
@@ -185,7 +161,6 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         default="16,32",
         help="simulated cluster sizes (default: %(default)s)",
     )
-    options.add_list(parser, "--protocols", PROTOCOLS, "protocols to simulate")
     options.add_sweep(parser)
     options.add_name(parser)
     parser.add_argument(

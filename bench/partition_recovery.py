@@ -11,9 +11,8 @@ during the partition, and none afterwards. The benchmark reports:
     false positives          members declared dead after the partition has ended
 
 By default, the clusters are simulated, with 2 ± 1 ms of one-way delay and 1% packet
-loss. The simulation compares gossipchat, its membership layer without links, and a
-model of memberlist with Serf's reconnect logic. It ignores false positives in the first
-round trip after the partition, when no member can know that it has ended.
+loss. The simulation ignores false positives in the first round trip after the
+partition, when no member can know that it has ended.
 
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf or kinship in the same run. With --relayed, some
@@ -41,7 +40,6 @@ if not __package__:
 
 from bench.harness import options
 from bench.harness.charts import draw_cdf
-from bench.harness.protocols import FULL_STACK, MEMBERLIST, MEMBERSHIP_ONLY, PROTOCOLS
 from bench.harness.results import (
     format_finite,
     markdown_table,
@@ -68,7 +66,6 @@ RECOVERY_TIMEOUT = 300.0
 class Job:
     """The parameters of one simulated run."""
 
-    protocol: str
     size: int
     shape: str
     duration: float
@@ -95,7 +92,6 @@ def main(argv: Sequence[str] | None = None) -> None:
 def simulate(job: Job) -> HealTimes:
     """Simulate one partition and the recovery from it."""
     return measure_partition_recovery(
-        PROTOCOLS[job.protocol],
         size=job.size,
         seed=job.seed,
         shape=job.shape,
@@ -105,9 +101,9 @@ def simulate(job: Job) -> HealTimes:
 
 
 def format_table(results: Results) -> str:
-    """Format one row for each partition shape, size, duration and protocol."""
+    """Format one row for each partition shape, size and duration."""
     header = [
-        "Partition and protocol",
+        "Partition",
         "First contact",
         "All members alive",
         "All messages delivered",
@@ -132,32 +128,25 @@ def format_table(results: Results) -> str:
 
 
 def draw_chart(name: str, results: Results) -> Path | None:
-    """Draw the distribution of membership recovery times for each protocol."""
-    by_protocol = group_by(results, lambda pair: pair[0].protocol)
+    """Draw the distribution of membership recovery times for each partition."""
+    by_partition = group_by(results, lambda pair: _row_label(pair[0]))
     size = results[0][0].size
     return draw_cdf(
         name,
         title=f"Time until all {size} members see each other as alive (simulated)",
         samples={
-            protocol: [times.converged for _, times in group]
-            for protocol, group in by_protocol.items()
+            label: [times.converged for _, times in group]
+            for label, group in by_partition.items()
         },
-        x_label="Seconds after the partition ends, for all shapes and durations",
+        x_label="Seconds after the partition ends",
     )
 
 
 def _run_simulated(args: Namespace) -> None:
     jobs = [
-        Job(
-            protocol=protocol,
-            size=args.members,
-            shape=shape,
-            duration=duration,
-            seed=seed,
-        )
+        Job(size=args.members, shape=shape, duration=duration, seed=seed)
         for shape in args.shapes
         for duration in args.durations
-        for protocol in args.protocols
         for seed in options.selected_seeds(args)
     ]
     outcomes = sweep(simulate, jobs, args.workers, args.dask)
@@ -176,7 +165,7 @@ def _run_simulated(args: Namespace) -> None:
 
 def _row_label(job: Job) -> str:
     sizes = reversed(PARTITION_SHAPES[job.shape](job.size))
-    return f"{'+'.join(map(str, sizes))} for {job.duration:g} s: {job.protocol}"
+    return f"{'+'.join(map(str, sizes))} for {job.duration:g} s"
 
 
 def _median_and_range(times: Sequence[float | None]) -> str:
@@ -211,12 +200,6 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         "whether to split off half of the members, a tenth or one member, or to split"
         " three ways (default: half)",
         default=["half"],
-    )
-    options.add_list(
-        parser,
-        "--protocols",
-        (FULL_STACK, MEMBERSHIP_ONLY, MEMBERLIST),
-        "protocols to simulate",
     )
     options.add_sweep(parser)
     options.add_systems(parser, allow_only=True)

@@ -59,6 +59,7 @@ from gossipchat.gossip.membership.extensions.push_pull import current_digest
 from gossipchat.gossip.membership.identity import (
     IDENTITY_TAG,
     KIND_TAG,
+    MEMBER_KIND,
     fallback_name,
     identity_tag,
     with_route,
@@ -339,7 +340,7 @@ class SimulatedCluster:
             self.run(0.1)
         return names
 
-    def start_converged(self, count: int) -> list[str]:
+    def start_converged(self, count: int, *, with_chat: bool = True) -> list[str]:
         """
         Start nodes named ``n0``, ``n1`` and so on that already know each other.
 
@@ -350,7 +351,8 @@ class SimulatedCluster:
             The names of the nodes.
         """
         names = [f"n{number}" for number in range(count)]
-        nodes = [self.start(name, silent=True) for name in names]
+        tags = {} if with_chat else {KIND_TAG: MEMBER_KIND}
+        nodes = [self.start(name, silent=True, tags=tags) for name in names]
         _fill_member_lists(nodes, self.scheduler.now)
         _announce_members(nodes)
         return names

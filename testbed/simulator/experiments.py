@@ -1,14 +1,11 @@
 """
-Compare membership protocols on identical hosts, networks and seeds.
+Measure failure detection and partition recovery in simulated clusters.
 
-A ``Harness`` runs one protocol and records every status change that its members report.
+A ``Harness`` runs a cluster and records every status change that its members report.
 Each ``measure_*`` function uses a harness to inject one kind of fault::
 
-    result = measure_crash_detection(GossipchatProtocol(), size=32, seed=17)
+    result = measure_crash_detection(size=32, seed=17)
     print(result.last)
-
-A given seed picks the same victims for every protocol. The protocols that gossipchat is
-compared with are modeled in ``testbed.simulator.baselines``.
 """
 
 from __future__ import annotations
@@ -20,10 +17,9 @@ from functools import partial
 from itertools import combinations, islice, product
 from math import inf
 from random import Random
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, TypeVar
 
 from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.events import MemberChanged, Status
 from gossipchat.node.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
@@ -54,59 +50,6 @@ FAILURE_MODES = {"killed": Host.kill, "vanished": Host.power_off, "frozen": Host
 """The ways in which a member can fail, by the names used in benchmark results."""
 
 MemberT = TypeVar("MemberT")
-
-
-class Participant(Protocol):
-    """One member of a cluster in a harness."""
-
-    host: Host
-
-    def status_of(self, name: str) -> Status | None:
-        """Return another member's status in this member's list."""
-
-
-class MembershipProtocol(Protocol):
-    """A membership protocol together with its settings."""
-
-    @property
-    def name(self) -> str:
-        """The label for this protocol in benchmark results."""
-
-    def start_members(self, harness: Harness) -> Sequence[Participant]:
-        """
-        Start a member for each of ``harness.names``, with a complete member list.
-
-        The members must report every status change to ``harness.record``.
-        """
-
-
-@dataclass(eq=False)
-class GossipchatProtocol:
-    """The real gossipchat implementation, as a protocol for the harness."""
-
-    config: MembershipConfig | None = None
-    name: str = "ours"
-    full_stack: bool = False
-    """Whether to run links, replication and chat too. The baselines have none of these,
-    so by default only membership runs."""
-
-    def start_members(self, harness: Harness) -> list[SimulatedNode]:
-        """Start a converged cluster on the harness's network."""
-
-        def record_status_change(node: SimulatedNode, effect: Effect) -> None:
-            match effect:
-                case Notify(MemberChanged(member, old)) if old is not member.status:
-                    harness.record(
-                        node.name, member.name, member.status, member.incarnation
-                    )
-
-        cluster = SimulatedCluster(
-            harness.seed, membership_config=self.config, network=harness.network
-        )
-        cluster.membership_only = not self.full_stack
-        cluster.start_converged(len(harness.names))
-        cluster.on_effect = record_status_change
-        return cluster.running_nodes
 
 
 class Observation(NamedTuple):
@@ -171,7 +114,7 @@ class HealTimes:
     converged: float
     """When every member listed every other member as alive."""
     caught_up: float | None
-    """When every member had all messages, or None if the protocol has no messages."""
+    """When every member had all messages, or None if the nodes have no links."""
     false_positives: int
     """The number of false positives after the partition, counting each observer. The
     first round trip is excluded, because no member can know yet that it has ended."""
@@ -179,12 +122,19 @@ class HealTimes:
 
 class Harness:
     """
-    A converged cluster that runs one protocol, and a record of its status changes.
+    A converged cluster, and a record of its status changes.
+
+    Args:
+        seed: The random seed.
+        size: The number of members.
+        conditions: The network's delay and packet loss.
+        with_links: Whether to run complete nodes. Otherwise only membership runs, as
+            if no link could be opened, and all claims spread by gossip.
 
     Attributes:
         names: The member names: ``n0``, ``n1`` and so on.
         rng: The source of randomness for experiments. It is separate from the
-            network's, so it gives the same results for every protocol.
+            network's, so a change to the protocol does not change the victims.
         observations: Every status change so far, in chronological order.
         faulty: Members that count as faulty for the entire experiment.
     """
@@ -192,20 +142,22 @@ class Harness:
     def __init__(
         self,
         seed: int,
-        protocol: MembershipProtocol,
         size: int,
         conditions: NetworkConditions | None = None,
+        *,
+        with_links: bool = True,
     ) -> None:
-        self.seed = seed
         self.scheduler = Scheduler(seed)
         self.network = Network(self.scheduler, conditions)
         # Changing this string would change the result of every recorded benchmark.
         self.rng = Random(f"{seed}/fate")
         self.observations: list[Observation] = []
         self.faulty: list[str] = []
-        self.names = [f"n{number}" for number in range(size)]
-        members = protocol.start_members(self)
-        self.participants = dict(zip(self.names, members, strict=True))
+        self.cluster = SimulatedCluster(seed, network=self.network)
+        self.cluster.membership_only = not with_links
+        self.names = self.cluster.start_converged(size)
+        self.cluster.on_effect = self._record_status_change
+        self.participants = self.cluster.nodes
         self.hosts = {name: member.host for name, member in self.participants.items()}
         self._last_unconverged = ""
 
@@ -240,21 +192,6 @@ class Harness:
             last=max(death_delays) if is_known_to_all else None,
             false_positives=self.count_alarms(failed_at).verdicts,
         )
-
-    def record(
-        self, observer: str, subject: str, status: Status, incarnation: int
-    ) -> None:
-        """Record that ``observer`` now lists ``subject`` with a new status."""
-        observation = Observation(
-            at=self.scheduler.now,
-            observer=observer,
-            subject=subject,
-            status=status,
-            incarnation=incarnation,
-            subject_faulty=self._is_faulty(subject),
-            observer_faulty=self._is_faulty(observer),
-        )
-        self.observations.append(observation)
 
     def running_except(self, excluded: str) -> list[str]:
         """Return the names of all running or paused members except the given one."""
@@ -319,6 +256,20 @@ class Harness:
             pauses=sum(len(host.downtimes) for host in self.hosts.values()),
         )
 
+    def _record_status_change(self, node: SimulatedNode, effect: Effect) -> None:
+        match effect:
+            case Notify(MemberChanged(member, old)) if old is not member.status:
+                observation = Observation(
+                    at=self.scheduler.now,
+                    observer=node.name,
+                    subject=member.name,
+                    status=member.status,
+                    incarnation=member.incarnation,
+                    subject_faulty=self._is_faulty(member.name),
+                    observer_faulty=self._is_faulty(node.name),
+                )
+                self.observations.append(observation)
+
     def _running(self) -> list[str]:
         return [name for name, host in self.hosts.items() if host.process is not None]
 
@@ -353,26 +304,26 @@ class Harness:
 
 
 def measure_crash_detection(
-    protocol: MembershipProtocol, size: int, seed: int, failure_mode: str = "killed"
+    size: int, seed: int, failure_mode: str = "killed"
 ) -> Detection:
     """
     Make a random member fail, and measure how long detection takes.
 
     The failure occurs at a random point in the protocol period.
     """
-    harness = Harness(seed, protocol, size, LAB_NETWORK)
+    harness = Harness(seed, size, LAB_NETWORK)
     harness.run(WARM_UP + harness.rng.random())
     victim = harness.rng.choice(harness.names)
     return harness.measure_detection(victim, failure_mode)
 
 
-def measure_firewall(protocol: MembershipProtocol, size: int, seed: int) -> Detection:
+def measure_firewall(size: int, seed: int) -> Detection:
     """
     Make two members refuse each other's connections for 30 seconds.
 
     All other members can still reach both of them, so neither should be declared dead.
     """
-    harness = Harness(seed, protocol, size, LAB_NETWORK)
+    harness = Harness(seed, size, LAB_NETWORK)
     harness.run(WARM_UP + harness.rng.random())
     first, second = harness.rng.sample(harness.names, 2)
     started_at = harness.scheduler.now
@@ -395,7 +346,6 @@ def measure_firewall(protocol: MembershipProtocol, size: int, seed: int) -> Dete
 
 
 def measure_lifeguard_intervals(
-    protocol: MembershipProtocol,
     size: int,
     seed: int,
     faulty_count: int,
@@ -409,7 +359,6 @@ def measure_lifeguard_intervals(
     This is the interval experiment from Lifeguard (arXiv:1707.00788), section V.
 
     Args:
-        protocol: The protocol to measure.
         size: The number of members.
         seed: The random seed.
         faulty_count: The number of members to pause.
@@ -417,7 +366,7 @@ def measure_lifeguard_intervals(
         awake: The seconds between pauses.
         duration: The seconds after which no further pause is started.
     """
-    harness = Harness(seed, protocol, size, LAB_NETWORK)
+    harness = Harness(seed, size, LAB_NETWORK)
     harness.run(WARM_UP)
     harness.faulty = harness.rng.sample(harness.names, faulty_count)
     pause_starts = []
@@ -429,11 +378,9 @@ def measure_lifeguard_intervals(
     return harness.count_alarms(WARM_UP, pause_starts)
 
 
-def measure_pauses(
-    protocol: MembershipProtocol, size: int, seed: int, paused: float, times: int = 10
-) -> Alarms:
+def measure_pauses(size: int, seed: int, paused: float, times: int = 10) -> Alarms:
     """Pause a random member for ``paused`` seconds, about once every 20 seconds."""
-    harness = Harness(seed, protocol, size, LAB_NETWORK)
+    harness = Harness(seed, size, LAB_NETWORK)
     harness.run(WARM_UP)
     pause_starts = []
     for _ in range(times):
@@ -447,7 +394,6 @@ def measure_pauses(
 
 
 def measure_packet_loss(
-    protocol: MembershipProtocol,
     size: int,
     seed: int,
     loss: float,
@@ -458,7 +404,6 @@ def measure_packet_loss(
     Drop a fraction of all packets, and count the false positives.
 
     Args:
-        protocol: The protocol to measure.
         size: The number of members.
         seed: The random seed.
         loss: The probability that a packet is dropped.
@@ -466,7 +411,7 @@ def measure_packet_loss(
         duration: The seconds for which packets are dropped.
     """
     lossless = NetworkConditions.uniform(LAB_NETWORK.latency, LAB_NETWORK.spread)
-    harness = Harness(seed, protocol, size, lossless)
+    harness = Harness(seed, size, lossless)
     harness.run(WARM_UP)
     if one_way:
         for name in harness.rng.sample(harness.names, one_way):
@@ -503,27 +448,28 @@ def choose_sides(
 
 
 def measure_partition_recovery(
-    protocol: MembershipProtocol,
     size: int,
     seed: int,
     shape: str,
     duration: float,
     timeout: float = 120.0,
+    *,
+    with_links: bool = True,
 ) -> HealTimes:
     """
     Partition a cluster, end the partition, and time the recovery.
 
-    If the protocol supports chat, every side sends messages during the partition.
+    If the nodes have links, every side sends messages during the partition.
 
     Args:
-        protocol: The protocol to measure.
         size: The number of members.
         seed: The random seed.
         shape: One of the ``PARTITION_SHAPES``.
         duration: The length of the partition in seconds.
         timeout: The maximum number of seconds to wait for recovery.
+        with_links: Whether to run complete nodes, as for ``Harness``.
     """
-    harness = Harness(seed, protocol, size, LAB_NETWORK)
+    harness = Harness(seed, size, LAB_NETWORK, with_links=with_links)
     harness.run(WARM_UP)
     sides = choose_sides(harness.rng, harness.names, shape)
     for side, other in combinations(sides, 2):
@@ -554,7 +500,7 @@ def _send_messages_from_all_sides(
     harness: Harness, sides: Sequence[Sequence[str]], duration: float
 ) -> int:
     """
-    Run for ``duration`` seconds while each side sends messages, if it supports chat.
+    Run for ``duration`` seconds while each side sends messages, if it has links.
 
     The interval starts at half a second and grows to a tenth of the elapsed time, so
     that long partitions stay cheap to simulate.
@@ -568,9 +514,8 @@ def _send_messages_from_all_sides(
     count = 0
     while scheduler.now < ends_at:
         for side in sides:
-            sender = harness.participants[side[count % len(side)]]
-            if isinstance(sender, SimulatedNode) and not sender.cluster.membership_only:
-                sender.cluster.say(sender.hostname, f"line {count}")
+            if not harness.cluster.membership_only:
+                harness.cluster.say(side[count % len(side)], f"line {count}")
                 count += 1
         interval = max(0.5, (scheduler.now - started_at) / 10)
         scheduler.run_until(min(scheduler.now + interval, ends_at))
@@ -608,5 +553,4 @@ def _all_nodes_have(harness: Harness, message_count: int) -> bool:
     return all(
         len(member.history()) == message_count
         for member in harness.participants.values()
-        if isinstance(member, SimulatedNode)
     )

@@ -4,39 +4,21 @@ import math
 
 import pytest
 
-from bench.false_positives import Job, scenarios_to_chart
+from bench.false_positives import Job, format_tables, simulate
 from bench.harness.cluster import ProcessCluster, StatusChange
 from bench.harness.systems import GOSSIPCHAT
 from bench.real.false_positives import Tally, count_reports, measure
 from testbed.network.config import NetworkConfig
 from testbed.network.interfaces import delay_unavailable_reason
 from testbed.network.namespaces import namespaces_unavailable_reason
-from testbed.simulator.experiments import Alarms
 
 
-def loss_run(percent: int, false_positives: int) -> tuple[Job, Alarms]:
-    job = Job(
-        protocol="SWIM", size=6, scenario="loss", level=percent, seed=1, seconds=9
-    )
-    alarms = Alarms(
-        verdicts=2 * false_positives,
-        deaths=false_positives,
-        raised_by_healthy=0,
-        pauses_declared_dead=0,
-        pauses_suspected=0,
-        pauses=0,
-    )
-    return job, alarms
+def test_simulated_packet_loss_is_reported_in_a_row_of_its_own() -> None:
+    job = Job(size=4, scenario="loss", level=10, seed=1, seconds=9)
 
+    tables = format_tables([(job, simulate(job))])
 
-def test_chart_omits_scenarios_without_false_positives() -> None:
-    results = [loss_run(10, false_positives=0), loss_run(40, false_positives=1)]
-
-    assert scenarios_to_chart(results) == ["loss 40"]
-
-
-def test_chart_shows_all_scenarios_if_none_had_false_positives() -> None:
-    assert scenarios_to_chart([loss_run(10, false_positives=0)]) == ["loss 10"]
+    assert "| 10% of all packets are lost | 0 | 0 | 0 | 1 |" in tables
 
 
 def test_false_positive_count_excludes_duplicates_and_deaths_of_faulty_members() -> (

@@ -1,17 +1,12 @@
 """Tests for the partition-recovery benchmark."""
 
-from bench.harness.protocols import FULL_STACK, MEMBERSHIP_ONLY
 from bench.harness.systems import REPOSITORY_ROOT
 from bench.partition_recovery import Job, format_table, simulate
 from bench.real import partition_recovery as real
 
 
-def half_split(protocol: str) -> Job:
-    return Job(protocol=protocol, size=4, shape="half", duration=10.0, seed=3)
-
-
 def test_simulated_cluster_recovers_from_a_partition_without_false_positives() -> None:
-    job = half_split(FULL_STACK)
+    job = Job(size=4, shape="half", duration=10.0, seed=3)
 
     times = simulate(job)
 
@@ -19,14 +14,7 @@ def test_simulated_cluster_recovers_from_a_partition_without_false_positives() -
     assert times.caught_up is not None
     assert 0 < times.caught_up < 5
     assert times.false_positives == 0
-    assert "2+2 for 10 s: gossipchat" in format_table([(job, times)])
-
-
-def test_message_recovery_is_not_measured_if_only_membership_is_simulated() -> None:
-    times = simulate(half_split(MEMBERSHIP_ONLY))
-
-    assert times.caught_up is None
-    assert times.false_positives == 0
+    assert "2+2 for 10 s" in format_table([(job, times)])
 
 
 def test_saved_results_of_real_clusters_reproduce_the_tables_in_their_reports() -> None:

@@ -37,8 +37,8 @@ def test_partition_benchmark_finds_the_venv_and_prints_progress_and_a_small_tabl
     result = run_outside_venv(script, "--members=4", "--seeds=1", results=tmp_path)
 
     assert result.returncode == 0, result.stderr
-    assert "100% simulating 3 runs" in result.stderr
-    assert result.stdout.count("2+2 for 30 s") == 3
+    assert "100% simulating 1 run" in result.stderr
+    assert result.stdout.count("2+2 for 30 s") == 1
     table = result.stdout.partition("Report:")[0]
     assert max(map(len, table.splitlines())) <= 80
     assert str(tmp_path / "partition_recovery-4.md") in result.stdout

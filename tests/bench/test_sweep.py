@@ -16,10 +16,10 @@ SCRIPT = """
 import json
 from distributed import LocalCluster
 from bench.harness.sweep import sweep
-from testbed.simulator.experiments import GossipchatProtocol, measure_crash_detection
+from testbed.simulator.experiments import measure_crash_detection
 
 def simulate(seed):
-    return measure_crash_detection(GossipchatProtocol(), 4, seed).last
+    return measure_crash_detection(4, seed).last
 
 if __name__ == "__main__":
     local_results = sweep(simulate, range(6), workers=2)

@@ -43,22 +43,6 @@ class MembershipConfig:
     """Factor by which the suspicion timeout exceeds its minimum as long as no other
     member confirms the suspicion. Set it to 1 for a fixed timeout."""
 
-    ring_probing: bool = True
-    """Send every other probe to this node's successor on the ring, so that each member
-    is probed at least once every two probe intervals."""
-
-    adaptive_timeouts: bool = True
-    """Derive the timeouts for each member from its round-trip time. Otherwise, every
-    member gets ``probe_timeout``."""
-
-    suspect_after: float = 0.5
-    """Minimum seconds from an unanswered ping until a gossipchat node is suspected. Set
-    it to 0 to wait for the whole ``probe_interval``."""
-
-    verifier_count: int = 4
-    """Number of members that are chosen to verify each suspicion. Set it to 0 to rely
-    only on the suspicion timeout, as memberlist does."""
-
     verification_window: float = field(default=1.5, metadata={"least": 0.9})
     """Seconds that a suspect has to respond to its verifiers before they declare it
     dead, unless it is paused. The window is longer for a member on a slow path."""
@@ -72,10 +56,6 @@ class MembershipConfig:
     """Maximum number of suspicions that this node verifies at the same time. The others
     wait for their turn."""
 
-    flood: bool = True
-    """Send changes to the member list over the links, instead of only gossiping
-    them."""
-
     gossip_interval: float = field(default=0.2, metadata={"least": 0.01})
     """Seconds between rounds of gossip. Nothing is sent while there are no updates."""
 
@@ -83,8 +63,8 @@ class MembershipConfig:
     """Number of random members that receive a packet in each round of gossip."""
 
     gossip_to_the_dead: float = 30.0
-    """Seconds for which a dead member stays in the SWIM table. Without ``heal``, it
-    also receives gossip for that long, so that it can refute its death."""
+    """Seconds for which a dead member stays in the SWIM table. The name is
+    memberlist's, which also gossips to the member for that long."""
 
     retransmit_mult: int = field(default=4, metadata={"least": 1})
     """Multiplier for retransmissions. In a cluster of n members, each update is sent
@@ -100,26 +80,6 @@ class MembershipConfig:
     reap_interval: float = 15.0
     """Seconds between checks for dead or departed members that are due to be removed
     from the member list."""
-
-    reconnect_pings: float = 1.25
-    """Number of pings per probe interval that the whole cluster sends to the members
-    that it lost last, and also to the other dead members. These pings detect the end of
-    a partition."""
-
-    heal: bool = True
-    """After a partition, bring back all affected members at the same time, instead of
-    leaving them to refute their deaths one by one."""
-
-    check_deaths: bool = True
-    """Ping a member before accepting another node's report that it is dead."""
-
-    catch_up: bool = True
-    """Start a push/pull immediately when acks show that this node has missed an
-    update."""
-
-    confirm_crashes: bool = True
-    """When the link to a member breaks, check immediately whether its process has
-    exited. This detects a crash in about 0.5 seconds instead of 3."""
 
     dead_timeout: float = field(default=DAY, metadata={"least": 1})
     """Seconds for which a dead member stays in the member list."""

@@ -268,7 +268,7 @@ class Membership:
         for each in follow_ups:
             if isinstance(each, events.ClaimsRead):
                 flood.record_sender(state, each.peer, each.items)
-        return effects + dissemination.start_gossip(state, now)
+        return effects + dissemination.start_gossip(state)
 
     def _dispatch(self, event: Event, now: float) -> list[Effect]:
         # Packets and timers are by far the most frequent events, so test for them
@@ -535,8 +535,7 @@ class Membership:
             effects += intents.broadcast_join(state)
         effects.append(state.local.notify_changed(None, "started"))
         effects.append(after(probe_delay, _run_probe_period, now))
-        if config.ring_probing:
-            effects += predecessor.watch_predecessor(state, now)
+        effects += predecessor.watch_predecessor(state, now)
         effects.append(after(push_pull_delay, push_pull.run_periodic_push_pull))
         effects.append(after(reconnect_delay, heal.reconnect))
         if state.devices is not None:

@@ -15,7 +15,6 @@ from gossipchat.gossip.effects import LeaveRequest
 from gossipchat.gossip.membership.events import DeclaredDead, MemberChanged, TagsRequest
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import (
-    GossipchatProtocol,
     choose_sides,
     measure_partition_recovery,
 )
@@ -357,9 +356,7 @@ def test_partition_heals_without_false_positives_when_there_are_no_links(
     Without links, refutations travel only by gossip. A member must not remain suspect
     because a refutation was lost.
     """
-    result = measure_partition_recovery(
-        GossipchatProtocol(), size, seed, shape, duration
-    )
+    result = measure_partition_recovery(size, seed, shape, duration, with_links=False)
 
     assert result.contact <= result.converged < 5
     assert result.false_positives == 0

@@ -12,7 +12,7 @@ import pytest
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import DirectConversation
 from testbed.simulator.cluster import SimulatedCluster
-from testbed.simulator.experiments import LAB_NETWORK, GossipchatProtocol, Harness
+from testbed.simulator.experiments import LAB_NETWORK, Harness
 from testbed.simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
 from tests.simulation.builders import DEAD
 
@@ -37,7 +37,7 @@ def test_cluster_that_starts_converged_stays_converged_and_idle() -> None:
     """Each member sends about two datagrams per second: one ping and one ack."""
     size = 48
     seconds = 20
-    harness = Harness(3, GossipchatProtocol(), size, LAB_NETWORK)
+    harness = Harness(3, size, LAB_NETWORK, with_links=False)
     before = harness.traffic()
     assert harness.membership_converged()
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from testbed.simulator.experiments import GossipchatProtocol, Harness, measure_firewall
+from testbed.simulator.experiments import Harness, measure_firewall
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import ALIVE, DEAD, seeds
 
@@ -12,7 +12,7 @@ periods, half a second for the probe to fail, 1.5 seconds to verify, and gossip.
 
 
 def start_harness(seed: int, size: int = 16) -> Harness:
-    harness = Harness(seed, GossipchatProtocol(), size)
+    harness = Harness(seed, size, with_links=False)
     harness.run(4.0)
     return harness
 
@@ -59,7 +59,7 @@ def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
 def test_member_unreachable_for_just_under_two_seconds_is_not_declared_dead(
     seed: int,
 ) -> None:
-    """The ``suspect_after`` and ``verification_window`` settings add up to 2 s."""
+    """The shortest probe and the ``verification_window`` add up to 2 s."""
     harness = start_harness(seed)
 
     for name in ("n1", "n6", "n9"):
@@ -135,6 +135,6 @@ def test_members_that_stall_repeatedly_cause_no_false_positives(
 
 @pytest.mark.parametrize("seed", [1, 2])
 def test_firewall_between_two_members_causes_no_false_positives(seed: int) -> None:
-    detection = measure_firewall(GossipchatProtocol(), size=8, seed=seed)
+    detection = measure_firewall(size=8, seed=seed)
 
     assert detection.first is None

@@ -2,12 +2,7 @@
 
 import pytest
 
-from testbed.simulator.experiments import (
-    PARTITION_SHAPES,
-    Alarms,
-    GossipchatProtocol,
-    Harness,
-)
+from testbed.simulator.experiments import PARTITION_SHAPES, Alarms, Harness
 from testbed.simulator.host import Host, Process, Reply
 from testbed.simulator.network import Network, NetworkConditions
 from testbed.simulator.scheduler import Scheduler
@@ -144,7 +139,7 @@ def test_inbound_packet_loss_does_not_affect_outgoing_packets() -> None:
 
 
 def test_declaring_a_paused_or_killed_member_dead_is_not_a_false_positive() -> None:
-    harness = Harness(3, GossipchatProtocol(), size=6)
+    harness = Harness(3, size=6, with_links=False)
 
     harness.pause(["n2"], seconds=40)
     detection = harness.measure_detection("n4", "killed")
@@ -167,7 +162,7 @@ def test_declaring_a_paused_or_killed_member_dead_is_not_a_false_positive() -> N
 
 
 def test_declaring_a_partitioned_member_dead_is_a_false_positive() -> None:
-    harness = Harness(3, GossipchatProtocol(), size=6)
+    harness = Harness(3, size=6, with_links=False)
 
     harness.network.partition(["n2"], harness.running_except("n2"))
     harness.run(40)

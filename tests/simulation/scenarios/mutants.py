@@ -162,7 +162,21 @@ class DeclaresSuspectsDead(Membership):
         return super().handle(membership.PacketReceived(member.address, (dead,)), now)
 
 
-NO_FAILURE_DETECTION = MembershipConfig(probe_interval=1e6, confirm_crashes=False)
+class NeverSeeksDeadMembers(Membership):
+    """A mutant that neither pings nor rejoins dead members."""
+
+    def handle(self, event: membership.Event, now: float) -> list[membership.Effect]:
+        contacts = (membership.SendPacket, membership.OpenStream)
+        dead = {each.address for each in self.state.members if not each.is_live}
+        return [
+            effect
+            for effect in super().handle(event, now)
+            if not (isinstance(effect, contacts) and effect.to in dead)
+        ]
+
+
+NO_FAILURE_DETECTION = MembershipConfig(probe_interval=1e6)
+"""Settings under which a node notices only the crashes that break one of its links."""
 
 
 # --- Chat -----------------------------------------------------------------------------
@@ -508,7 +522,7 @@ MUTANTS = {
     ),
     "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
     "no-active-healing": Mutant(
-        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=246
+        Components(membership=NeverSeeksDeadMembers), known_seed=1
     ),
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),

@@ -220,6 +220,11 @@ class MemberRecord(Struct, eq=False):
         return self.suspicion is not None and self.suspicion.paused_until is not None
 
     @property
+    def needs_verification(self) -> bool:
+        """Whether a suspicion of the member is verified, and not just timed out."""
+        return self.key is not None
+
+    @property
     def may_be_partitioned(self) -> bool:
         """Whether the member has fallen silent, and this node does not know why."""
         if (

@@ -4,6 +4,10 @@ from gossipchat.gossip.membership.core import round_trips
 from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.state import MembershipState, ProbeRound
 
+MIN_PROBE_DURATION = 0.5
+"""Minimum seconds from an unanswered ping until a gossipchat node is suspected. A Serf
+agent gets the whole probe interval."""
+
 ACK_TIMEOUTS_PER_PROBE = 3
 """Minimum length of a probe: one ack timeout for the direct ping, and two for an
 indirect ping."""
@@ -13,10 +17,9 @@ def probe_duration(
     state: MembershipState, target: MemberRecord, timeout: float, stretch: float
 ) -> float:
     """Return the seconds from a probe's first ping until its target is suspected."""
-    config = state.config
-    duration = config.probe_interval
-    if target.key is not None and config.suspect_after:
-        needed = max(config.suspect_after, ACK_TIMEOUTS_PER_PROBE * timeout)
+    duration = state.config.probe_interval
+    if target.key is not None:
+        needed = max(MIN_PROBE_DURATION, ACK_TIMEOUTS_PER_PROBE * timeout)
         duration = min(duration, needed)
     return max(duration * stretch, min_probe_duration(state, target, timeout))
 
@@ -25,7 +28,7 @@ def min_probe_duration(
     state: MembershipState, target: MemberRecord, timeout: float
 ) -> float:
     """Return the minimum seconds to allow for a probe, given the path's latency."""
-    if target.key is not None and state.config.adaptive_timeouts:
+    if target.key is not None:
         return ACK_TIMEOUTS_PER_PROBE * timeout
     return ACK_TIMEOUTS_PER_PROBE * round_trips.slow_path_timeout(state, target)
 

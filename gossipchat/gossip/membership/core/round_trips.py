@@ -92,10 +92,9 @@ def ack_timeout(state: MembershipState, member: MemberRecord) -> float:
 
     A Serf agent gets at least memberlist's fixed timeout.
     """
-    config = state.config
     slow_timeout = slow_path_timeout(state, member)
-    if member.key is None or not config.adaptive_timeouts:
-        return max(config.probe_timeout, slow_timeout)
+    if member.key is None:
+        return max(state.config.probe_timeout, slow_timeout)
     rtt = expected_rtt(state, member)
     if rtt is None:
         return INITIAL_ACK_TIMEOUT
@@ -104,8 +103,6 @@ def ack_timeout(state: MembershipState, member: MemberRecord) -> float:
 
 def slow_path_timeout(state: MembershipState, member: MemberRecord) -> float:
     """Return a member's ack timeout if its path is slow or relayed, and otherwise 0."""
-    if not state.config.adaptive_timeouts:
-        return 0.0
     rtt = expected_rtt(state, member) or 0.0
     if _is_relayed(state, member):
         return min(_with_margin(rtt) + RELAY_ALLOWANCE, MAX_ACK_TIMEOUT)
@@ -158,7 +155,7 @@ def handle_sample(
     state: MembershipState, member: MemberRecord, rtt: float, now: float
 ) -> list[Effect]:
     """Record a probe's round-trip time, or measure again if it is unexpectedly high."""
-    if _is_credible(state, member, rtt) or not state.config.adaptive_timeouts:
+    if _is_credible(state, member, rtt):
         return _record(state, member, rtt)
     return _start_measurement(state, member, now, unconfirmed_rtt=rtt)
 
@@ -170,7 +167,7 @@ def handle_member_responding(
     Measure the round trip to a gossipchat node that has just joined, moved or refuted.
     """
     member = state.members.get(event.name)
-    if member is None or member.key is None or not state.config.adaptive_timeouts:
+    if member is None or member.key is None:
         return []
     cluster_size = state.members.live_count
     is_small_cluster = cluster_size <= SMALL_CLUSTER_SIZE

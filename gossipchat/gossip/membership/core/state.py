@@ -510,16 +510,12 @@ class MembershipState:
                 count += 1
                 is_reported |= member.accused_by != self.local.name
                 if count >= GROUP_SIZE and is_reported:
-                    return self.config.heal
+                    return True
         return False
 
     def has_stale_list(self, now: float) -> bool:
         """Return whether members may have died unnoticed while this node was asleep."""
         return now < self.healing.slept_at + STALE_LIST_PERIOD
-
-    def may_vouch(self, now: float) -> bool:
-        """Return whether this node vouches for the members that it lists as alive."""
-        return self.config.heal and not self.has_stale_list(now)
 
     def heal_duration(self, now: float) -> float:
         """Return the seconds that a heal may take, given how late this node runs."""
@@ -546,19 +542,11 @@ class MembershipState:
         """
         if member.state is State.ALIVE and not self.has_stale_list(now):
             return ()
-        return (
-            (encode(Ping(seq_no=GUARD_SEQ_NO, node=member.name)),)
-            if self.config.heal
-            else ()
-        )
+        return (encode(Ping(seq_no=GUARD_SEQ_NO, node=member.name)),)
 
     def probe_period(self, now: float) -> float:
         """Return the seconds between probes, which grow while this node runs late."""
         return self.config.probe_interval * self.pace.slowdown(now)
-
-    def needs_verification(self, suspect: MemberRecord) -> bool:
-        """Return whether a suspect is verified, and not just timed out as in SWIM."""
-        return suspect.key is not None and self.config.verifier_count > 0
 
     def ping(self, name: NodeName, waiter: Check | Callback | None = None) -> Ping:
         """

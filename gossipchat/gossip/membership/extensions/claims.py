@@ -77,7 +77,7 @@ def send_heal(
     state: MembershipState, claims: Sequence[ShortClaim], now: float
 ) -> list[Effect]:
     """Send and apply the alive claims with which this node ends a partition."""
-    if not state.config.flood or not state.pace.allows(HEALS, now):
+    if not state.pace.allows(HEALS, now):
         return _apply_short_claims(state, None, claims, now)
     effects = _forward_heal(state, None, _not_yet_forwarded(state, claims), now)
     return effects + _apply_heal(state, None, claims, now)

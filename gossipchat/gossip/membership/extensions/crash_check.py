@@ -78,9 +78,7 @@ def check_for_crash(
     state: MembershipState, member: MemberRecord | None, now: float
 ) -> list[Effect]:
     """Start a crash check after a member's link broke or it refused a TCP ping."""
-    if member is None or not state.config.confirm_crashes:
-        return []
-    if not _can_check_for_crash(state, member):
+    if member is None or not _can_check_for_crash(state, member):
         return []
     effects = _start_crash_check(state, member, now)
     check = state.crash_checks.get(member.name)

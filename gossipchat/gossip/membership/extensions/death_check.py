@@ -76,9 +76,7 @@ def handle_dead(
     """
     member = state.members.get(claim.node)
     is_trusted = claim.by in (claim.node, state.local.name)
-    if is_trusted or not state.config.check_deaths:
-        return apply_dead(state, claim, now)
-    if member is None or member is state.local or not member.is_live:
+    if is_trusted or member is None or member is state.local or not member.is_live:
         return apply_dead(state, claim, now)
     if claim.incarnation < member.incarnation:
         return []
@@ -86,14 +84,18 @@ def handle_dead(
         # The accuser may be a Serf agent, which cannot tell a pause from a failure.
         return [Count("dropped.paused_member")]
 
+    is_alive = member.state is State.ALIVE
+    if is_alive and _was_recently_unreachable(state, claim.by, now):
+        prompt = ping_accused(state, member, claim.incarnation, now)
+        return [Count("dropped.untrusted_accuser"), *prompt]
+    if not member.needs_verification:
+        return apply_dead(state, claim, now)
+
     effects: list[Effect] = []
-    if member.state is State.ALIVE:
-        if _was_recently_unreachable(state, claim.by, now):
-            prompt = ping_accused(state, member, claim.incarnation, now)
-            return [Count("dropped.untrusted_accuser"), *prompt]
+    if is_alive:
         suspicion = Suspect(incarnation=claim.incarnation, node=claim.node, by=claim.by)
         effects = without_spreading(apply_suspect(state, suspicion, now))
-    if member.key is None or (is_flooded and _is_current(state, member, claim, now)):
+    if is_flooded and _is_current(state, member, claim, now):
         return effects + apply_dead(state, claim, now)
     return effects + check_death(state, member, claim, now)
 
@@ -222,7 +224,7 @@ def _death_check_delays(
     """
     duration = round_trips.ack_timeout(state, suspect)
     is_slow = round_trips.slow_path_timeout(state, suspect) > 0
-    if state.config.adaptive_timeouts and not is_slow:
+    if not is_slow:
         duration = min(duration, MAX_FAST_DEATH_CHECK) * state.pace.slowdown(now)
     rtt = max(round_trips.expected_rtt(state, suspect) or 0.0, MIN_RTT)
 

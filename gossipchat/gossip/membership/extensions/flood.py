@@ -138,8 +138,6 @@ def send_recent_claims(
     The introduction matters if the peer has restarted without its member list and is
     our only relay. Nobody can reach this node until the peer knows it again.
     """
-    if not state.config.flood:
-        return []
     cutoff = now - REPLAY_PERIOD
     # Accusations from before a heal are probably about members that are back by now.
     accusation_cutoff = max(cutoff, state.healing.started_at)
@@ -172,7 +170,7 @@ def send_records(
 
 def _needs_gossip(state: MembershipState) -> bool:
     """Return whether there are Serf agents, or this node has no link to rely on."""
-    if state.members.agents or not state.config.flood:
+    if state.members.agents:
         return True
     peers = map(state.members.with_key, state.links)
     return not any(peer is not None and peer.state is State.ALIVE for peer in peers)
@@ -192,7 +190,7 @@ def _is_confirmation(state: MembershipState, claim: Alive | Suspect | Dead) -> b
 
 
 def _enqueue(state: MembershipState, item: FloodItem) -> None:
-    if state.links and state.config.flood:
+    if state.links:
         state.flood.queue.put(item, set())
 
 

@@ -46,6 +46,10 @@ from gossipchat.gossip.membership.swim.probe import cancel_probes
 from gossipchat.gossip.membership.swim.refutation import raise_incarnation
 from gossipchat.gossip.wire.memberlist import State, encode
 
+DEAD_MEMBER_PINGS = 1.25
+"""Number of pings per probe period that the whole cluster sends to the members that it
+lost last, and also to the other dead members. They detect the end of a partition."""
+
 RECENTLY_DEAD_COUNT = 16
 """Number of most recently dead members that share half of the pings to dead members."""
 
@@ -116,14 +120,14 @@ def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
     Ping dead members if it is this node's turn. Call this once per probe period.
 
     The live members share the work, so that the cluster as a whole sends about
-    ``reconnect_pings`` pings per period. Targets are chosen round-robin, because a
+    ``DEAD_MEMBER_PINGS`` pings per period. Targets are chosen round-robin, because a
     random choice would occasionally leave a member waiting for a long time.
 
     The members that were lost last are the most likely to be behind a partition. They
     have pings of their own, so that earlier failures cannot delay a heal.
     """
     healing = state.healing
-    our_share = min(1.0, state.config.reconnect_pings / state.members.live_count)
+    our_share = min(1.0, DEAD_MEMBER_PINGS / state.members.live_count)
     turn = int(healing.turns)
     healing.turns += our_share
     if int(healing.turns) == turn:
@@ -223,7 +227,7 @@ def is_our_turn_to_retry(state: MembershipState, address: Address) -> bool:
         member.address == address and member.key is not None
         for member in _dead_members(state)
     )
-    if not is_lost or not state.config.heal or not _has_lost_group(state):
+    if not is_lost or not _has_lost_group(state):
         return True
     return state.rng.random() < GROUP_SIZE / state.members.live_count
 
@@ -241,7 +245,7 @@ def handle_ping(
         now: The current time in seconds.
     """
     member = state.members.get(name)
-    if not name or member is state.local or not state.config.heal:
+    if not name or member is state.local:
         return []
     if member is None:
         return _rejoin_if_alone(state, address, now)
@@ -273,8 +277,6 @@ def handle_members_returned(
     ended. Every node sees it return, but only the node that is responsible for it
     compares member lists with it. If many return, some node has done that already.
     """
-    if not state.config.heal:
-        return []
     members = [member for member in state.members.named(names) if member.key]
     effects: list[Effect] = []
     if any(state.has_just_returned(member, now) for member in members):
@@ -310,8 +312,6 @@ def may_be_from_far_side(
         sources: The accusers, and the member that has passed the accusations on.
         now: The current time in seconds.
     """
-    if not state.config.heal:
-        return False
     if any(each and each.state is not State.ALIVE for each in sources):
         return _has_lost_group(state)
     # The other side has members that are alive here only until it has been detected.
@@ -548,8 +548,6 @@ def _make_contact(
     """
     if not state.healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
-    if not state.config.heal:
-        return [start_push_pull(state, address, Purpose.RECONNECT, now)]
 
     effects: list[Effect] = [Count("heals.contacts"), *_start_heal(state, now)]
     member = state.members.get(name)

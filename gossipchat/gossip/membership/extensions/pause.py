@@ -24,6 +24,7 @@ network" (SOSP 2011), which also asks the layer below the process.
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.core import round_trips
 from gossipchat.gossip.membership.core.members import MemberRecord
+from gossipchat.gossip.membership.core.probe_timeouts import MIN_PROBE_DURATION
 from gossipchat.gossip.membership.core.state import Check, MembershipState, PauseCheck
 from gossipchat.gossip.membership.events import Effect, Spread, StreamFailed, Suspected
 from gossipchat.gossip.membership.extensions import check_pings
@@ -121,7 +122,7 @@ def mark_paused(
     # a whole window on it. Before that, a probe had to fail.
     window_started_at = now - config.verification_window
     suspicion.raised_at = min(suspicion.raised_at, window_started_at)
-    silent_since = suspicion.raised_at - config.suspect_after
+    silent_since = suspicion.raised_at - MIN_PROBE_DURATION
     # Gossip takes longer in a large cluster, and memberlist's timeout allows for that.
     limit = max(config.pause_limit, 2 * suspicion.min_timeout(config))
     if now >= silent_since + limit:

@@ -398,7 +398,7 @@ def _merge_accusation_of_peer(
         return _apply_as_leave(state, node, now)
     if node.state is State.DEAD and not state.members.can_reach(member):
         return _accept_death_unchecked(state, node, now)
-    if member.state is State.ALIVE and state.config.check_deaths:
+    if member.state is State.ALIVE:
         return ping_accused(state, member, node.incarnation, now)
     if is_left_to_accuser(state, member, now):
         return []
@@ -473,9 +473,7 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
     in_sync = in_sync and not state.serf.event_repairs_due
     # While a group fails or returns, the lists differ anyway, and the links are faster.
     is_changing = state.is_group_failure or state.is_heal_spreading(now)
-    is_needless = in_sync or (
-        partner_has_identity and is_changing and state.config.heal
-    )
+    is_needless = in_sync or (partner_has_identity and is_changing)
     if is_needless and state.push_pull.skipped < MAX_SKIPPED:
         state.push_pull.skipped += 1
         return [Count("push_pulls.skipped"), timer]
@@ -520,7 +518,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
         push_pull.stable_digest = digest
         push_pull.stable_since = now
     # Merging thousands of members takes several periods, and may well be all we need.
-    if not state.config.catch_up or state.work.jobs:
+    if state.work.jobs:
         return []
 
     if state.serf.events.is_synced:
@@ -552,8 +550,6 @@ def catch_up_after_stall(
     if gap < LONG_STALL:
         return []
     state.healing.slept_at = now
-    if not state.config.catch_up:
-        return []
     state.push_pull.is_due_after_stall = True
     return [
         start_push_pull(

@@ -41,6 +41,9 @@ from gossipchat.gossip.membership.swim.probe import MIN_TCP_TIMEOUT, TIMER_TOLER
 from gossipchat.gossip.membership.swim.suspicion import apply_suspect
 from gossipchat.gossip.wire.memberlist import Ping, State
 
+VERIFIER_COUNT = 4
+"""Number of members that are chosen to verify each suspicion."""
+
 MIN_ATTEMPTS = 3
 """Number of pings that must fail before a verifier confirms a suspicion or declares the
 suspect dead."""
@@ -66,13 +69,13 @@ def handle_suspected(
 ) -> list[Effect]:
     """Verify a suspicion if this node is its accuser or a verifier."""
     suspect = state.members.suspects.get(event.suspicion.node)
-    if suspect is None or suspect.is_paused or not state.config.verifier_count:
+    if suspect is None or suspect.is_paused:
         return []
 
     accuser = event.suspicion.by
     check = state.verifications.get(suspect.name)
     if check and current_suspect(state, check):
-        if len(check.accusers) <= state.config.verifier_count + 1:
+        if len(check.accusers) <= VERIFIER_COUNT + 1:
             check.accusers[accuser] = None
         return []
     if accuser != state.local.name and state.local not in _verifiers(state, suspect):
@@ -145,7 +148,7 @@ def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
     for suspect in suspects.values():
         if suspect.changed_at > cutoff or suspect.name in state.verifications:
             continue
-        if suspect.is_paused or state.needs_verification(suspect):
+        if suspect.is_paused or suspect.needs_verification:
             # Move the suspect to the end of the dict, so that the others come first.
             suspects[suspect.name] = suspects.pop(suspect.name)
             return [check_on_suspect(state, suspect, None, now)]
@@ -175,8 +178,7 @@ def _verifiers(state: MembershipState, suspect: MemberRecord) -> list[MemberReco
     if suspect.key is not None and state.is_group_failure:
         return []
     position = ring_position(f"{suspect.name} {suspect.incarnation}")
-    count = state.config.verifier_count
-    return state.members.successors(position, count, exclude=suspect)
+    return state.members.successors(position, VERIFIER_COUNT, exclude=suspect)
 
 
 def _continue_verification(

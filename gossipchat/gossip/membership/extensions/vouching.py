@@ -73,7 +73,7 @@ def vouch(
 
     Call this before merging the list, which removes the signs of the partition.
     """
-    if not state.may_vouch(now):
+    if state.has_stale_list(now):
         return []
     if not any(_is_on_far_side(state, node, now) for node in remote.nodes):
         # The other node may simply know of failures that this node has missed.

@@ -19,7 +19,6 @@ from gossipchat.gossip.wire.memberlist import (
     IndirectPing,
     Nack,
     Ping,
-    State,
     encode,
 )
 
@@ -40,11 +39,11 @@ def without_spreading(effects: list[Effect]) -> list[Effect]:
     ]
 
 
-def start_gossip(state: MembershipState, now: float) -> list[Effect]:
+def start_gossip(state: MembershipState) -> list[Effect]:
     """Start the gossip timer if needed, with a random delay to avoid lockstep."""
     if state.gossip_scheduled or not state.broadcasts:
         return []
-    if not _choose_recipients(state, 1, now):
+    if not _choose_recipients(state, 1):
         return []
     state.gossip_scheduled = True
     delay = state.rng.uniform(0, state.config.gossip_interval)
@@ -59,7 +58,7 @@ def _tick(state: MembershipState, now: float) -> list[Effect]:
 def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
     """Send one round of gossip, and schedule another if messages remain queued."""
     effects: list[Effect] = []
-    recipients = _choose_recipients(state, state.config.gossip_nodes, now)
+    recipients = _choose_recipients(state, state.config.gossip_nodes)
     for member in recipients:
         guard = state.address_guard(member, now)
         parts = state.broadcasts.fill(*guard)
@@ -73,20 +72,11 @@ def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
     return effects
 
 
-def _choose_recipients(
-    state: MembershipState, count: int, now: float
-) -> list[MemberRecord]:
+def _choose_recipients(state: MembershipState, count: int) -> list[MemberRecord]:
     """
     Choose gossip recipients among the live members.
 
     memberlist includes recently dead members, so that they can refute. Their addresses
     may have been reused, however, and ``heal`` finds those members by name instead.
     """
-    cutoff = now - state.config.gossip_to_the_dead
-
-    def is_recipient(member: MemberRecord) -> bool:
-        if member.is_live or state.config.heal:
-            return member.is_live
-        return member.state is State.DEAD and member.changed_at >= cutoff
-
-    return state.members.choose(count, is_recipient)
+    return state.members.choose(count, lambda member: member.is_live)

@@ -111,7 +111,7 @@ def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
         return priority_target
 
     probing.turns += 1
-    if state.config.ring_probing and probing.turns % 2 == 1:
+    if probing.turns % 2 == 1:
         successor = state.members.ring_neighbor(+1)
         if successor is not None and state.members.can_reach(successor):
             return successor
@@ -215,7 +215,7 @@ def _suspect(state: MembershipState, probe: ProbeRound, now: float) -> list[Effe
     effects = apply_suspect(state, state.suspicion_of(probe), now)
     # A verification spreads the suspicion once it has reached some other member. A node
     # that is cut off would otherwise accuse everyone when it reconnects.
-    return without_spreading(effects) if state.needs_verification(target) else effects
+    return without_spreading(effects) if target.needs_verification else effects
 
 
 # --- Responses ------------------------------------------------------------------------
@@ -364,7 +364,7 @@ def is_left_to_accuser(
     if member.state is not State.SUSPECT or not state.is_group_failure:
         return False
     is_recent = now - member.changed_at < ACCUSER_PERIOD * state.pace.slowdown(now)
-    return is_recent and state.needs_verification(member)
+    return is_recent and member.needs_verification
 
 
 def _is_still_in_doubt(
@@ -385,8 +385,6 @@ def _search_width(failed: ProbeRound, *, is_background: bool) -> int:
 
 def _doubt_successors(state: MembershipState, count: int) -> None:
     """Queue probes of our next successors, which may have failed at the same time."""
-    if not state.config.ring_probing:
-        return
     probing = state.probing
     local = state.local
     known = {*probing.doubtful, *probing.background}

@@ -105,7 +105,7 @@ def _handle_suspicion_timeout(
         # refutation. The verdict is left to the members that can ping it.
         return []
     was_paused = suspect.is_paused
-    if not was_paused and not state.needs_verification(suspect):
+    if not was_paused and not suspect.needs_verification:
         return apply_dead(state, state.death_of(suspect), now)
 
     suspicion.paused_until = None

@@ -44,13 +44,8 @@ from gossipchat.gossip.wire.serf import (
     encode_tags,
 )
 from gossipchat.team.roster.evaluation import TeamRoster
-from testbed.simulator.baselines import as_memberlist
 
 LAN_CONFIG = MembershipConfig()
-
-MEMBERLIST_CONFIG = as_memberlist(LAN_CONFIG)
-"""Settings with gossipchat's extensions turned off. Tests turn on the ones they
-need."""
 
 ME = NodeName("me")
 """The name of the node under test."""
@@ -66,7 +61,7 @@ T = TypeVar("T")
 
 
 def quiet_config(
-    base: MembershipConfig = MEMBERLIST_CONFIG, **overrides: Any
+    base: MembershipConfig = LAN_CONFIG, **overrides: Any
 ) -> MembershipConfig:
     """Turn off periodic push/pulls, reconnects and reaping, to keep traffic simple."""
     quiet = replace(
@@ -291,7 +286,7 @@ class Harness:
 
     def __init__(
         self,
-        config: MembershipConfig = MEMBERLIST_CONFIG,
+        config: MembershipConfig = LAN_CONFIG,
         *,
         local: LocalNode | None = None,
         stored_members: tuple[events.PersistMember, ...] = (),
@@ -445,7 +440,7 @@ class Harness:
                 self.receive(ack, source=address)
 
 
-def idle_node(*agents: str, config: MembershipConfig = MEMBERLIST_CONFIG) -> Harness:
+def idle_node(*agents: str, config: MembershipConfig = LAN_CONFIG) -> Harness:
     """Start a node whose pings are acked, and wait until it has nothing to gossip."""
     node = Harness(quiet_config(config), auto_ack=True).start(*agents)
     node.advance(12)

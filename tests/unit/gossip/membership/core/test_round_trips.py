@@ -25,7 +25,6 @@ from tests.unit.gossip.membership.builders import (
     suspect,
 )
 
-CONFIG = b.quiet_config(b.LAN_CONFIG, ring_probing=False)
 FAST = 0.001
 SATELLITE = 0.64
 
@@ -39,7 +38,7 @@ class NodeWithPaths(Harness):
     """
 
     def __init__(self, **rtts: float) -> None:
-        super().__init__(CONFIG)
+        super().__init__(b.quiet_config())
         self._rtts = {b.address_of(name): rtt for name, rtt in rtts.items()}
         self._acks: list[tuple[float, int, Address, Ack]] = []
         self._ack_ids = count()
@@ -169,7 +168,7 @@ def test_node_that_has_just_stalled_does_not_measure_a_member_that_refutes() -> 
 
 def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
     names = b.numbered_names(3 * SMALL_CLUSTER_SIZE)
-    node = Harness(b.quiet_config(CONFIG, verifier_count=0, probe_interval=900.0))
+    node = Harness(b.quiet_config(probe_interval=900.0))
     node.start().add_nodes(*names).advance(15)
 
     for name in names:
@@ -194,14 +193,15 @@ def test_member_that_delays_its_acks_stretches_only_its_own_timeouts() -> None:
 
     assert node.timeout_of(BOB) == MAX_ACK_TIMEOUT
     assert node.timeout_of(EVE) == roughly(0.05)
-    assert node.timeout_of("joe") == CONFIG.probe_timeout
+    assert node.timeout_of("joe") == b.quiet_config().probe_timeout
 
 
 def test_probes_of_a_slow_member_do_not_hold_up_other_probes() -> None:
     node = NodeWithPaths(bob=1.5, eve=FAST)
     node.run(10)
 
-    assert node.run(10).counters().count("probes") == 10
+    # The node also probes its predecessor, which never probes it.
+    assert node.run(10).counters().count("probes") >= 10
 
 
 def test_slow_serf_agent_gets_a_longer_probe_timeout_than_in_memberlist() -> None:

@@ -1,7 +1,6 @@
 """Tests for confirming a crash with witnesses."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 import pytest
 
@@ -29,11 +28,9 @@ from tests.unit.gossip.membership.builders import (
 )
 from tests.unit.gossip.membership.extensions.verifier import (
     OTHERS,
-    VERIFIER_CONFIG,
     Verifier,
 )
 
-CRASH_CONFIG = b.quiet_config(confirm_crashes=True, flood=True, check_deaths=True)
 NONCE = b"12345678"
 BOB_CRASHED = b.short_claims(ClaimKind.CRASHED, BOB)
 
@@ -44,7 +41,7 @@ def node_linked_to_bob_and(*others: str) -> Harness:
 
     The node also has a dead record with Bob's key under an earlier name.
     """
-    node = Harness(CRASH_CONFIG).start()
+    node = Harness(b.quiet_config()).start()
     old_meta = b.signed_meta("before", b.private_key_of(BOB))
     node.receive(alive("before", meta=old_meta), dead("before", by=ME))
     for name in (BOB, *others):
@@ -164,8 +161,7 @@ def test_crash_checks_are_deduplicated_and_limited_in_number() -> None:
 
 def test_link_that_times_out_during_a_partition_starts_no_crash_check() -> None:
     far_side = b.numbered_names(GROUP_SIZE)
-    config = replace(VERIFIER_CONFIG, confirm_crashes=True)
-    node = Verifier(others=[*OTHERS, *far_side], unresponsive=far_side, config=config)
+    node = Verifier(others=[*OTHERS, *far_side], unresponsive=far_side)
     node.link_to(BOB)
     node.receive(*(suspect(name) for name in far_side))
 
@@ -176,7 +172,9 @@ def test_crash_check_starts_after_a_refused_tcp_ping_but_not_a_clean_close() -> 
     node = node_linked_to_bob_and(*OTHERS)
     assert node.handle(LinkLost(b.key_of(BOB), reason="leaving")) == []
 
-    (tcp_ping,) = node.advance(1.5).of(OpenStream)
+    while not node.effects.of(OpenStream):
+        node.fire_next_timer()
+    (tcp_ping,) = node.effects.of(OpenStream)
     effects = node.handle(StreamFailed(tcp_ping.stream, "refused", refused=True))
     assert effects.of(OpenStream)[0].to == tcp_ping.to
 

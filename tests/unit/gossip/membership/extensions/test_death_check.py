@@ -1,7 +1,5 @@
 """Tests for checking other nodes' reports that a member is dead."""
 
-from dataclasses import replace
-
 import pytest
 
 from gossipchat.gossip.membership.events import Status
@@ -24,15 +22,11 @@ from tests.unit.gossip.membership.extensions.verifier import (
     Verifier,
 )
 
-CHECK_DEATHS_CONFIG = b.quiet_config(check_deaths=True)
-
 
 def non_verifier(*names: str) -> Harness:
-    """
-    Start a node that checks reports of a death, but never verifies suspicions itself.
-    """
-    config = replace(VERIFIER_CONFIG, verifier_count=0)
-    return Harness(config).start().add_nodes(*names, *OTHERS)
+    """Start a node in a cluster so large that other members verify the suspicions."""
+    bystanders = b.numbered_names(100)
+    return Harness(VERIFIER_CONFIG).start().add_nodes(*names, *OTHERS, *bystanders)
 
 
 def test_death_report_is_accepted_and_passed_on_only_after_a_check() -> None:
@@ -102,7 +96,7 @@ def test_death_reports_beyond_the_limit_on_checks_are_verified_instead() -> None
 
 def test_death_report_from_a_dead_or_recently_returned_member_is_ignored() -> None:
     """Eve's reports probably describe what she saw from the far side of a partition."""
-    node = Harness(CHECK_DEATHS_CONFIG, auto_ack=True).start(BOB, EVE)
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB, EVE)
     node.receive(suspect(EVE, by=BOB))
     node.receive(dead(EVE, by=BOB))
 
@@ -121,7 +115,7 @@ def test_death_report_from_a_dead_or_recently_returned_member_is_ignored() -> No
 
 def test_death_report_from_a_member_restored_from_disk_is_trusted() -> None:
     """Eve was listed as dead only because this node restarted."""
-    node = Harness(CHECK_DEATHS_CONFIG, stored_members=(b.stored(EVE),)).start(BOB, EVE)
+    node = Harness(b.quiet_config(), stored_members=(b.stored(EVE),)).start(BOB, EVE)
 
     node.receive(dead(BOB, by=EVE))
 
@@ -140,7 +134,7 @@ def test_member_listed_as_dead_in_a_push_pull_is_only_prompted_to_refute(
     refuted.
     """
     names = b.numbered_names(30)
-    node = Harness(CHECK_DEATHS_CONFIG).start(*names)
+    node = Harness(b.quiet_config()).start(*names)
 
     for name in sorted(names * 2):
         node.receive_push_pull(b.listed(name, State.DEAD, incarnation))

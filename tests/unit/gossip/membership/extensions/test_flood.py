@@ -18,12 +18,12 @@ from gossipchat.gossip.membership.extensions.flood import (
     short_alive,
 )
 from gossipchat.gossip.wire.frames import ClaimKind, Claims, ShortClaim, encode_frame
-from gossipchat.gossip.wire.memberlist import Alive, Message, decode, encode
+from gossipchat.gossip.wire.memberlist import Alive, Message, Ping, decode, encode
 from gossipchat.gossip.wire.serf import JoinIntent
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Harness, signed_alive
 
-CONFIG = b.quiet_config(flood=True, probe_interval=9000.0)
+CONFIG = b.quiet_config(probe_interval=9000.0)
 PEERS = (EVE, "ann", "joe")
 EVES_KEY = b.key_of(EVE)
 
@@ -68,7 +68,7 @@ def test_join_is_flooded_in_one_frame_with_the_complete_record_and_intent() -> N
 
     effects = node.advance(10)
     assert effects.frames(Claims) == [Claims(tuple(map(encode, messages)))] * len(PEERS)
-    assert not effects.all_sent()
+    assert effects.sent(object) == effects.sent(Ping, to="carl")
 
 
 @pytest.mark.parametrize("reason", ["agent", "dead peers"])
@@ -161,7 +161,7 @@ def test_heals_beyond_their_limit_spread_like_ordinary_claims() -> None:
 
 def test_large_heal_interrupts_probing_but_repeated_heals_do_not_stop_it() -> None:
     names = b.numbered_names(40)
-    node = Harness(b.quiet_config(flood=True), auto_ack=True).start().add_nodes(*names)
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(*names)
 
     probes = []
     for incarnation in range(2, 30):
@@ -179,7 +179,7 @@ def test_accusation_by_a_member_of_a_lost_group_is_not_believed(
     accuser: str, status: Status
 ) -> None:
     far_side = b.numbered_names(6)
-    node = Harness(b.quiet_config(flood=True, heal=True)).start()
+    node = Harness(b.quiet_config()).start()
     node.add_nodes(BOB, *PEERS, *far_side)
     node.receive(*map(b.suspect, far_side))
 
@@ -191,7 +191,7 @@ def test_accusation_by_a_member_of_a_lost_group_is_not_believed(
 def test_group_that_was_lost_long_ago_does_not_discredit_accusations() -> None:
     """Joe's return is a restart, but could also be the first sign of a heal."""
     lost = [*b.numbered_names(6), "joe"]
-    node = Harness(b.quiet_config(flood=True, heal=True), auto_ack=True).start()
+    node = Harness(b.quiet_config(), auto_ack=True).start()
     node.add_nodes(BOB, "ann", *lost)
     node.unresponsive = set(map(b.address_of, lost))
     node.receive(*(b.dead(name, by=b.ME) for name in lost))

@@ -1,7 +1,5 @@
 """Tests for reconnecting to dead members and recovering from partitions."""
 
-from dataclasses import replace
-
 import pytest
 from msgspec.structs import replace as replace_field
 
@@ -40,9 +38,6 @@ from tests.unit.gossip.membership.builders import (
     suspect,
 )
 
-HEAL_CONFIG = b.quiet_config(
-    reconnect_pings=b.LAN_CONFIG.reconnect_pings, heal=True, flood=True
-)
 BOBS_KEY = b.key_of(BOB)
 PEER = b.key_of("peer")
 
@@ -55,14 +50,16 @@ def alive_claims(*names: str, incarnation: int) -> Claims:
 
 def node_with_members(*names: str) -> Harness:
     """Start a node that knows the given live members, each with an identity key."""
-    return Harness(HEAL_CONFIG).start().add_nodes(*names)
+    return Harness(b.quiet_config()).start().add_nodes(*names)
 
 
-def node_with_bob_dead(*others: str, config: MembershipConfig = HEAL_CONFIG) -> Harness:
+def node_with_bob_dead(*others: str, config: MembershipConfig | None = None) -> Harness:
     """Start a node that considers Bob dead. Every member except Bob acks its pings."""
-    node = Harness(config, auto_ack=True).start().add_nodes(BOB, *others)
+    node = Harness(config or b.quiet_config(), auto_ack=True)
+    node.start().add_nodes(BOB, *others)
     node.unresponsive.add(b.address_of(BOB))
     node.receive(dead(BOB))
+    node.advance_until(BOB, Status.DEAD, limit=1)
     return node
 
 
@@ -96,13 +93,13 @@ def test_earlier_failures_take_no_pings_from_the_member_that_was_lost_last(
     kind: ClaimKind,
 ) -> None:
     pods = b.numbered_names(30)
-    node = Harness(HEAL_CONFIG, auto_ack=True).start().add_nodes(BOB, *pods)
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(BOB, *pods)
     node.unresponsive.update(map(b.address_of, pods))
     node.receive_frame(PEER, b.short_claims(kind, *pods))
     node.advance(10)
 
     node.unresponsive.add(b.address_of(BOB))
-    node.receive(dead(BOB))
+    node.receive(dead(BOB, by=ME))
 
     assert len(node.advance(20).sent(Ping, to=BOB)) == 20
 
@@ -112,7 +109,7 @@ def test_reaped_member_is_pinged_until_it_is_explicitly_forgotten(
     forgotten_locally: bool,
 ) -> None:
     """A partition can last longer than a dead member stays in the member list."""
-    config = replace(HEAL_CONFIG, dead_timeout=60.0, reap_interval=15.0)
+    config = b.quiet_config(dead_timeout=60.0, reap_interval=15.0)
     node = node_with_bob_dead(config=config)
     node.advance(120)
     assert node.status(BOB) is None
@@ -127,9 +124,7 @@ def test_reaped_member_is_pinged_until_it_is_explicitly_forgotten(
 
 
 def test_reaped_member_that_returns_and_then_leaves_is_no_longer_pinged() -> None:
-    config = replace(
-        HEAL_CONFIG, dead_timeout=60.0, left_timeout=60.0, reap_interval=15.0
-    )
+    config = b.quiet_config(dead_timeout=60.0, left_timeout=60.0, reap_interval=15.0)
     node = node_with_bob_dead(config=config)
     node.advance(120)
 
@@ -185,17 +180,26 @@ def test_suspicions_sent_to_a_dead_member_at_a_new_address_are_rate_limited() ->
         node.now += RETRY_INTERVAL
 
 
+def node_that_rarely_pings_dead_bob() -> Harness:
+    node = Harness(b.quiet_config(probe_interval=9000.0), auto_ack=True)
+    node.start().add_nodes(BOB)
+    node.unresponsive.add(b.address_of(BOB))
+    node.receive(dead(BOB, by=ME))
+    node.advance(10)
+    return node
+
+
 @pytest.mark.parametrize(("peer", "pinged"), [(BOB, [BOB]), ("peer", [])])
 def test_new_link_triggers_a_ping_only_if_the_peer_is_considered_dead(
     peer: str, pinged: list[str]
 ) -> None:
-    node = node_with_bob_dead(config=b.quiet_config(heal=True)).link_to(peer)
+    node = node_that_rarely_pings_dead_bob().link_to(peer)
 
     assert [ping.node for ping in node.advance(0.1).sent(Ping)] == pinged
 
 
 def test_dead_member_with_a_new_link_is_pinged_again_if_it_does_not_ack() -> None:
-    node = node_with_bob_dead(config=b.quiet_config(heal=True))
+    node = node_that_rarely_pings_dead_bob()
     node.handle(LinkMade(BOBS_KEY))
 
     assert [ping.node for ping in node.advance(0.1).sent(Ping)] == [BOB]
@@ -243,7 +247,7 @@ def test_node_vouches_for_live_members_that_are_dead_across_a_partition(
     """On our side, Bob and Carl are dead and Eve is alive. Then Bob pings us."""
     node = node_with_bob_dead(EVE, "carl")
     node.unresponsive.add(b.address_of("carl"))
-    node.receive(dead("carl"))
+    node.receive(dead("carl", by=ME))
     node.advance(5)
 
     ((open_stream, _),) = node.receive(ping_from(BOB)).push_pulls()
@@ -308,7 +312,7 @@ def test_members_that_die_and_return_together_cause_no_writes() -> None:
     names = b.numbered_names(20)
     node = node_with_members(*names)
 
-    node.receive(*map(dead, names))
+    node.receive(*(dead(name, by=ME) for name in names))
     node.receive_frame(PEER, alive_claims(*names, incarnation=2))
 
     assert len(node.effects.status_changes()) == 2 * len(names)
@@ -320,17 +324,17 @@ def test_heal_discards_death_reports_that_have_not_been_gossiped_yet() -> None:
     The reports would otherwise reach the other side of the partition, where those
     members are healthy.
     """
-    node = node_with_members(BOB, "carl")
-    node.receive(dead(BOB), dead("carl"))
+    node = node_with_members(BOB, "carl", EVE)
+    node.receive(dead(BOB, by=ME), dead("carl", by=ME))
 
     node.receive(signed_alive("carl", incarnation=2))
 
-    assert dead(BOB) not in node.advance(3).sent(Dead)
+    assert dead(BOB, by=ME) not in node.advance(3).sent(Dead)
 
 
 def test_members_that_are_still_dead_shortly_after_a_heal_are_pinged() -> None:
     node = node_with_members(BOB, "carl", EVE)
-    node.receive(dead(BOB), dead("carl"), dead(EVE, by=ME))
+    node.receive(*(dead(name, by=ME) for name in (BOB, "carl", EVE)))
 
     node.receive(signed_alive(EVE, incarnation=2))
 
@@ -392,7 +396,7 @@ def test_departed_member_that_pings_us_is_prompted_to_refute() -> None:
 
 def test_dead_member_at_our_own_address_is_not_pinged() -> None:
     """A node that restarted under a new name would otherwise ping itself."""
-    node = Harness(HEAL_CONFIG).start()
+    node = Harness(b.quiet_config()).start()
     node.receive(alive("before", address=b.MY_ADDRESS), dead("before"))
     assert node.status("before") is Status.DEAD
 
@@ -457,7 +461,7 @@ def test_member_restored_from_disk_is_dead_until_it_returns_with_its_key() -> No
 
 
 def test_stored_member_with_our_own_name_is_not_restored() -> None:
-    node = Harness(HEAL_CONFIG, stored_members=(b.stored(ME),)).start()
+    node = Harness(b.quiet_config(), stored_members=(b.stored(ME),)).start()
 
     assert not node.advance(10).sent(Ping)
     assert node.status(ME) is Status.ALIVE
@@ -480,12 +484,12 @@ def test_only_a_few_nodes_retry_a_seed_that_was_lost_with_a_group() -> None:
         return sum(node.membership.is_our_turn_to_retry(seed) for _ in range(100))
 
     assert count_retries() == 100
-    node.receive(*map(dead, names[:10]))
+    node.receive(*(dead(name, by=ME) for name in names[:10]))
     assert 0 < count_retries() < 25
 
 
 def test_stranger_ignores_the_gossip_of_a_node_that_has_just_woken_up() -> None:
-    node = Harness(replace(HEAL_CONFIG, probe_interval=9000.0)).start().add_nodes(BOB)
+    node = Harness(b.quiet_config(probe_interval=9000.0)).start().add_nodes(BOB)
     stranger = Harness(local=replace_field(b.local_node(), name=EVE)).start()
     node.stall(60)
 

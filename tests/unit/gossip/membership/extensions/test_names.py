@@ -156,7 +156,7 @@ def test_name_moves_to_a_new_address_if_the_old_address_does_not_respond() -> No
     """
     node = node_that_knows_bob()
     node.unresponsive.add(b.address_of(BOB))
-    node.receive(dead(BOB, incarnation=7))
+    node.receive(dead(BOB, incarnation=7, by=ME))
 
     node.receive(alive(BOB, incarnation=1, address=NEW_ADDRESS))
     node.advance(3)
@@ -193,7 +193,7 @@ def test_alive_message_with_an_unreachable_new_address_is_retried_for_30_seconds
     """
     node = node_that_knows_bob(b.signed_meta(BOB))
     moved = alive(BOB, incarnation=2, meta=b.signed_meta(BOB), address=NEW_ADDRESS)
-    node.receive(dead(BOB), moved)
+    node.receive(dead(BOB, by=ME), moved)
 
     retry_times = []
     for second in range(60):

@@ -1,7 +1,5 @@
 """Tests for telling a paused process from a dead one."""
 
-from dataclasses import replace
-
 import pytest
 
 from gossipchat.gossip.effects import Stalled
@@ -12,7 +10,6 @@ from gossipchat.gossip.wire.memberlist import Dead
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Harness, dead, suspect
 
-CONFIG = b.quiet_config(b.LAN_CONFIG, ring_probing=False)
 OTHERS = (EVE, "ann", "joe")
 EVES_KEY = b.key_of(EVE)
 
@@ -31,12 +28,13 @@ def pause_report(by: str = EVE, incarnation: int = 1) -> Claims:
 
 
 def node_that_suspects_bob(
-    *, is_agent: bool = False, config: MembershipConfig = CONFIG
+    *, is_agent: bool = False, config: MembershipConfig = b.LAN_CONFIG
 ) -> Harness:
     """
     Start a node that suspects Bob, and advance until its TCP ping to Bob times out.
     """
-    node = Harness(config, auto_ack=True).start().add_nodes(*OTHERS).link_to(EVE, "ann")
+    node = Harness(b.quiet_config(config), auto_ack=True)
+    node.start().add_nodes(*OTHERS).link_to(EVE, "ann")
     node.unresponsive.add(b.address_of(BOB))
     node.receive(b.alive(BOB) if is_agent else b.signed_alive(BOB))
     node.receive(*(suspect(BOB, by=name) for name in OTHERS))
@@ -51,7 +49,7 @@ def fail_tcp_pings(node: Harness, *, silent: bool) -> None:
 
 def node_whose_probe_of_bob_failed(*, silent: bool) -> Harness:
     """Start a node, and advance until its own probe makes it suspect Bob."""
-    node = Harness(CONFIG, auto_ack=True).start().add_nodes(*OTHERS, BOB)
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(*OTHERS, BOB)
     node.unresponsive.add(b.address_of(BOB))
     while node.status(BOB) is Status.ALIVE:
         node.advance(0.1)
@@ -116,7 +114,7 @@ def test_pause_detected_by_a_probe_is_forgotten_once_the_member_refutes() -> Non
 def test_paused_member_is_declared_dead_without_delay_if_the_pause_limit_is_zero() -> (
     None
 ):
-    node = node_that_suspects_bob(config=replace(CONFIG, pause_limit=0.0))
+    node = node_that_suspects_bob(config=b.quiet_config(pause_limit=0.0))
 
     fail_tcp_pings(node, silent=True)
 
@@ -193,7 +191,7 @@ def test_member_that_acks_at_the_pause_limit_is_not_declared_dead() -> None:
 
 def test_number_of_concurrent_tcp_pings_to_suspected_agents_is_limited() -> None:
     agents = b.numbered_names(3)
-    node = Harness(replace(CONFIG, max_verifications=2)).start(*agents)
+    node = Harness(b.quiet_config(max_verifications=2)).start(*agents)
 
     effects = node.receive(*(suspect(name) for name in agents))
     assert len(effects.of(OpenStream)) == 2

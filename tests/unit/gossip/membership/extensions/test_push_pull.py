@@ -31,6 +31,7 @@ from gossipchat.gossip.membership.extensions.push_pull import (
 from gossipchat.gossip.membership.swim.probe import MAX_BACKGROUND_PROBES
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.memberlist import (
+    NO_NAME,
     Ack,
     Alive,
     Err,
@@ -91,7 +92,7 @@ def serf_state_of(node: Harness) -> SerfState:
     state = wire.decode_serf(response_in(node.receive_push_pull()).user_state)
     assert isinstance(state, SerfState)
     slots = tuple(replace(slot, age_ms=0) for slot in state.events if slot.events)
-    return replace(state, events=slots, is_gossipchat=False)
+    return replace(state, events=slots, is_gossipchat=False, voucher=NO_NAME)
 
 
 @pytest.mark.parametrize(("known_members", "is_gossiped"), [(0, False), (1, True)])
@@ -249,25 +250,21 @@ def test_push_pull_response_lists_the_members_as_they_were_before_the_merge(
 
 
 @pytest.mark.parametrize(
-    ("state", "expected"),
-    [
-        (State.SUSPECT, Status.SUSPECT),
-        (State.DEAD, Status.SUSPECT),
-        (State.LEFT, Status.LEFT),
-    ],
+    ("state", "changes"),
+    [(State.SUSPECT, []), (State.DEAD, []), (State.LEFT, [(BOB, Status.LEFT)])],
 )
-def test_push_pull_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
-    state: State, expected: Status
+def test_push_pull_merge_accepts_a_departure_but_asks_an_accused_member_to_refute(
+    state: State, changes: list[tuple[str, Status]]
 ) -> None:
     """
-    Only Bob changes. Joe is unknown, and Eve is listed without her key, so that record
+    Bob is accused. Joe is unknown, and Eve is listed without her key, so that record
     describes a previous owner of her name. The node refutes the record about itself.
     """
     node = Harness(b.quiet_config()).start(BOB).add_nodes(EVE)
 
     node.receive_push_pull(*(b.listed(name, state, 7) for name in (BOB, EVE, "joe")))
-    assert node.effects.status_changes() == [(BOB, expected)]
-    assert {claim.by for claim in node.advance(0.5).sent(Suspect)} <= {ME}
+    assert node.effects.status_changes() == changes
+    assert node.effects.sent(Suspect) == ([] if changes else [b.suspect(BOB, 7, by=ME)])
 
     node.receive_push_pull(b.listed(ME, state, incarnation=7, meta=b.signed_meta(ME)))
     assert node.status(ME) is Status.ALIVE
@@ -477,7 +474,6 @@ def test_members_are_merged_even_if_the_serf_state_is_malformed(
 # --- Digests --------------------------------------------------------------------------
 
 FREQUENT_CONFIG = b.quiet_config(push_pull_interval=4.0)
-CATCH_UP_CONFIG = b.quiet_config(catch_up=True)
 
 OURS = b"ours"
 """A placeholder for the node's own digest."""
@@ -512,11 +508,11 @@ def node_receiving_digests(
             FREQUENT_CONFIG, OURS, b"new.", 30, id="none-skipped-if-one-differs"
         ),
         pytest.param(FREQUENT_CONFIG, b"", b"", 30, id="none-skipped-without-digests"),
-        pytest.param(CATCH_UP_CONFIG, b"new.", b"new.", MAX_CATCH_UPS, id="catch-up"),
+        pytest.param(b.quiet_config(), b"new.", b"new.", MAX_CATCH_UPS, id="catch-up"),
         pytest.param(
-            CATCH_UP_CONFIG, b"new.", b"old.", 0, id="no-catch-up-if-others-differ"
+            b.quiet_config(), b"new.", b"old.", 0, id="no-catch-up-if-others-differ"
         ),
-        pytest.param(CATCH_UP_CONFIG, OURS, OURS, 0, id="no-catch-up-if-all-match"),
+        pytest.param(b.quiet_config(), OURS, OURS, 0, id="no-catch-up-if-all-match"),
     ],
 )
 def test_state_digests_in_acks_determine_how_many_push_pulls_are_started(
@@ -535,7 +531,7 @@ def test_outdated_state_digests_have_no_effect_on_when_push_pulls_start() -> Non
     assert b.Effects(effects).push_pulls()
 
     # Differing digests do not count if ours has changed since they arrived.
-    node = node_receiving_digests(CATCH_UP_CONFIG, b"new.", b"new.")
+    node = node_receiving_digests(b.quiet_config(), b"new.", b"new.")
     for incarnation in range(1, 12):
         node.receive(alive("joe", incarnation))
         assert not node.advance(1).push_pulls()

@@ -6,7 +6,7 @@ from gossipchat.gossip.wire.memberlist import Ack, Ping
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Effects, Harness
 
-CONFIG = b.quiet_config(flood=True, heal=True, check_deaths=True, probe_interval=9000.0)
+CONFIG = b.quiet_config(probe_interval=9000.0)
 FAR_SIDE = b.numbered_names(40)
 
 

@@ -27,8 +27,6 @@ from tests.unit.gossip.membership.extensions.verifier import (
     Verifier,
 )
 
-PROBING_CONFIG = b.quiet_config(b.LAN_CONFIG)
-
 
 def test_verifier_tries_direct_indirect_and_tcp_pings_before_declaring_death() -> None:
     """
@@ -100,7 +98,7 @@ def test_isolated_node_finds_out_within_seconds_that_it_is_alone(
     other_members: int,
 ) -> None:
     node = Verifier(
-        accuser=ME, others=b.numbered_names(other_members), config=PROBING_CONFIG
+        accuser=ME, others=b.numbered_names(other_members), config=b.quiet_config()
     )
     node.unresponsive |= {b.address_of(name) for name in node.membership.names()}
 
@@ -112,7 +110,7 @@ def test_isolated_node_finds_out_within_seconds_that_it_is_alone(
 def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None:
     """Otherwise, every suspect would have to refute when the partition ends."""
     names = b.numbered_names(40)
-    node = Harness(PROBING_CONFIG, auto_ack=True).start().add_nodes(EVE, *names)
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(EVE, *names)
     node.link_to(EVE).advance(5)
     node.unresponsive = {b.address_of(name) for name in (EVE, *names)}
 
@@ -230,7 +228,7 @@ def test_death_needs_no_second_accuser_once_the_suspicion_timeout_has_expired(
 def test_verdict_that_was_not_believed_counts_once_our_own_probe_fails() -> None:
     """The other members have accepted the verdict, so none of them accuses Bob."""
     lost = b.numbered_names(5)
-    config = replace(PROBING_CONFIG, heal=True, tcp_pings=False)
+    config = b.quiet_config(tcp_pings=False)
     node = Harness(config, auto_ack=True).start()
     node.add_nodes(BOB, EVE, *OTHERS, *lost)
     node.unresponsive = {b.address_of(name) for name in (BOB, *lost)}

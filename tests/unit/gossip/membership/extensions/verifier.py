@@ -13,7 +13,7 @@ from gossipchat.gossip.wire.memberlist import Ack
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Harness, suspect
 
-VERIFIER_CONFIG = b.quiet_config(b.LAN_CONFIG, probe_interval=900.0, ring_probing=False)
+VERIFIER_CONFIG = b.quiet_config(probe_interval=900.0)
 """The default settings, with probes so rare that they do not interfere."""
 
 OTHERS = (EVE, "ann", "joe")

@@ -105,7 +105,7 @@ def test_intent_is_not_gossiped_if_buffering_it_evicts_another_unexpired_intent(
     None
 ):
     """Otherwise, intents that no longer fit in any buffer would circulate forever."""
-    config = b.quiet_config(b.LAN_CONFIG, max_intents=3)
+    config = b.quiet_config(max_intents=3)
     node = Harness(config, auto_ack=True).start(BOB)
 
     for received, expected in [("abcde", {"a", "b", "c"}), ("f", {"f"})]:

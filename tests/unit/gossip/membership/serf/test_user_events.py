@@ -255,7 +255,7 @@ def test_user_events_in_the_first_push_pull_with_a_serf_agent_are_not_delivered(
 
 
 def test_node_that_knows_members_only_from_gossip_starts_a_push_pull() -> None:
-    config = b.quiet_config(catch_up=True)
+    config = b.quiet_config()
     node = Harness(config, auto_ack=True).start(BOB, synced=False)
 
     effects = node.advance(config.probe_interval)

@@ -68,17 +68,11 @@ def test_alive_message_is_retransmitted_more_often_in_a_larger_cluster(
     assert node.advance(20).sent(Alive).count(alive(BOB)) == transmits
 
 
-def test_gossip_goes_to_suspect_and_recently_dead_members_but_not_departed_ones() -> (
-    None
-):
+def test_gossip_goes_to_suspects_but_not_to_dead_or_departed_members() -> None:
     node = Harness(NO_PROBES_CONFIG).start(BOB, EVE, "joe")
-    node.receive(suspect(BOB), dead(EVE, by=BOB), dead("joe", by="joe"))
+    node.receive(dead(EVE, by=BOB), suspect(BOB), dead("joe", by="joe"))
 
-    # In the second round, Eve has been dead for more than 30 seconds.
-    for recipients in ([BOB, EVE], [BOB]):
-        destinations = node.advance(31).destinations()
-        assert set(destinations) == {b.address_of(name) for name in recipients}
-        node.receive(suspect(BOB, incarnation=2))
+    assert set(node.advance(10).destinations()) == {b.address_of(BOB)}
 
 
 @pytest.mark.parametrize("cluster_size", [5, 40, 200])

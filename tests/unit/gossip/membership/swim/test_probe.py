@@ -43,7 +43,7 @@ from tests.unit.gossip.membership.builders import (
 
 
 def start_probing(
-    *agents: str, config: MembershipConfig = b.MEMBERLIST_CONFIG
+    *agents: str, config: MembershipConfig = b.LAN_CONFIG
 ) -> tuple[Harness, Ping]:
     """Start a node and run it until its first probe. Return the node and the ping."""
     node = Harness(b.quiet_config(config)).start(*agents)
@@ -239,7 +239,7 @@ def test_node_stops_probing_when_all_other_members_are_dead() -> None:
     node = Harness(b.quiet_config()).start(BOB)
     node.advance(40)
 
-    assert not node.advance(20).sent(Ping)
+    assert "probes" not in node.advance(20).counters()
 
 
 def test_local_stall_cancels_the_probe_in_progress() -> None:
@@ -293,15 +293,19 @@ def test_each_probe_round_reaches_every_member_once_even_if_the_list_changes(
     names = b.numbered_names(7)
     node = Harness(b.quiet_config(), seed=seed, auto_ack=True).start(*names)
 
-    first_pass = pinged_within(node, 7)
-    second_pass = pinged_within(node, 7)
+    def probe_round_robin(count: int) -> list[str]:
+        """Leave out every other probe, which goes to the successor on the ring."""
+        return pinged_within(node, 2 * count)[1::2]
+
+    first_pass = probe_round_robin(7)
+    second_pass = probe_round_robin(7)
     assert sorted(first_pass) == sorted(second_pass) == names
     assert first_pass != second_pass
 
-    already_probed = pinged_within(node, 3)
+    already_probed = probe_round_robin(3)
     node.receive(alive("new"), dead(already_probed[0]))
     node.handle(events.ForgetMemberRequest(NodeName(already_probed[0])))
-    assert set(pinged_within(node, 4)).isdisjoint(already_probed)
+    assert set(probe_round_robin(4)).isdisjoint(already_probed)
 
 
 # --- Relaying indirect pings ----------------------------------------------------------
@@ -340,7 +344,7 @@ def test_indirect_ping_gets_at_most_one_reply_with_the_requesters_sequence_numbe
 
 
 def test_number_of_concurrent_relayed_pings_is_limited() -> None:
-    node = Harness(b.quiet_config(b.LAN_CONFIG, max_relays=2)).start()
+    node = Harness(b.quiet_config(max_relays=2)).start()
     request = IndirectPing(
         seq_no=77,
         target=b.address_of(BOB),
@@ -358,7 +362,6 @@ def test_number_of_concurrent_relayed_pings_is_limited() -> None:
 
 # --- Probing along the ring -----------------------------------------------------------
 
-RING_CONFIG = b.quiet_config(ring_probing=True)
 
 RING = sorted(
     b.numbered_names(40),
@@ -370,7 +373,7 @@ PREDECESSOR = RING[-1]
 
 
 def node_just_probed_by_predecessor() -> Harness:
-    node = Harness(RING_CONFIG, auto_ack=True).start().add_nodes(*RING)
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(*RING)
     ping = Ping(7, node=ME, source=b.address_of(PREDECESSOR), source_node=PREDECESSOR)
     for _ in range(5):
         assert len(pinged_within(node, 2)) == 2
@@ -379,12 +382,13 @@ def node_just_probed_by_predecessor() -> Harness:
 
 
 @pytest.mark.parametrize(
-    ("make_claim", "successor_index"), [(alive, 0), (suspect, 1), (dead, 1)]
+    ("make_claim", "successor_index"),
+    [(alive, 0), (suspect, 1), (lambda name: dead(name, by=name), 1)],
 )
 def test_every_other_probe_goes_to_the_next_alive_member_on_the_ring(
     make_claim: Callable[[str], Message], successor_index: int
 ) -> None:
-    node = Harness(RING_CONFIG, auto_ack=True).start(*RING)
+    node = Harness(b.quiet_config(), auto_ack=True).start(*RING)
     node.receive(make_claim(RING[0]))
 
     targets = pinged_within(node, 18)
@@ -397,7 +401,7 @@ def test_every_other_probe_goes_to_the_next_alive_member_on_the_ring(
 def test_failed_probe_is_followed_by_several_if_no_helper_responded(
     nacks: int, width: int
 ) -> None:
-    node = Harness(RING_CONFIG).start().add_nodes(*RING)
+    node = Harness(b.quiet_config()).start().add_nodes(*RING)
     request = node.advance_until_sent(IndirectPing)
     node.receive(*[Nack(request.seq_no)] * nacks)
 

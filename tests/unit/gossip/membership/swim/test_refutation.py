@@ -72,7 +72,9 @@ def test_refutation_is_resent_directly_to_a_live_accuser_that_missed_it() -> Non
     twice per second.
     """
     node = Harness(b.quiet_config(), auto_ack=True).start(EVE, "gone")
-    assert not node.receive(suspect(ME), suspect(ME), dead("gone")).sent(Alive)
+    assert not node.receive(suspect(ME), suspect(ME), dead("gone", by="gone")).sent(
+        Alive
+    )
     outdated_claims = [dead(ME, by=name) for name in (EVE, EVE, ME, "gone", "unknown")]
     refutation = (b.address_of(EVE), my_alive(2))
 

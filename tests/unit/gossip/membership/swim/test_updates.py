@@ -246,7 +246,7 @@ def test_full_member_list_evicts_the_longest_dead_member_first() -> None:
 
 def test_forgetting_a_dead_member_frees_its_name_for_a_different_key() -> None:
     node = Harness().start()
-    node.receive(signed_alive(BOB), dead(BOB))
+    node.receive(signed_alive(BOB), dead(BOB, by=ME))
 
     effects = node.handle(events.ForgetMemberRequest(BOB))
     assert effects.of(events.ForgetMember) == [events.ForgetMember(BOB)]
@@ -377,8 +377,9 @@ def test_returning_member_is_told_of_its_death_only_by_the_node_that_declared_it
 ) -> None:
     node = b.idle_node().add_nodes(BOB)
     verdict = b.dead(BOB, by=judge)
+    node.unresponsive.add(b.address_of(BOB))
     node.receive(verdict)
-    assert node.status(BOB) is Status.DEAD
+    node.advance_until(BOB, Status.DEAD, limit=1)
 
     effects = node.receive(b.signed_alive(BOB, incarnation=2))
 
