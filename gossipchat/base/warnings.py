@@ -165,13 +165,14 @@ STORE_FAILING = declare(
 NOT_DELIVERING = declare(
     WarningKind(
         code="not_delivering",
-        title="Connection problem",
-        meaning="Other members are alive, but no messages reach them or come from"
-        " them.",
+        title="Messages are not getting through",
+        meaning="This node and the named members are alive, but one side has lacked"
+        " messages that the other has for at least 30 seconds. The warning gives the"
+        " likely cause.",
         advice="Allow TCP as well as UDP on the nodes' ports, and check the MTU of any"
-        " VPN. What you write is delivered later.",
+        " VPN. The messages are delivered once the network lets them through.",
         severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED,),
+        hidden_by=(DEVICE_REMOVED, STORE_FAILING),
         notifies=True,
     )
 )
@@ -186,6 +187,18 @@ SERVER_CANNOT_STORE = declare(
         severity=Severity.CRITICAL,
         hidden_by=(DEVICE_REMOVED,),
         notifies=True,
+    )
+)
+MEMBER_CANNOT_STORE = declare(
+    WarningKind(
+        code="member_cannot_store",
+        title="A member cannot store messages",
+        meaning="Another computer's disk is full or failing, so it neither receives"
+        " messages nor accepts any from its people and webhooks.",
+        advice="Tell its owner in some other way to run `gossipchat status`, and to"
+        " free some disk space. It then catches up by itself.",
+        severity=Severity.CRITICAL,
+        hidden_by=(DEVICE_REMOVED,),
     )
 )
 PARTITION = declare(
@@ -340,16 +353,6 @@ PUSH_FAILING = declare(
         " that person is told.",
         advice="Open gossipchat there, and send a test notification from Preferences.",
         severity=Severity.WARNING,
-    )
-)
-LINK_FAILING = declare(
-    WarningKind(
-        code="link_failing",
-        title="A link is failing",
-        meaning="A member is alive, but messages reach it only through other members.",
-        advice="Allow TCP between the two nodes, and check the MTU of any VPN.",
-        severity=Severity.WARNING,
-        hidden_by=(DEVICE_REMOVED, NOT_DELIVERING),
     )
 )
 RELAYS_WITHOUT_CHAT = declare(

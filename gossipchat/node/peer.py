@@ -116,7 +116,8 @@ ROUTES: dict[type, str] = {
     effects.RegisterChanged: CHAT,
     effects.ValidEntriesChanged: CHAT,
     # Datagrams from other nodes.
-    datagrams.DigestDatagram: REPLICATION,
+    datagrams.DeliveryQuestion: REPLICATION,
+    datagrams.DeliveryAnswer: REPLICATION,
     datagrams.DialBack: REPLICATION,
     datagrams.ReceiptDatagram: CHAT,
     datagrams.ReceiptQueryDatagram: CHAT,

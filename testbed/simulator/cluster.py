@@ -473,6 +473,23 @@ class SimulatedCluster:
         self.record_action("reject", "+".join(side), "+".join(other))
         self.network.reject(side, other)
 
+    def limit_tcp(
+        self, side: Iterable[str], other: Iterable[str], max_bytes: int
+    ) -> None:
+        """Drop the larger TCP writes, or with 0 all TCP, between two groups."""
+        side = list(side)
+        other = list(other)
+        self.limit_tcp_one_way(side, other, max_bytes)
+        self.limit_tcp_one_way(other, side, max_bytes)
+
+    def limit_tcp_one_way(
+        self, sources: Sequence[str], targets: Sequence[str], max_bytes: int
+    ) -> None:
+        """Drop the larger TCP writes from some nodes to others, but not the reverse."""
+        words = ("+".join(sources), "+".join(targets), str(max_bytes))
+        self.record_action("limit_tcp", *words)
+        self.network.limit_tcp(sources, targets, max_bytes)
+
     def heal(self) -> None:
         """Remove all partitions and firewalls."""
         self.record_action("heal")

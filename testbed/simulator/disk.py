@@ -691,6 +691,10 @@ class SimulatedDisk:
             if feed.segments or feed.floor
         }
 
+    def floors(self) -> dict[FeedId, int]:
+        """Return the last entry of each feed that retention has deleted, or 0."""
+        return {feed.id: feed.floor for feed in self._feeds.values()}
+
     @property
     def local_end(self) -> FeedEnd | None:
         """Where to continue the local feed, or None if a new feed is needed."""

@@ -329,7 +329,9 @@ class SimulatedLinks:
         now = self._scheduler.now
         connection = end.connection
         size, on_arrival = end.arrivals[0]
-        fits = self._network.carries(size, connection.client, connection.server)
+        fits = self._network.carries(
+            size, end.owner.hostname, end.remote.owner.hostname
+        )
         if (
             end.remote.is_powered_off
             or not fits

@@ -108,8 +108,6 @@ class Network:
         conditions: The current latency and loss. These can be replaced at any time.
         on_partition: Called after each new partition, so that links can time out.
         bottlenecks: The slow uplinks by hostname. They delay datagrams and links.
-        max_write_bytes: By hostname, the largest write that a host's links deliver, as
-            behind a tunnel with a wrong MTU. With 0, no link opens either.
     """
 
     def __init__(
@@ -119,7 +117,7 @@ class Network:
         self.conditions = conditions or NetworkConditions()
         self.on_partition: Callable[[], None] = lambda: None
         self.bottlenecks: dict[str, Bottleneck] = {}
-        self.max_write_bytes: dict[str, int] = {}
+        self._max_write_bytes: dict[Route, int] = {}
         self._blocked: set[Route] = set()
         self._rejected: set[Route] = set()
         self._firewalled: set[Route] = set()
@@ -202,6 +200,18 @@ class Network:
         """
         self._firewalled.add((source, target))
 
+    def limit_tcp(
+        self, sources: Iterable[str], targets: Iterable[str], max_bytes: int
+    ) -> None:
+        """
+        Drop the larger TCP writes from some hosts to others. Datagrams still pass.
+
+        This is the effect of a tunnel with a wrong MTU. With a limit of 0, it is that
+        of a firewall: even acknowledgments are dropped, so both directions fail.
+        """
+        for route in product(sources, targets):
+            self._max_write_bytes[route] = max_bytes
+
     def set_packet_loss(self, hostname: str, inbound: float, outbound: float) -> None:
         """Set one host's loss probabilities, on top of the network-wide loss."""
         self._host_loss[hostname] = _HostLoss(inbound=inbound, outbound=outbound)
@@ -222,7 +232,7 @@ class Network:
         self._blocked.clear()
         self._rejected.clear()
         self._firewalled.clear()
-        self.max_write_bytes.clear()
+        self._max_write_bytes.clear()
 
     # --- Checking connectivity --------------------------------------------------------
 
@@ -247,10 +257,12 @@ class Network:
             source, target
         )
 
-    def carries(self, size: int, *hostnames: str) -> bool:
-        """Return whether a write is small enough for a link between some hosts."""
-        limits = self.max_write_bytes
-        return not limits or all(size <= limits.get(name, size) for name in hostnames)
+    def carries(self, size: int, source: str, target: str) -> bool:
+        """Return whether ``limit_tcp`` lets a write of some size through."""
+        limits = self._max_write_bytes
+        if limits.get((target, source)) == 0:
+            return False
+        return size <= limits.get((source, target), size)
 
     def rejects(self, source: str, target: str) -> bool:
         """Return whether a firewall refuses connections from source to target."""

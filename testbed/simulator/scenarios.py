@@ -33,6 +33,7 @@ from gossipchat.gossip.log.entry import GENESIS, Entry
 from gossipchat.gossip.replication.events import LinkOpened
 from gossipchat.gossip.wire.frames import Batches
 from testbed.simulator.cluster import EPOCH_MS, SimulatedCluster, SimulatedNode
+from testbed.simulator.delivery import DeliveryChecker
 from testbed.simulator.disk import (
     COMMIT_LATENCY,
     Fingerprint,
@@ -161,6 +162,7 @@ class FaultScenario:
         try:
             self.start_nodes(self._size)
             self.cluster.run_until(self.cluster.membership_converged, timeout=10)
+            DeliveryChecker(self.cluster, self.checker)
             self._perform_actions()
             self._repair_everything()
             return self.check_recovery()

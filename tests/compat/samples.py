@@ -89,7 +89,17 @@ FRAMES: list[frames.Frame] = [
 
 DATAGRAMS: list[datagrams.Datagram] = [
     *HOPS,
-    datagrams.DigestDatagram(digest=b"d" * 32, is_response=True),
+    datagrams.DeliveryQuestion(session=7, serial=1, digest=b"d" * 32),
+    datagrams.DeliveryQuestion(
+        session=7,
+        serial=2,
+        digest=b"",
+        offers=(frames.FeedRanges(author=b"a" * 32, epoch=3, floor=0, bounds=(1, 9)),),
+        fault=1,
+    ),
+    datagrams.DeliveryAnswer(
+        session=8, serial=2, has_all=False, seconds=31, can_store=False, fault=2
+    ),
     datagrams.DialBack(requester=ANNA, target=BERT),
     datagrams.ReceiptDatagram(feed=FEED, first=1, end=5, tip=2 * KEY),
     datagrams.ReceiptQueryDatagram(feed=FEED, seq=5, end=6),

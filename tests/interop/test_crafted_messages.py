@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.wire.datagrams import DatagramMessage, DialBack, DigestDatagram
+from gossipchat.gossip.wire.datagrams import DatagramMessage, DeliveryQuestion, DialBack
 from gossipchat.gossip.wire.go_codec import pack_value
 from gossipchat.gossip.wire.keyring import KeyRing, parse_key
 from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
@@ -55,7 +55,10 @@ def test_agent_silently_ignores_gossipchat_datagrams(lab: Lab) -> None:
     """
     agent = SerfAgent(lab, "agent")
     key = AuthorKey(b"a" * 32)
-    datagrams = (DigestDatagram(digest=bytes(32)), DialBack(requester=key, target=key))
+    datagrams = (
+        DeliveryQuestion(session=1, serial=1, digest=bytes(32)),
+        DialBack(requester=key, target=key),
+    )
     parts = [encode(DatagramMessage(key, datagram)) for datagram in datagrams]
 
     with FakeMember() as fake:

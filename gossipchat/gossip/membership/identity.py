@@ -37,7 +37,7 @@ RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG, ROUTE_TAG)
 """The tags that gossipchat sets itself and that users cannot change."""
 
 STORE_TAG = "gc-store"
-"""The tag that a server has, with the value ``failing``, while it stores nothing."""
+"""The tag that a member has, with the value ``failing``, while it stores nothing."""
 
 IPV6_TAG = "gc-ipv6"
 """The tag in which a server that advertises IPv4 gives its IPv6 address and port."""

@@ -178,7 +178,6 @@ class DigestExchange:
     Attributes:
         is_due: Whether the next flush should include a digest.
         force_next: Whether the next tick sends a digest even if nothing has changed.
-        has_matched: Whether any of the neighbor's digests was equal to ours.
     """
 
     def __init__(self, buckets: Buckets) -> None:
@@ -186,7 +185,6 @@ class DigestExchange:
         self._buckets = buckets
         self.is_due = True
         self.force_next = False
-        self.has_matched = False
         self._is_first = True
         self._wants_reply = False
         self._is_unanswered = True
@@ -243,7 +241,6 @@ class DigestExchange:
         since = 0 if is_full_report else self._version_at_last_report
         feeds = self._buckets.differing(theirs, since)
         if feeds is None:
-            self.has_matched = True
             self._retries_left = MISMATCH_RETRIES
             self._consecutive_mismatches = 0
             return []

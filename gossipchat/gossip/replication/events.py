@@ -5,7 +5,7 @@ The messages that it exchanges with membership and chat are in
 ``gossipchat.gossip.effects``.
 """
 
-from enum import Enum, auto
+from enum import IntEnum
 
 from msgspec import Struct
 
@@ -83,18 +83,25 @@ class LinkEnded(Struct, frozen=True):
     """The reason in the ``Close`` frame, or None if the connection broke."""
 
 
-class LinkFault(Enum):
-    """The way in which a link, or an attempt to open one, has failed."""
+class LinkFault(IntEnum):
+    """
+    The way in which a link, or an attempt to open one, has failed.
 
-    NO_CONNECTION = auto()
-    """No TCP connection could be made."""
-    NO_ROUTE = auto()
-    """Like ``NO_CONNECTION``, but this node is relayed. Its network or proxy may only
-    ever let it reach some of the members."""
-    STALLED = auto()
+    A higher value explains the lower ones. The values are part of the wire protocol.
+    """
+
+    UNKNOWN = 0
+    STALLED = 1
     """The connection was made, but its data did not arrive."""
-    REJECTED = auto()
+    NO_CONNECTION = 2
+    """No TCP connection could be made."""
+    REJECTED = 3
     """One side did not accept the other."""
+
+    @classmethod
+    def from_wire(cls, value: int) -> "LinkFault":
+        """Convert a member's report, which may name a fault of a newer version."""
+        return cls(value) if value <= max(cls) else cls.UNKNOWN
 
 
 class DialFailed(Struct, frozen=True):
@@ -199,6 +206,12 @@ class Joined(Struct, frozen=True):
     """The node has told its program that it has joined, perhaps while still alone."""
 
 
+class AlertHostsChanged(Struct, frozen=True):
+    """These are now the nodes that have webhooks, which may include this one."""
+
+    hosts: frozenset[AuthorKey]
+
+
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
 StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
@@ -228,6 +241,7 @@ Event = (
     | RoutingEvent
     | DriverEvent
     | DevicesChanged
+    | AlertHostsChanged
 )
 
 # --- Effects --------------------------------------------------------------------------
@@ -281,13 +295,6 @@ _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 
 # --- Notifications, which are wrapped in Notify ---------------------------------------
-
-
-class DeliveryChanged(Struct, frozen=True):
-    """A notification that no messages get through, or that this no longer applies."""
-
-    problem: str | None
-    """A description with the likely cause, or None if the problem has ended."""
 
 
 class ForkSeen(Struct, frozen=True):

@@ -1,252 +1,538 @@
 """
-Detect that messages are not getting through, although members are alive.
+Find the live members with which messages are stuck.
 
-Membership's pings are small datagrams, and messages travel over TCP, so a firewall or a
-wrong MTU can stop every message while every member stays alive. An open link proves
-little: it may be idle and broken, or be replaced again and again without ever carrying
-a large packet. This module therefore checks regularly which links *work*.
+A firewall or a wrong MTU can stop every message while every member stays alive, and an
+open link proves nothing. A node therefore asks the members in turn, over UDP, whether
+they have the entries that it has. A member that lacks some keeps the time, and repeats
+its answer until they arrive, so both report the same blockage. It does not matter who
+wrote the entries.
 
-It only reports. Repairing the links is the job of ``overlay``.
+Each member confirms each change to our log once, so an idle cluster sends nothing. A
+node never draws a conclusion from silence, which is for membership to explain.
+
+A question lists the feeds that changed most recently. If the unconfirmed ones do not
+all fit, as after a restart, the node first tries a digest of its whole inventory.
 """
+
+from heapq import nsmallest
+from itertools import count
+from math import ceil
 
 from msgspec import Struct
 
-from gossipchat.base.types import AuthorKey, NodeName
-from gossipchat.base.warnings import LINK_FAILING
-from gossipchat.gossip.effects import (
-    MemberIdentified,
-    Notify,
-    WarningCleared,
-    WarningRaised,
-)
+from gossipchat.base.types import AuthorKey, FeedId, NodeName
+from gossipchat.gossip.effects import MemberIdentified
+from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication.events import (
-    DeliveryChanged,
     DialFailed,
     Effect,
     LinkFault,
 )
+from gossipchat.gossip.replication.overlay import Overlay
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState
+from gossipchat.gossip.wire.datagrams import (
+    MAX_OFFERED_RANGES,
+    DeliveryAnswer,
+    DeliveryQuestion,
+    SendDatagram,
+)
+from gossipchat.gossip.wire.frames import FeedRanges
 
-CHECK_INTERVAL = 2.0
-"""Seconds between checks. Outages are measured by counting checks, so the time for
-which this node was paused or asleep does not count."""
+CHECK_INTERVAL = 3.0
+"""Seconds between checks. Waits are measured by counting checks, so the time for which
+this node was paused or asleep does not count."""
+
+CHECKS_PER_ROUND = 5
+"""Minimum number of checks between two questions to one member."""
+
+QUESTIONS_PER_CHECK = 3
+"""Number of ordinary members that a check asks, so a round covers a cluster of 16.
+
+In a larger cluster, a node asks only one per round until it finds a sign of trouble.
+The members together still ask each one of them about once per round."""
 
 WARNING_DELAY = 30.0
-"""Seconds for which links must fail before that is reported."""
+"""Seconds without progress after which entries count as stuck."""
 
-TEST_DELAY = 10.0
-"""Seconds of failure after which links are tested with digests. By then, membership has
-explained most failures as a crash or a partition."""
+REPAIR_DELAY = 8.0
+"""Seconds without progress after which a node turns to the member that has the entries.
+By then, the usual paths have recovered from a crash or a partition."""
 
-SETTLING_TIME = 8.0
-"""Seconds for which a new link must last to count as working. Even on a satellite path,
-a link that cannot carry its data falls silent sooner."""
+MAX_SILENT_CHECKS = 10
+"""Number of checks without an answer after which a question is abandoned."""
 
-FAULT_LIFETIME = 26.0
-"""Seconds without a new fault after which we have evidently stopped dialing a member,
-and so know nothing about it. This exceeds the longest backoff plus the longest dial."""
+MAX_RANGES_PER_OFFER = 4
+"""Number of a feed's newest ranges that a question lists."""
 
-WARNING_KIND = LINK_FAILING
+MAX_CONFIRMED_RANGES = 4
+"""Number of separate ranges of confirmed changes that are remembered for a member. The
+changes in the others are confirmed again."""
 
-LIKELY_CAUSES = {
-    LinkFault.REJECTED: (
-        "connections are rejected; check that the nodes have the same cluster key or"
-        " team, and compatible versions"
-    ),
-    LinkFault.STALLED: (
-        "connections open but then stall, so a VPN or tunnel is probably dropping large"
-        " packets; check its MTU"
-    ),
-    LinkFault.NO_CONNECTION: (
-        "TCP connections fail, so a firewall is probably blocking them; allow TCP as"
-        " well as UDP on the nodes' ports"
-    ),
-}
-"""The explanation of each fault, starting with the most specific one."""
-
-NO_LINK_CAUSE = (
-    "no link to them can be opened; check that a member with chat accepts TCP"
-    " connections from this node, or the other way around"
-)
+_Entries = dict[FeedId, Ranges]
 
 
-class _Outage(Struct, kw_only=True):
-    """The faults since our link to a member last worked."""
+class Blockage(Struct, frozen=True, kw_only=True):
+    """Messages have been stuck between this node and a live member for a while."""
 
+    peer: AuthorKey
+    name: NodeName
+    is_incoming: bool
+    """Whether this node lacks entries that the member has."""
+    is_outgoing: bool
+    """Whether the member lacks entries that this node has."""
+    seconds: float
+    """How long there has been no progress. It is at least ``WARNING_DELAY``."""
+    can_store: bool
+    """False if the member lacks the entries because it cannot write to its disk."""
     fault: LinkFault
-    """The latest fault."""
-    age: float = 0.0
-    age_at_last_fault: float = 0.0
+    """How links have been failing, as far as either node knows."""
 
 
-class LinkHealth:
+class _Question(Struct, kw_only=True):
+    """A question that we repeat until a member has confirmed it."""
+
+    serial: int
+    changes: Ranges
+    """The changes to our inventory that the question covers."""
+    digest: bytes = b""
+    offers: _Entries | None = None
+    """The entries to confirm, or None if the question is about the digest."""
+    answer: DeliveryAnswer | None = None
+    silent_checks: int = 0
+
+
+class _Wait(Struct, kw_only=True):
+    """Entries that a member has asked about, and that are not on our disk."""
+
+    serial: int
+    """The serial number of the member's latest question."""
+    missing: _Entries
+    seconds: float = -CHECK_INTERVAL
+    """The time without progress. The first check may come at once, and counts as 0."""
+    fault: LinkFault = LinkFault.UNKNOWN
+    """How the member's links to us have been failing."""
+
+
+class _Contact(Struct, kw_only=True):
+    """The state of our exchanges with one live member."""
+
+    member: MemberIdentified
+    session: int | None = None
+    """Identifies the member's process."""
+    confirmed: Ranges = NO_RANGES
+    """The changes to our inventory that the member has confirmed."""
+    last_turn: int = -CHECKS_PER_ROUND
+    """The number of the check that last started a question."""
+    question: _Question | None = None
+    wait: _Wait | None = None
+    fault: LinkFault = LinkFault.UNKNOWN
+    """How our links to the member have failed since it last confirmed a question."""
+
+    @property
+    def answer(self) -> DeliveryAnswer | None:
+        """The latest answer to our open question, if the member lacks entries."""
+        return self.question.answer if self.question else None
+
+    @property
+    def incoming_seconds(self) -> float:
+        """How long we have waited for the member's entries."""
+        return max(0.0, self.wait.seconds) if self.wait else 0.0
+
+    @property
+    def outgoing_seconds(self) -> float:
+        """How long the member has waited for our entries."""
+        return self.answer.seconds if self.answer else 0.0
+
+    @property
+    def seconds(self) -> float:
+        """The longer of the two waits."""
+        return max(self.incoming_seconds, self.outgoing_seconds)
+
+
+class DeliveryHealth:
     """
-    Decide whether this node exchanges messages with anyone, and with whom it cannot.
+    Check that entries get through between this node and each live member with a log.
 
     Attributes:
-        problem: Why no messages get through, or None unless that has lasted for
-            ``WARNING_DELAY``.
+        servers: The team's servers, which are asked in every round.
+        alert_hosts: The nodes that have webhooks, which are too. A node that is in
+            either set asks every member in every round.
     """
 
-    def __init__(self, state: ReplicationState) -> None:
+    def __init__(self, state: ReplicationState, overlay: Overlay) -> None:
         """Start with no members."""
-        self.problem: str | None = None
+        self.servers: frozenset[AuthorKey] = frozenset()
+        self.alert_hosts: frozenset[AuthorKey] = frozenset()
         self._state = state
-        # The other live members that store logs.
-        self._members: dict[AuthorKey, MemberIdentified] = {}
-        self._outages: dict[AuthorKey, _Outage] = {}
-        self._warnings: dict[NodeName, str] = {}
-        self._seconds_without_link = 0.0
-        self._should_test_all = False
+        self._inventory = state.inventory
+        self._overlay = overlay
+        self._contacts: dict[AuthorKey, _Contact] = {}
+        self._session = state.rng.getrandbits(32)
+        self._checks = 0
+        self._checked_at = 0.0
+        self._serials = count(1)
 
-    def failing_members(self) -> dict[NodeName, LinkFault]:
-        """Return the live members to which links have failed for ``WARNING_DELAY``."""
-        return {
-            self._members[peer].name: outage.fault
-            for peer, outage in self._outages.items()
-            if outage.age_at_last_fault >= WARNING_DELAY
-        }
+    def blockages(self) -> list[Blockage]:
+        """Return the members with which messages are stuck, sorted by name."""
+        found = filter(None, map(self._blockage, self._contacts.values()))
+        return sorted(found, key=lambda blockage: blockage.name)
+
+    def _blockage(self, contact: _Contact) -> Blockage | None:
+        if contact.seconds < WARNING_DELAY:
+            return None
+        answer = contact.answer
+        faults = [contact.fault]
+        if contact.wait is not None:
+            faults.append(self._incoming_fault())
+        if answer is not None:
+            faults.append(LinkFault.from_wire(answer.fault))
+        return Blockage(
+            peer=contact.member.key,
+            name=contact.member.name,
+            is_incoming=contact.incoming_seconds >= WARNING_DELAY,
+            is_outgoing=contact.outgoing_seconds >= WARNING_DELAY,
+            seconds=contact.seconds,
+            can_store=answer is None or answer.can_store,
+            fault=max(faults),
+        )
+
+    # --- Members and links ------------------------------------------------------------
 
     def member_changed(self, member: MemberIdentified) -> None:
         """Record whether messages are expected to reach a member."""
-        if member.reachable and member.has_log and self._state.has_log:
-            self._members[member.key] = member
+        if not (member.reachable and member.has_log and self._state.has_log):
+            self._contacts.pop(member.key, None)
+        elif member.key in self._contacts:
+            self._contacts[member.key].member = member
         else:
-            self._members.pop(member.key, None)
-            self._outages.pop(member.key, None)
+            self._contacts[member.key] = _Contact(member=member)
+
+    def link_opened(self, peer: AuthorKey) -> list[Effect]:
+        """Forget that connections to a member have failed, and repeat our questions."""
+        contact = self._contacts.get(peer)
+        if contact is None:
+            return []
+        contact.fault = min(contact.fault, LinkFault.STALLED)
+        # Behind NAT, datagrams travel over links. If large packets are dropped, a link
+        # carries them only until its first large frame.
+        return [
+            self._ask(each, each.question)
+            for each in self._contacts.values()
+            if each.question is not None and each.answer is None
+        ]
+
+    def link_silent(self, peer: AuthorKey) -> None:
+        """Record that the data on a link is not being acknowledged."""
+        contact = self._contacts.get(peer)
+        if contact is not None:
+            contact.fault = max(contact.fault, LinkFault.STALLED)
 
     def dial_failed(self, failure: DialFailed) -> None:
-        """Record a failed dial, unless NAT explains it or another link is open."""
-        member = self._members.get(failure.peer)
-        if member is None or member.address.is_relayed:
-            return
-        if failure.fault is LinkFault.NO_ROUTE:
-            return
-        if all(each.peer != failure.peer for each in self._state.neighbors):
-            self._record(failure.peer, failure.fault)
+        """Record why a dial failed, unless the member is behind NAT."""
+        contact = self._contacts.get(failure.peer)
+        if contact is not None and not contact.member.address.is_relayed:
+            contact.fault = failure.fault
 
-    def link_silent(self, neighbor: Neighbor, now: float) -> None:
-        """Record that the data on a link is not being acknowledged."""
-        neighbor.last_silent_at = now
-        self._record(neighbor.peer, LinkFault.STALLED)
-
-    def dial_back_requested(self, peer: AuthorKey, now: float) -> None:
-        """
-        Test the links if a neighbor says that it cannot connect to us.
-
-        The neighbor has lost its end of our link. A node with nothing to send gets no
-        other sign of that for minutes.
-        """
-        for neighbor in self._state.neighbors:
-            if neighbor.peer == peer and now - neighbor.opened_at >= SETTLING_TIME:
-                self._should_test_all = True
+    # --- Asking -----------------------------------------------------------------------
 
     def check(self, now: float) -> list[Effect]:
-        """Assess the links, and report any change. Call it every ``CHECK_INTERVAL``."""
-        self._age_outages()
-        has_working_link = False
-        for neighbor in self._state.neighbors:
-            if self._is_stalled(neighbor, now):
-                neighbor.is_responsive = False
-                self._record(neighbor.peer, LinkFault.STALLED)
-            elif _has_proven_itself(neighbor, now):
-                self._outages.pop(neighbor.peer, None)
-                has_working_link = True
-
-        if has_working_link and self.problem is not None:
-            # The fault was ours, so the links that have yet to be redialed start anew.
-            self._outages.clear()
-        if has_working_link or not self._members:
-            self._seconds_without_link = 0.0
-        elif not all(member.is_suspect for member in self._members.values()):
-            self._seconds_without_link += CHECK_INTERVAL
-        self._test_links()
-        return [*self._update_problem(), *self._update_warnings()]
-
-    def _record(self, peer: AuthorKey, fault: LinkFault) -> None:
-        # A suspect may be paused or gone, which is for membership to report.
-        if peer in self._members and not self._members[peer].is_suspect:
-            outage = self._outages.setdefault(peer, _Outage(fault=fault))
-            outage.fault = fault
-            outage.age_at_last_fault = outage.age
-
-    def _age_outages(self) -> None:
-        for peer, outage in list(self._outages.items()):
-            if outage.age < TEST_DELAY <= outage.age + CHECK_INTERVAL:
-                # The other links may only seem to work because they are idle.
-                self._should_test_all = True
-            outage.age += CHECK_INTERVAL
-            if outage.age - outage.age_at_last_fault > FAULT_LIFETIME:
-                del self._outages[peer]
-
-    def _is_stalled(self, neighbor: Neighbor, now: float) -> bool:
-        """Return whether data is stuck on its way to or from a neighbor."""
-        if now - neighbor.last_silent_at < CHECK_INTERVAL:
-            return True
-        if neighbor.requests:
-            return not _is_delivering(neighbor, now)
-        # Entries are requested from one neighbor at a time. If none arrive, the links
-        # that wait for their turn are no better than the one that is being tried.
-        neighbors = self._state.neighbors
-        if any(_is_delivering(other, now) for other in neighbors):
-            return False
-        return any(
-            feed in neighbor.offers for other in neighbors for feed in other.requests
-        )
-
-    def _test_links(self) -> None:
-        """Exchange digests, which proves a good link and makes a broken one silent."""
-        should_test_all = (
-            self._should_test_all or self._seconds_without_link >= TEST_DELAY
-        )
-        self._should_test_all = False
-        for neighbor in self._state.neighbors:
-            outage = self._outages.get(neighbor.peer)
-            if should_test_all or (outage is not None and outage.age >= TEST_DELAY):
-                neighbor.digests.force_next = True
-                neighbor.digests.tick()
-
-    def _update_problem(self) -> list[Effect]:
-        previous = self.problem
-        self.problem = None
-        if self._seconds_without_link > WARNING_DELAY:
-            faults = {outage.fault for outage in self._outages.values()}
-            causes = (text for fault, text in LIKELY_CAUSES.items() if fault in faults)
-            self.problem = (
-                "messages are not getting through, although other members are online:"
-                f" {next(causes, NO_LINK_CAUSE)}"
-            )
-        if self.problem == previous:
-            return []
-        return [Notify(DeliveryChanged(problem=self.problem))]
-
-    def _update_warnings(self) -> list[Effect]:
-        previous = self._warnings
-        # If no link works, the fault is probably ours, and ``problem`` covers it.
-        is_cut_off = self._seconds_without_link >= TEST_DELAY
-        self._warnings = {
-            name: "this member is online, but messages do not reach it directly:"
-            f" {LIKELY_CAUSES[fault]}"
-            for name, fault in self.failing_members().items()
-            if not is_cut_off
-        }
-        effects: list[Effect] = [
-            Notify(WarningCleared(member=name, kind=WARNING_KIND))
-            for name in previous
-            if name not in self._warnings
+        """Ask and answer the members. Call it every ``CHECK_INTERVAL``."""
+        self._checks += 1
+        effects: list[Effect] = []
+        for contact in self._contacts.values():
+            _abandon_if_unanswered(contact)
+            if contact.wait is not None:
+                effects.append(self._keep_waiting(contact, contact.wait))
+        for contact in self._next_turns():
+            contact.last_turn = self._checks
+            contact.question = self._first_question(contact)
+        effects += [
+            self._ask(contact, contact.question)
+            for contact in self._contacts.values()
+            if contact.question is not None
         ]
-        for name, text in self._warnings.items():
-            if text != previous.get(name):
-                warning = WarningRaised(member=name, message=text, kind=WARNING_KIND)
-                effects.append(Notify(warning))
-        return effects
+        self._checked_at = now
+        return effects + self._repair()
+
+    def receive_answer(self, sender: AuthorKey, answer: DeliveryAnswer) -> list[Effect]:
+        """Handle a member's answer to our question."""
+        contact = self._contacts.get(sender)
+        question = contact.question if contact else None
+        if contact is None or question is None or question.serial != answer.serial:
+            return []
+        _note_session(contact, answer.session)
+        question.silent_checks = 0
+        if answer.has_all:
+            _confirm(contact, question.changes)
+        elif question.offers is None:
+            contact.question = self._question_with_offers(contact)
+            return [self._ask(contact, contact.question)]
+        else:
+            question.answer = answer
+        return []
+
+    def _next_turns(self) -> list[_Contact]:
+        """Choose the members to start a question with, longest unasked first."""
+        contacts = self._contacts.values()
+        # A node that lacks entries asks even if it has nothing to confirm. That makes
+        # the members that have them ask back, and so find out too.
+        is_lacking = any(each.incoming_seconds >= REPAIR_DELAY for each in contacts)
+        due = [
+            contact
+            for contact in contacts
+            if self._may_ask(contact)
+            and (self._has_unconfirmed(contact) or (is_lacking and not contact.wait))
+        ]
+        local_key = self._state.local_key
+        important = self.servers | self.alert_hosts
+
+        def place_in_line(contact: _Contact) -> tuple[int, bool, AuthorKey]:
+            # Each node starts after its own key, so that not all ask the same member.
+            key = contact.member.key
+            return contact.last_turn, key < local_key, key
+
+        others = [each for each in due if each.member.key not in important]
+        return [
+            *(each for each in due if each.member.key in important),
+            *nsmallest(self._question_limit(), others, key=place_in_line),
+        ]
+
+    def _question_limit(self) -> int:
+        """Return the number of ordinary members that this check may ask."""
+        contacts = self._contacts.values()
+        for_everyone = ceil(len(contacts) / CHECKS_PER_ROUND)
+        is_important = self._state.local_key in self.servers | self.alert_hosts
+        if is_important or for_everyone <= QUESTIONS_PER_CHECK:
+            return max(for_everyone, QUESTIONS_PER_CHECK)
+        if any(each.seconds >= REPAIR_DELAY for each in contacts):
+            return QUESTIONS_PER_CHECK
+        return 0 if self._checks % CHECKS_PER_ROUND else 1
+
+    def _may_ask(self, contact: _Contact) -> bool:
+        has_waited = self._checks - contact.last_turn >= CHECKS_PER_ROUND
+        return has_waited and contact.question is None
+
+    def _has_unconfirmed(self, contact: _Contact) -> bool:
+        return contact.confirmed.prefix < self._inventory.last_change
+
+    def _first_question(self, contact: _Contact) -> _Question:
+        inventory = self._inventory
+        question = self._question_with_offers(contact)
+        covered = contact.confirmed.union(question.changes)
+        # A matching digest would also tell the member that its entries are on our disk.
+        if covered.prefix == inventory.last_change or inventory.cache.pending:
+            return question
+        return _Question(
+            serial=next(self._serials),
+            changes=span(1, inventory.last_change),
+            digest=inventory.digest(),
+        )
+
+    def _question_with_offers(self, contact: _Contact) -> _Question:
+        """List the most recently changed feeds that a member has not confirmed."""
+        inventory = self._inventory
+        offers: _Entries = {}
+        room = MAX_OFFERED_RANGES
+        covered_from = 1
+        for signed, change in reversed(inventory.changes.items()):
+            if change <= contact.confirmed.prefix:
+                break
+            if contact.confirmed.covers(change):
+                continue
+            ranges = Ranges(self._sendable(signed)[-MAX_RANGES_PER_OFFER:])
+            room -= len(ranges)
+            if room < 0:
+                covered_from = change + 1
+                break
+            if ranges:
+                offers[signed] = ranges
+        changes = span(covered_from, inventory.last_change).minus(contact.confirmed)
+        return _Question(serial=next(self._serials), changes=changes, offers=offers)
+
+    def _ask(self, contact: _Contact, question: _Question) -> SendDatagram:
+        offers = []
+        for signed, ranges in (question.offers or {}).items():
+            # Retention or a removal may have discarded some since we first asked.
+            remaining = ranges.intersection(self._sendable(signed))[-len(ranges) :]
+            if remaining:
+                offers.append(FeedRanges.of(signed, remaining))
+        datagram = DeliveryQuestion(
+            session=self._session,
+            serial=question.serial,
+            digest=question.digest,
+            offers=tuple(offers),
+            fault=contact.fault.value,
+        )
+        return SendDatagram(to=contact.member.key, datagram=datagram)
+
+    def _sendable(self, signed: FeedId) -> Ranges:
+        # Nodes can disagree on the IDs of branches, so all of them count as one feed.
+        ranges = NO_RANGES
+        for feed in self._inventory.feeds_of(signed):
+            ranges = ranges.union(self._inventory.sendable(feed.id))
+        return ranges
+
+    # --- Answering --------------------------------------------------------------------
+
+    def receive_question(
+        self, sender: AuthorKey, question: DeliveryQuestion
+    ) -> list[Effect]:
+        """Tell a member whether we have its entries."""
+        contact = self._contacts.get(sender)
+        if contact is None:
+            return []
+        _note_session(contact, question.session)
+        was_waiting = contact.wait is not None
+        if question.digest:
+            has_all = self._compare_digest(contact, question.digest)
+        else:
+            self._update_wait(contact, question)
+            has_all = contact.wait is None
+            if was_waiting and not has_all:
+                return []  # Each check answers.
+        may_be_lacking = not question.offers and self._has_unconfirmed(contact)
+        if may_be_lacking and self._may_ask(contact):
+            contact.last_turn = self._checks
+            contact.question = self._first_question(contact)
+        return [self._answer(contact, question.serial, has_all=has_all)]
+
+    def _keep_waiting(self, contact: _Contact, wait: _Wait) -> SendDatagram:
+        """Account for the time since the last check, and tell the member."""
+        wait.missing = self._missing(wait.missing)
+        wait.seconds += CHECK_INTERVAL
+        if not wait.missing:
+            contact.wait = None
+        elif self._is_in_line(wait.missing):
+            wait.seconds = 0.0
+        return self._answer(contact, wait.serial, has_all=not wait.missing)
+
+    def _answer(self, contact: _Contact, serial: int, *, has_all: bool) -> SendDatagram:
+        answer = DeliveryAnswer(
+            session=self._session,
+            serial=serial,
+            has_all=has_all,
+            seconds=int(contact.incoming_seconds),
+            can_store=self._can_store,
+            fault=self._incoming_fault().value if contact.wait else 0,
+        )
+        return SendDatagram(to=contact.member.key, datagram=answer)
+
+    @property
+    def _can_store(self) -> bool:
+        return not self._state.backfill_pause
+
+    def _compare_digest(self, contact: _Contact, digest: bytes) -> bool:
+        """Return whether a member's inventory equals what is on our disk."""
+        inventory = self._inventory
+        if digest != inventory.digest() or inventory.cache.pending:
+            return False
+        contact.wait = None
+        _confirm(contact, span(1, inventory.last_change))
+        return True
+
+    def _update_wait(self, contact: _Contact, question: DeliveryQuestion) -> None:
+        offered = {item.feed: Ranges(item.ranges) for item in question.offers}
+        missing = self._missing(offered)
+        earlier = contact.wait
+        if not missing:
+            contact.wait = None
+            return
+        fault = LinkFault.from_wire(question.fault)
+        contact.wait = _Wait(serial=question.serial, missing=missing, fault=fault)
+        if earlier is not None and _overlap(earlier.missing, missing):
+            contact.wait.seconds = earlier.seconds
+
+    def _missing(self, offered: _Entries) -> _Entries:
+        """Return the offered entries that belong on our disk, but are not there."""
+        inventory = self._inventory
+        refused = {refusal.author for refusal in inventory.refusals()}
+        missing: _Entries = {}
+        for signed, ranges in offered.items():
+            if signed.author in refused:
+                continue  # Refusals have their own warnings.
+            lacking = inventory.missing(signed, ranges)
+            if inventory.is_unknown(signed.author):
+                lacking = ranges  # The roster that admits the author is stuck as well.
+            for branch in inventory.branches(signed):
+                lacking = lacking.minus(branch.ranges).minus(span(1, branch.floor))
+            for feed in inventory.feeds_of(signed):
+                unwritten = inventory.cache.pending_ranges(feed.id)
+                lacking = lacking.union(unwritten.intersection(ranges))
+            if lacking:
+                missing[signed] = lacking
+        return missing
+
+    def _is_in_line(self, missing: _Entries) -> bool:
+        """
+        Return whether a neighbor that has some entries is busy sending us others.
+
+        In a long catch-up, a feed can wait for minutes behind the rest. Small frames
+        prove nothing, because they pass even where large packets are dropped.
+        """
+        return self._can_store and any(
+            neighbor.last_large_frame_at > self._checked_at
+            for neighbor in self._sources(missing)
+        )
+
+    def _sources(self, entries: _Entries) -> list[Neighbor]:
+        """Return the neighbors that have advertised any of some entries."""
+        return [each for each in self._state.neighbors if _overlap(entries, each.known)]
+
+    def _incoming_fault(self) -> LinkFault:
+        """
+        Return the likely reason why entries do not reach us.
+
+        Most members that ask have never had a link to us, and cannot know it.
+        """
+        faults = (
+            max(contact.fault, contact.wait.fault)
+            for contact in self._contacts.values()
+            if contact.wait is not None
+        )
+        return max(faults, default=LinkFault.UNKNOWN)
+
+    # --- Repairing --------------------------------------------------------------------
+
+    def _repair(self) -> list[Effect]:
+        """Turn to one member that has entries which no neighbor has advertised."""
+        holders = [
+            key
+            for key, contact in self._contacts.items()
+            if contact.wait is not None
+            and contact.wait.seconds >= REPAIR_DELAY
+            and not self._sources(contact.wait.missing)
+        ]
+        if not holders:
+            return []
+        return self._overlay.compare_with(self._state.rng.choice(holders))
 
 
-def _is_delivering(neighbor: Neighbor, now: float) -> bool:
-    return now - neighbor.last_batches_at < SETTLING_TIME
+def _note_session(contact: _Contact, session: int) -> None:
+    # A member can restart with an older disk before anyone declares it dead.
+    if session != contact.session:
+        contact.session = session
+        contact.confirmed = NO_RANGES
+        contact.wait = None
 
 
-def _has_proven_itself(neighbor: Neighbor, now: float) -> bool:
-    """Return whether a link responds, and has lasted or brought both ends in sync."""
-    has_lasted = now - neighbor.opened_at >= SETTLING_TIME
-    return neighbor.is_responsive and (neighbor.digests.has_matched or has_lasted)
+def _confirm(contact: _Contact, changes: Ranges) -> None:
+    confirmed = list(contact.confirmed.union(changes))
+    del confirmed[1 : 1 - MAX_CONFIRMED_RANGES]
+    contact.confirmed = Ranges(confirmed)
+    contact.question = None
+    if contact.wait is None:
+        contact.fault = LinkFault.UNKNOWN
+
+
+def _abandon_if_unanswered(contact: _Contact) -> None:
+    if contact.question is not None:
+        contact.question.silent_checks += 1
+        if contact.question.silent_checks >= MAX_SILENT_CHECKS:
+            contact.question = None
+
+
+def _overlap(first: _Entries, second: _Entries) -> bool:
+    return any(
+        ranges.intersection(second.get(feed, NO_RANGES))
+        for feed, ranges in first.items()
+    )

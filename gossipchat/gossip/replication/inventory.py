@@ -74,6 +74,9 @@ class Inventory:
     Attributes:
         feeds: All feeds, including branches and registers.
         buckets: The hashes from which digests are built.
+        changes: The number of each feed's latest change, in ascending order. Branches
+            count as their original feed, and registers are left out.
+        last_change: The highest of those numbers.
         cache: The batches that are in memory.
         entries: The total number of entries, excluding registers.
         authors: The IDs of each author's feeds and branches, excluding registers.
@@ -100,6 +103,8 @@ class Inventory:
         self.restricted = restricted
         self.feeds = dict(feeds)
         self.buckets = Buckets()
+        self.changes: dict[FeedId, int] = {}
+        self.last_change = 0
         self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
         self.authors: dict[AuthorKey, list[FeedId]] = {}
@@ -133,6 +138,9 @@ class Inventory:
             self._update_digest(feed)
             if feed.signed != feed.id:
                 self._register_branch(feed)
+        # The order of earlier changes is not stored, so estimate it.
+        for feed in sorted(feeds.values(), key=self._recency):
+            self._record_change(feed)
 
     def __getitem__(self, feed_id: FeedId) -> Feed:
         """Return a feed for reading, or an empty placeholder if it is unknown."""
@@ -308,7 +316,17 @@ class Inventory:
         self.index_size += feeds
         self.allowances.charge(author, int(feeds * FEED_COST))
 
+    def _recency(self, feed: Feed) -> tuple[bool, int]:
+        return feed.id.author == self._local_key, feed.last_order_key
+
+    def _record_change(self, feed: Feed) -> None:
+        if feed.id.epoch not in REGISTERS:
+            self.last_change += 1
+            self.changes.pop(feed.signed, None)
+            self.changes[feed.signed] = self.last_change
+
     def _update_digest(self, feed: Feed) -> None:
+        self._record_change(feed)
         self._count_gaps(feed)
         if self.restricted is not None and self.is_restricted(feed.id.author):
             self.restricted.mark_stale(feed.signed)
@@ -386,6 +404,12 @@ class Inventory:
         A valid signature is not enough to accept such an author's entries.
         """
         return self.restricted is not None and self.restricted.limits.restricts(author)
+
+    def is_unknown(self, author: AuthorKey) -> bool:
+        """Return whether a team's roster has never listed an author."""
+        if self.restricted is None or author in self.restricted.limits.cutoffs:
+            return False
+        return self.is_restricted(author)
 
     def limit_for(self, author: AuthorKey, limit: int) -> int:
         """
@@ -732,6 +756,12 @@ class BatchCache:
         if index >= 0 and batches[index].last >= seq:
             return batches[index]
         return None
+
+    def pending_ranges(self, feed: FeedId) -> Ranges:
+        """Return the entries of a feed that are not on disk yet."""
+        batches = self._by_feed.get(feed, []) if self.pending else []
+        spans = [(b.first, b.last) for b in batches if b.encoded in self.pending]
+        return NO_RANGES.union(Ranges(spans))
 
     def gap_end(self, feed: FeedId, first: int, last: int) -> int:
         """

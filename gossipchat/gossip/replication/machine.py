@@ -10,7 +10,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``push`` broadcasts live batches, and ``pacing`` limits how often we push our own.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
-- ``health`` detects that the links do not carry messages.
+- ``health`` finds the members with which messages are stuck.
 - ``removals`` replicates the valid history of a team's former devices.
 
 The design is explained in docs/explanation/replication.md.
@@ -47,7 +47,7 @@ from gossipchat.gossip.replication import events, intake, pull, push
 from gossipchat.gossip.replication.allowance import RefusedAuthor
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import Effect, Event, Link, Load, SendFrames
-from gossipchat.gossip.replication.health import CHECK_INTERVAL, LinkHealth
+from gossipchat.gossip.replication.health import CHECK_INTERVAL, DeliveryHealth
 from gossipchat.gossip.replication.history import History, salvaged_history
 from gossipchat.gossip.replication.intake import FROM_DISK
 from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
@@ -58,7 +58,12 @@ from gossipchat.gossip.replication.removals import FOR_TRACING, Removals
 from gossipchat.gossip.replication.restricted import RestrictedLogs
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.datagrams import DatagramMessage, DialBack, DigestDatagram
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    DeliveryAnswer,
+    DeliveryQuestion,
+    DialBack,
+)
 
 REQUEST_CHECK_INTERVAL = 1.0
 """Seconds between checks for requests that have timed out."""
@@ -82,6 +87,9 @@ most memory is closed."""
 MAX_UNSENT_HAVES = 1024
 """Number of feeds waiting to be advertised at which a neighbor's digests are ignored.
 Each digest can otherwise cause a scan of the whole inventory."""
+
+ETHERNET_MTU = 1500
+"""A frame with more bytes than this has needed a packet of the full size."""
 
 INVALID_BATCH_REASON = "bad run"
 """The reason in the ``Close`` frame that answers an invalid batch. The text is part of
@@ -158,7 +166,9 @@ class Replication:
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
-        self.health = LinkHealth(self.state)
+        self.health = DeliveryHealth(self.state, self._overlay)
+        if roster is not None:
+            self.health.servers = frozenset(roster.servers)
         self._removals = (
             None if restricted is None else Removals(self.state, restricted)
         )
@@ -252,10 +262,8 @@ class Replication:
 
     def persisted(self, feed: FeedId) -> Ranges:
         """Return the entries of a feed that are on disk."""
-        cache = self._inventory.cache
-        pending = (cache.batches[encoded] for encoded in cache.pending)
-        spans = [(each.first, each.last) for each in pending if each.feed == feed]
-        return self._inventory[feed].ranges.minus(NO_RANGES.union(Ranges(spans)))
+        pending = self._inventory.cache.pending_ranges(feed)
+        return self._inventory[feed].ranges.minus(pending)
 
     def obtainable(self, signed: FeedId) -> Ranges:
         """Return the entries that have arrived or are on offer, in any branch."""
@@ -426,6 +434,9 @@ class Replication:
             return self._handle_limit_event(event)
         if isinstance(event, DevicesChanged):
             return self._handle_roster_changed(event, now)
+        if isinstance(event, events.AlertHostsChanged):
+            self.health.alert_hosts = event.hosts
+            return []
         return self._handle_driver_event(event, now)
 
     def _handle_limit_event(self, event: events.LimitEvent) -> list[Effect]:
@@ -445,6 +456,7 @@ class Replication:
         if self._removals is None:
             return []
         self._inventory.allowances.follow(change.roster)
+        self.health.servers = frozenset(change.roster.servers)
         self._resume_fetching()
         return self._removals.follow(change.roster.limits_for(self.local_key))
 
@@ -466,9 +478,10 @@ class Replication:
             case events.Drained(link) if link in links:
                 links[link].busy = False
             case events.LinkOpened():
-                return self._overlay.link_opened(event, now)
+                opened = self._overlay.link_opened(event, now)
+                return opened + self.health.link_opened(event.peer)
             case events.LinkSilent(link) if link in links:
-                self.health.link_silent(links[link], now)
+                self.health.link_silent(links[link].peer)
                 return self._overlay.link_silent(links[link], now)
             case events.LinkEnded(link, reason) if link in links:
                 return self._overlay.link_ended(links[link], reason, now)
@@ -549,7 +562,6 @@ class Replication:
                 self.state.recent_joins.start(now)
                 return [
                     *self._schedule(TimerKey.DIGEST),
-                    *self._schedule(TimerKey.ANTI_ENTROPY),
                     *self._schedule_health_check(),
                 ]
             case shared.Stalled():
@@ -584,12 +596,11 @@ class Replication:
                 return self._coalesce(effects)
             case events.FrameReceived():
                 return self._coalesce(self._receive_frame(event, now))
-            case DatagramMessage(sender, DigestDatagram() as digest):
-                if self.state.has_log:
-                    return self._overlay.receive_digest(sender, digest, now)
+            case DatagramMessage(sender, DeliveryQuestion() as question):
+                return self.health.receive_question(sender, question)
+            case DatagramMessage(sender, DeliveryAnswer() as answer):
+                return self.health.receive_answer(sender, answer)
             case DatagramMessage(sender, DialBack() as request):
-                if request.target == self.local_key:
-                    self.health.dial_back_requested(request.requester, now)
                 return self._overlay.receive_dial_back(sender, request)
         return []
 
@@ -598,12 +609,10 @@ class Replication:
         if sender is None or not sender.has_log:
             return []
         sender.last_active_at = now
-        sender.is_responsive = True
 
         effects: list[Effect] = []
         match event.frame:
             case frames.Batches() as frame:
-                sender.last_batches_at = now
                 return self._receive_batches(sender, frame, now)
             case frames.Have() as have:
                 effects = self._receive_have(sender, have, now)
@@ -627,6 +636,8 @@ class Replication:
         self, sender: Neighbor, frame: frames.Batches, now: float
     ) -> list[Effect]:
         """Accept batches in order, and close the link at the first malformed one."""
+        if sum(map(len, frame.batches)) > ETHERNET_MTU:
+            sender.last_large_frame_at = now
         effects: list[Effect] = []
         removals = self._removals
         try:
@@ -786,10 +797,6 @@ class Replication:
                 return self._coalesce(intake.resume_comparisons(self.state, now))
             case TimerKey.DIGEST:
                 return self._maintain_links(now)
-            case TimerKey.ANTI_ENTROPY:
-                return (
-                    self._schedule(TimerKey.ANTI_ENTROPY) + self._overlay.send_digest()
-                )
             case TimerKey.DIAL:
                 self._look_for_dropped_registers()
                 return self._overlay.dial_timer_fired()

@@ -33,7 +33,7 @@ from gossipchat.gossip.replication.digests import DigestExchange
 from gossipchat.gossip.replication.events import Dial, Effect, EndLink, LinkOpened
 from gossipchat.gossip.replication.outbox import Outbox
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey
-from gossipchat.gossip.wire.datagrams import DialBack, DigestDatagram, SendDatagram
+from gossipchat.gossip.wire.datagrams import DialBack, SendDatagram
 
 MAX_DIAL_BACKS = 64
 """Number of dials in progress at which ``DialBack`` requests are ignored. Anyone with
@@ -46,17 +46,6 @@ limit on the number of members."""
 RETRYABLE_REASONS = (None, "replaced", "silent", "spare")
 """Reasons for closing a link after which the peer can be redialed without a long wait.
 None stands for a connection that broke."""
-
-QUIET_PERIOD = 1.0
-"""Seconds after the last new batch by which it has usually reached every node."""
-
-MISMATCHES_WHEN_QUIET = 2
-"""Number of consecutive digest mismatches after which we open a link to a member."""
-
-MISMATCHES_WHEN_BUSY = 8
-"""Number of consecutive digest mismatches after which we open a link to a member while
-new batches are arriving. Inventories rarely match at such times, so a lower value would
-open unnecessary links."""
 
 SPARE_LINKS = 2
 """Number of links tolerated above the target, so that links do not open and close
@@ -146,8 +135,6 @@ class Overlay:
         # How many members have joined or returned since the dial timer last fired.
         self._arrivals = 0
         self._is_leaving = False
-        self._digest_partner: AuthorKey | None = None
-        self._digest_mismatches = 0
 
     # --- Choosing members to dial -----------------------------------------------------
 
@@ -246,6 +233,16 @@ class Overlay:
             return []
         return [self._dial(peer, address)]
 
+    def compare_with(self, peer: AuthorKey) -> list[Effect]:
+        """Exchange digests with a member, dialing it first if we have no link to it."""
+        neighbor = self._link_to(peer)
+        if neighbor is None:
+            return self._dial_on_request(peer)
+        if neighbor.has_log:
+            neighbor.digests.force_next = True
+            neighbor.digests.tick()
+        return []
+
     def dial_failed(self, peer: AuthorKey) -> list[Effect]:
         """Back off after a failed dial, and ask the peer to dial us instead."""
         self._dialing.discard(peer)
@@ -331,7 +328,7 @@ class Overlay:
 
     def _dial_on_request(self, peer: AuthorKey) -> list[Effect]:
         """
-        Dial a member in response to a dial-back request or a digest mismatch.
+        Dial a member in response to a dial-back request, or to fetch its entries.
 
         Each member is dialed in this way at most once per backoff period.
         """
@@ -627,47 +624,3 @@ class Overlay:
             self._state.neighbors.remove(neighbor)
             push.link_ended(self._state, neighbor)
             pull.recheck_offers(self._state)
-
-    # --- Anti-entropy over UDP with members that we have no link to -------------------
-
-    def send_digest(self) -> list[Effect]:
-        """
-        Send our digest to a member that we have no link to.
-
-        The previous recipient is chosen again if its digest differed from ours.
-        Otherwise the recipient is chosen at random.
-        """
-        unlinked = [peer for peer in self.members if peer not in self._linked]
-        if not unlinked or not self._state.has_log:
-            return []
-        partner = self._digest_partner
-        if partner is None or partner not in unlinked or self._digest_mismatches == 0:
-            partner = self._rng.choice(unlinked)
-            self._digest_partner = partner
-            self._digest_mismatches = 0
-        datagram = DigestDatagram(self._state.inventory.digest())
-        return [SendDatagram(to=partner, datagram=datagram)]
-
-    def receive_digest(
-        self, sender: AuthorKey, datagram: DigestDatagram, now: float
-    ) -> list[Effect]:
-        """
-        Compare a member's digest with ours, and respond if they differ.
-
-        After several consecutive mismatches with the same member, dial that member.
-        """
-        our_digest = self._state.inventory.digest()
-        differs = datagram.digest != our_digest
-        if differs and not datagram.is_response:
-            response = DigestDatagram(our_digest, is_response=True)
-            return [SendDatagram(to=sender, datagram=response)]
-        if not datagram.is_response or sender != self._digest_partner:
-            return []
-
-        self._digest_mismatches = self._digest_mismatches + 1 if differs else 0
-        is_quiet = now > self._state.last_batch_at + QUIET_PERIOD
-        threshold = MISMATCHES_WHEN_QUIET if is_quiet else MISMATCHES_WHEN_BUSY
-        if self._digest_mismatches < threshold:
-            return []
-        self._digest_mismatches = 0
-        return self._dial_on_request(sender)

@@ -62,8 +62,6 @@ class TimerKey(Enum):
     """Check for requests that have timed out."""
     DIGEST = auto()
     """Compare digests with the neighbors."""
-    ANTI_ENTROPY = auto()
-    """Compare digests with a member that we have no link to."""
     DIAL = auto()
     """Dial more members, now that membership changes have had time to accumulate."""
     REPLACE_LINKS = auto()
@@ -71,7 +69,7 @@ class TimerKey(Enum):
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
     HEALTH = auto()
-    """Check whether the links work."""
+    """Ask members whether they have our entries."""
     TRACE = auto()
     """Resume checking which log entries of removed devices are valid."""
 
@@ -217,12 +215,8 @@ class Neighbor(Struct, eq=False):
     """The peer's last known address, saved when it stops being a live member."""
 
     # State for ``health``.
-    is_responsive: bool = False
-    """Whether a frame has arrived since the link opened or was last found stalled."""
-    last_silent_at: float = LONG_AGO
-    """When the link was last reported as silent."""
-    last_batches_at: float = LONG_AGO
-    """When the peer last delivered any batches."""
+    last_large_frame_at: float = LONG_AGO
+    """When the peer last delivered a frame of batches that took several packets."""
 
     # State for ``pull``.
     is_paused: bool = False

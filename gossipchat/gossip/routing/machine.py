@@ -348,11 +348,6 @@ class Routing:
                 effects = relays.handle_link_ended(state, link, now)
             case replication.DialFailed(peer):
                 effects = relays.handle_dial_failed(state, peer, now)
-                if (
-                    state.is_relayed
-                    and event.fault is replication.LinkFault.NO_CONNECTION
-                ):
-                    event = replace(event, fault=replication.LinkFault.NO_ROUTE)
         return [PassUp(event), *effects]
 
     def _handle_frame(

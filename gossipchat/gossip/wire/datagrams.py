@@ -24,7 +24,7 @@ from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.frames import (
     ArrayMessage,
-    Hash,
+    FeedRanges,
     HopMessage,
     Key,
     Seq,
@@ -36,15 +36,13 @@ VERSION = b"\x02"
 
 MAX_PAYLOAD_BYTES = 1600
 """Maximum size of a payload, which is enough for a ``Routed`` frame with a whole packet
-in it. Every other datagram is far smaller."""
+in it. Every other datagram is smaller."""
 
+MAX_OFFERED_RANGES = 16
+"""Maximum number of ranges in a ``DeliveryQuestion``. It then takes about 1,000 bytes,
+which passes through tunnels that drop packets of the full size."""
 
-class DigestDatagram(ArrayMessage, frozen=True, tag=0):
-    """A hash of the sender's inventory, sent to a member that it has no link to."""
-
-    digest: Hash
-    is_response: bool = False
-    """Whether this responds to another digest, in which case it gets no response."""
+_Count = Annotated[int, Meta(ge=0)]
 
 
 class DialBack(ArrayMessage, frozen=True, tag=1):
@@ -115,14 +113,48 @@ class TransferCall(ArrayMessage, frozen=True, tag=6):
     """The node to connect to: the sender, or the relay that it has chosen."""
 
 
+class DeliveryQuestion(ArrayMessage, frozen=True, tag=7):
+    """Ask whether a member has the sender's entries. See ``replication.health``."""
+
+    session: _Count
+    """A random number that changes when the sender restarts."""
+    serial: _Count
+    digest: Annotated[bytes, Meta(max_length=32)]
+    """A hash of the sender's inventory, or empty to ask about ``offers``."""
+    offers: Annotated[tuple[FeedRanges, ...], Meta(max_length=MAX_OFFERED_RANGES)] = ()
+    fault: _Count = 0
+    """The ``LinkFault`` of the sender's links to the member."""
+
+    def is_valid(self) -> bool:
+        """Check the ranges."""
+        return all(map(FeedRanges.is_valid, self.offers))
+
+
+class DeliveryAnswer(ArrayMessage, frozen=True, tag=8):
+    """The response to a ``DeliveryQuestion``."""
+
+    session: _Count
+    """A random number that changes when the sender restarts."""
+    serial: _Count
+    """The serial number of the question."""
+    has_all: bool
+    """Whether the digests match, or the sender needs none of the offered entries."""
+    seconds: Annotated[int, Meta(ge=0, lt=2**32)] = 0
+    """How long the sender has waited for the entries without progress."""
+    can_store: bool = True
+    fault: _Count = 0
+    """The ``LinkFault`` that probably keeps the entries from the sender."""
+
+
 Datagram = (
-    DigestDatagram
-    | DialBack
+    DialBack
     | ReceiptDatagram
     | ReceiptQueryDatagram
     | ReachabilityReply
     | TypingDatagram
     | TransferCall
+    | DeliveryQuestion
+    | DeliveryAnswer
     | HopMessage
     | UnknownFrame
 )

@@ -62,7 +62,6 @@ class ChatService(MemberService):
                 member.resources.add_job(
                     node.servers.keep_announcing,
                     self._public_url,
-                    self._can_store,
                     node.push.failing_people,
                 )
         elif member.settings.server:
@@ -71,9 +70,6 @@ class ChatService(MemberService):
     def _public_url(self) -> str | None:
         access = self.node.web_access
         return self.node.web_url if access is not None and access.is_open else None
-
-    def _can_store(self) -> bool:
-        return self._storage.store.ok
 
     def _start_services(self) -> None:
         self.node.start()

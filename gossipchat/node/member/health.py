@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Protocol
 from twisted.internet.task import deferLater
 
 from gossipchat.base import warnings
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import (
     MemoryStatus,
@@ -15,16 +16,18 @@ from gossipchat.base.status import (
     TeamStatus,
 )
 from gossipchat.base.system.platforms import shell_command
-from gossipchat.base.types import Address, AuthorKey
+from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
 from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
+from gossipchat.gossip.membership.identity import STORE_TAG
 from gossipchat.gossip.replication.events import LinkOpened
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.member.driver import Driver
 from gossipchat.node.member.joining import Joining
 from gossipchat.node.member.saved_state import MemberStorage
+from gossipchat.node.monitoring.delivery import failing_stores, stuck_messages
 from gossipchat.node.monitoring.log_events import EventLog
 from gossipchat.node.monitoring.status import (
     ClockWarnings,
@@ -35,7 +38,7 @@ from gossipchat.node.monitoring.status import (
     name_contributor,
     team_warnings,
 )
-from gossipchat.node.monitoring.warning_list import WarningList
+from gossipchat.node.monitoring.warning_list import WarningChange, WarningList
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.transport import Transport
 from gossipchat.node.peer import Peer
@@ -113,6 +116,9 @@ class Health:
         member.warnings.add_source(self._problems)
         member.warnings.add_source(storage.problems)
         member.warnings.changes.add(self._event_log.write)
+        member.warnings.changes.add(self._announce_store_failure)
+        self._tagged: dict[NodeName, events.Member] = {}
+        """The live members that have announced that they cannot store."""
         self._opened_at = self._reactor.seconds()
         self._started_ms = wall_ms()
 
@@ -143,6 +149,7 @@ class Health:
         if isinstance(event, events.MemberChanged | MemberForgotten):
             self._inbound.set_has_peers(self._joining.has_live_peers())
         if isinstance(event, events.MemberChanged):
+            self._track_store_tag(event.member)
             status = event.member.status
             if status is not event.previous_status:
                 self._member.driver.counts[f"members.{status.value}"] += 1
@@ -232,8 +239,42 @@ class Health:
         yield from self._joining.seeds.warnings()
         yield from self._reachability_problems()
         yield from self._dead_members()
-        if problem := self._peer.replication.health.problem:
-            yield warnings.NOT_DELIVERING.problem(problem)
+        yield from self._delivery_problems()
+
+    def _delivery_problems(self) -> Iterator[Problem]:
+        health = self._peer.replication.health
+        blockages = health.blockages()
+        tagged = {each.key: each.name for each in self._tagged.values() if each.key}
+        # The tag is missing if the member's other tags have left no room for it.
+        untagged = {each.peer: each.name for each in blockages if not each.can_store}
+        failing = tagged | untagged
+        yield from stuck_messages(
+            [each for each in blockages if each.peer not in failing], wall_ms()
+        )
+        # A server's tag leads to a warning of its own.
+        for server in health.servers & tagged.keys():
+            del failing[server]
+        yield from failing_stores(failing)
+
+    def _track_store_tag(self, member: events.Member) -> None:
+        is_live = member.status in (events.Status.ALIVE, events.Status.SUSPECT)
+        is_affected = (
+            self._peer.replication.state.has_log and member.key != self._member.key
+        )
+        if is_live and is_affected and STORE_TAG in member.tags:
+            self._tagged[member.name] = member
+        else:
+            self._tagged.pop(member.name, None)
+
+    def _announce_store_failure(self, change: WarningChange) -> None:
+        """Tell the other members with a tag, which needs no disk and no link."""
+        if change.warning.code == warnings.STORE_FAILING.code:
+            tags = {} if change.has_ended else {STORE_TAG: "failing"}
+            request = events.TagsRequest(
+                request_id=object(), put=tags, drop=(STORE_TAG,)
+            )
+            announced = self._member.driver.request(request)
+            announced.addErrback(lambda failure: failure.trap(RefusedError))
 
     def _dead_members(self) -> Iterator[Problem]:
         dead = self._peer.membership.dead_names()

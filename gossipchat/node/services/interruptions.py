@@ -12,11 +12,14 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import islice, pairwise
 
+from twisted.internet.task import deferLater
+
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
 from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.gossip.replication.events import AlertHostsChanged
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.net.addresses import is_local_address, source_address_for
@@ -30,6 +33,9 @@ from gossipchat.team.person import PersonId, Role
 SAME_FAILURE = 10.0
 """Members that stop responding within this many seconds of each other have probably
 been cut off by the same network failure."""
+
+ALERT_HOSTS_INTERVAL = 10.0
+"""Seconds between checks of which nodes have webhooks."""
 
 MAX_LISTED_COMPUTERS = 50
 """Bounds the size of the status, because a member can announce invented webhooks."""
@@ -61,6 +67,7 @@ class Interruptions:
         self._reached_from: dict[AuthorKey, str | None] = {}
         """The local IP address from which each server was last reached."""
         member.watch_members(self._handle_member)
+        member.resources.add_job(self._keep_listing_alert_hosts)
 
     def problems(self) -> Iterator[Problem]:
         """Yield what has stopped."""
@@ -269,6 +276,16 @@ class Interruptions:
             return False
         source = self._reached_from.get(server.key)
         return bool(source and is_local_address(source) and _route_to(server))
+
+    async def _keep_listing_alert_hosts(self) -> None:
+        """Tell replication which nodes have webhooks, so that it checks them often."""
+        member = self._member
+        while True:
+            nodes = [member.key, *member.peer.membership.live_keys()]
+            hosts = frozenset(filter(self._webhook_bots, nodes))
+            if hosts != member.peer.replication.health.alert_hosts:
+                member.driver.feed(AlertHostsChanged(hosts))
+            await deferLater(member.reactor, ALERT_HOSTS_INTERVAL)
 
     def _handle_member(self, member: Member) -> None:
         if member.key not in self._servers.names():

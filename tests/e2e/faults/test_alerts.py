@@ -312,7 +312,7 @@ def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
     """A firewall drops Cleo's TCP traffic, while her pings keep her alive."""
     options = (*METRICS, *WEB_UI_OPTIONS, "--irc", "tcp:0")
     team = TeamBuilder.of("anna", "bert", "cleo")
-    anna, bert, cleo = nodes = wired.start_team(team, options=options)
+    anna, _, cleo = nodes = wired.start_team(team, options=options)
     wired.wait_for_each(nodes, lambda node: node.links() == 2, "all links are open")
     recording = Recording(wired, nodes, minute=0)
 
@@ -330,13 +330,10 @@ def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
         )
         anna.say("the database is down")
         (ui,) = clients.enter_context(open_browsers(cleo))
-        wired.wait_for(
-            lambda: "not_delivering" in cleo.warning_codes(), "cleo warns", 120
-        )
         wired.wait_for_each(
-            [anna, bert],
-            lambda node: "link_failing" in node.warning_codes(),
-            "the neighbors name cleo",
+            nodes,
+            lambda node: "not_delivering" in node.warning_codes(),
+            "both sides warn",
             120,
         )
 
@@ -345,18 +342,18 @@ def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
         assert check.returncode == 1
         assert cause in check.last_line
         for client in (tail, plain, irc):
-            client.wait_for("messages are not getting through")
+            client.wait_for("are not getting through")
         ui.wait_for_text(cause, ".warning-banner")
         ui.wait_for_text("Not delivering", ".status-pill")
         for path in ("/livez", "/readyz"):
             assert http_request(cleo, path)[0] == 200
         recording.record(7)
-        recording.expect_alerts(Unhealthy=[cleo])
+        recording.expect_alerts(Unhealthy=nodes)
 
         wired.heal()
         wired.wait_for_each(
             nodes,
-            lambda node: "link_failing" not in node.warning_codes(),
+            lambda node: "not_delivering" not in node.warning_codes(),
             "links work",
             90,
         )

@@ -37,7 +37,7 @@ from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing import events as routing
 from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.wire.datagrams import DigestDatagram, SendDatagram
+from gossipchat.gossip.wire.datagrams import DeliveryQuestion, SendDatagram
 from gossipchat.gossip.wire.frames import (
     Batches,
     Claims,
@@ -424,7 +424,7 @@ def _starts_comparison(effect: replication.Effect) -> bool:
                 isinstance(frame, Digest) and frame.wants_reply for frame in frames
             )
         case SendDatagram(_, datagram):
-            return isinstance(datagram, DigestDatagram)
+            return isinstance(datagram, DeliveryQuestion)
     return False
 
 

@@ -201,7 +201,6 @@ class Servers:
     async def keep_announcing(
         self,
         web_url: Callable[[], str | None],
-        can_store: Callable[[], bool],
         failing_push: Callable[[], list[PersonId]],
     ) -> None:
         """As a server, keep the profile and the tags up to date, until canceled."""
@@ -221,7 +220,6 @@ class Servers:
             )
             if not self._people.table.devices.is_local_device_removed:
                 self._people.announce(profile)
-            await self._set_tag(STORE_TAG, None if can_store() else "failing")
             await self._set_tag(IPV6_TAG, self._further_ipv6_address())
             await deferLater(member.reactor, ANNOUNCE_INTERVAL)
 

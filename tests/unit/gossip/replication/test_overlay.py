@@ -27,15 +27,12 @@ from gossipchat.gossip.replication.events import (
 )
 from gossipchat.gossip.replication.overlay import (
     MAX_DIAL_BACKS,
-    MISMATCHES_WHEN_BUSY,
-    MISMATCHES_WHEN_QUIET,
     REPLACEMENT_DELAY,
 )
 from gossipchat.gossip.wire.datagrams import (
     Datagram,
     DatagramMessage,
     DialBack,
-    DigestDatagram,
     SendDatagram,
 )
 from tests.unit.gossip.replication.builders import (
@@ -415,37 +412,3 @@ def test_number_of_concurrent_dial_backs_is_limited() -> None:
         receive_datagram(node, request, sender=number)
 
     assert len(node.effects_of(Dial)) == MAX_DIAL_BACKS
-
-
-@pytest.mark.parametrize(
-    ("is_busy", "threshold"),
-    [(False, MISMATCHES_WHEN_QUIET), (True, MISMATCHES_WHEN_BUSY)],
-)
-def test_unlinked_member_is_dialed_after_consecutive_digest_mismatches(
-    is_busy: bool, threshold: int
-) -> None:
-    node = node_with_members(*range(1, 99))
-    node.open_link(1)
-    node.advance(18)
-    (sent,) = node.effects_of(SendDatagram)
-    partner = sent.to[0]
-    our_digest = node.core.state.inventory.digest()
-    other_digest = b"x" * 32
-    match = DigestDatagram(our_digest, is_response=True)
-    mismatch = DigestDatagram(other_digest, is_response=True)
-
-    # The node responds to another member's digest only if it differs.
-    assert receive_datagram(node, DigestDatagram(our_digest), sender=5) == []
-    effects = receive_datagram(node, DigestDatagram(other_digest), sender=5)
-    assert effects == [SendDatagram(key(5), match)]
-
-    # A match resets the count.
-    receive_datagram(node, mismatch, sender=partner)
-    receive_datagram(node, match, sender=partner)
-
-    if is_busy:
-        node.receive_batches(1, *make_batches(1, 1))
-    for _ in range(threshold - 1):
-        assert receive_datagram(node, mismatch, sender=partner) == []
-    effects = receive_datagram(node, mismatch, sender=partner)
-    assert effects == [Dial(sent.to, MEMBER_ADDRESS)]

@@ -66,7 +66,8 @@ def instances_of(*classes: Any, **overrides: Strategy) -> Strategy:
 gossipchat_datagrams = (
     st.builds(datagrams.ReceiptDatagram, feeds, u63, u63, st.binary(max_size=32))
     | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63, u63)
-    | st.builds(datagrams.DigestDatagram, hashes, st.booleans())
+    | st.builds(datagrams.DeliveryQuestion, u32, u32, hashes)
+    | st.builds(datagrams.DeliveryAnswer, u32, u32, st.booleans(), u32)
     | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), u32)
     | st.builds(datagrams.TypingDatagram, hashes)
     | st.builds(datagrams.DialBack, keys, keys)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import DatagramMessage, DigestDatagram
+from gossipchat.gossip.wire.datagrams import DatagramMessage, DeliveryQuestion
 from gossipchat.gossip.wire.frames import UnknownFrame
 from gossipchat.gossip.wire.memberlist import (
     NO_NAME,
@@ -28,7 +28,7 @@ ADDRESS = Address("127.0.0.1", 7946)
 ALICE_ALIVE = memberlist.Alive(1, ALICE, ADDRESS, meta=b"", vsn=OUR_VSN)
 SENDER = AuthorKey(b"a" * 32)
 HASH = b"d" * 32
-DIGEST = DatagramMessage(SENDER, DigestDatagram(HASH))
+DIGEST = DatagramMessage(SENDER, DeliveryQuestion(1, 2, HASH))
 
 
 def raw_datagram(array: object, version: int = 2) -> bytes:
@@ -93,7 +93,7 @@ def raw_alive(**overrides: object) -> bytes:
         (raw_message(ACK, [0, b"\1"]), Ack(0, b"\1")),
         (raw_message(ACK, [1, b"gc\2"]), Ack(1, b"gc\2")),
         # Datagrams from newer versions of gossipchat.
-        (raw_datagram([0, SENDER, HASH, False, "new field"]), DIGEST),
+        (raw_datagram([7, SENDER, 1, 2, HASH, [], 0, "new field"]), DIGEST),
         (raw_datagram([99, SENDER, "any"]), DatagramMessage(SENDER, UnknownFrame(99))),
         (
             raw_datagram([0, SENDER], version=3),
@@ -144,10 +144,10 @@ MALFORMED_BY_LOCATION = {
         raw_datagram([0, b"short", HASH]),
         raw_datagram([99, SENDER, bytes(2000)]),
     ],
-    "DigestDatagram": [
-        raw_datagram([0, SENDER]),
-        raw_datagram([0, SENDER, HASH[1:]]),
-        raw_datagram([0, SENDER, HASH, 1]),
+    "DeliveryQuestion": [
+        raw_datagram([7, SENDER]),
+        raw_datagram([7, SENDER, 1, 2, bytes(33)]),
+        raw_datagram([7, SENDER, 1, 2, b"", [[SENDER, 1, 0, [5, 4]]]]),
     ],
 }
 
@@ -165,8 +165,8 @@ def test_malformed_message_is_rejected_with_the_location_of_the_error(
     [
         memberlist.UserMessage(b""),
         memberlist.PushPull(join=False, nodes=()),
-        DatagramMessage(SENDER, DigestDatagram(b"short")),
-        DatagramMessage(SENDER, UnknownFrame(7)),
+        DatagramMessage(SENDER, DeliveryQuestion(1, 2, bytes(33))),
+        DatagramMessage(SENDER, UnknownFrame(99)),
         Ack(-1),
         Ack(2**32),
         Ping(1, NodeName("x" * 513)),
@@ -193,4 +193,4 @@ def test_empty_fields_are_encoded_as_nil_or_omitted_as_in_go() -> None:
 
 
 def test_datagram_is_encoded_as_an_ack_with_sequence_number_zero() -> None:
-    assert encode(DIGEST) == raw_datagram([0, SENDER, HASH, False])
+    assert encode(DIGEST) == raw_datagram([7, SENDER, 1, 2, HASH, [], 0])

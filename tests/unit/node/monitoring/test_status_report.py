@@ -33,7 +33,7 @@ def peer(node: FakeNode) -> Any:
     peer.membership = MagicMock(dead_names=list)
     peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
     peer.replication = MagicMock(refusals=list, feed_limit_used=0, own_allowance_used=0)
-    peer.replication.health.problem = None
+    peer.replication.health.blockages.return_value = []
     peer.memory_usage = list
     return peer
 

@@ -28,7 +28,7 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.replication.events import FrameReceived, FramesReceived
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
-    DigestDatagram,
+    DeliveryQuestion,
     SendDatagram,
 )
 from gossipchat.gossip.wire.frames import Claims, Digest, UnknownFrame
@@ -38,7 +38,7 @@ from gossipchat.node.peer import Peer
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))
 ADDRESS = Address("127.0.0.1", 7946)
 OTHER_ADDRESS = Address("127.0.0.2", 7946)
-DIGEST = DigestDatagram(b"d" * 32)
+DIGEST = DeliveryQuestion(session=1, serial=1, digest=b"d" * 32)
 BEN = Member(NodeName("ben"), ADDRESS, Status.ALIVE, incarnation=1, key=BENS_KEY)
 NOW = Moment(now=0.0, wall_ms=0)
 

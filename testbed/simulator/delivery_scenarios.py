@@ -1,0 +1,160 @@
+"""
+Random scenarios in which messages get stuck while the members stay alive.
+
+Firewalls block TCP and tunnels drop large packets, for one member, one site, one
+direction or one relay. Disks fill up, and authors leave. Unlike in the other scenarios,
+the faults last for minutes, so that ``delivery`` can check the warnings::
+
+    violations = BlockedScenario(seed=17).run()
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from testbed.simulator import nat_scenarios, scenarios, team_scenarios
+from testbed.simulator.delivery import WARNING_DEADLINE
+from testbed.simulator.invariants import Violation
+from testbed.simulator.nat_scenarios import NatScenario
+from testbed.simulator.scenarios import Action, FaultScenario
+from testbed.simulator.team_scenarios import TeamScenario
+
+TUNNEL_LIMIT = 1300
+"""The largest write that passes through a tunnel with a wrong MTU."""
+
+LONG_TEXT = "a pasted log " * 150
+
+STEPS = 10
+
+REDIAL_TIME = 20.0
+"""Seconds after TCP is unblocked by which links have been reopened. Membership has seen
+no fault, so nothing cuts short a backoff or a link's timeout."""
+
+
+class _Blocked(FaultScenario):
+    def check_recovery(self) -> list[Violation]:
+        self.cluster.run(REDIAL_TIME)
+        return super().check_recovery()
+
+
+class BlockedScenario(_Blocked):
+    """A cluster of 3 to 16 members on a flat network."""
+
+    def __init__(self, seed: int, **settings: Any) -> None:
+        size = (3, 5, 8, 4, 5, 6, 3, 16)[seed % 8]
+        settings = {"size": size, "script": BLOCKED_SCRIPT, **settings}
+        super().__init__(seed, steps=STEPS, **settings)
+
+
+class BlockedNatScenario(_Blocked, NatScenario):
+    """A cluster in which most members are behind NAT."""
+
+    def __init__(self, seed: int, **settings: Any) -> None:
+        super().__init__(seed, steps=STEPS, script=BLOCKED_NAT_SCRIPT, **settings)
+
+
+class BlockedTeamScenario(_Blocked, TeamScenario):
+    """A team whose roster changes while messages are stuck."""
+
+    def __init__(self, seed: int, **settings: Any) -> None:
+        super().__init__(seed, steps=STEPS, script=BLOCKED_TEAM_SCRIPT, **settings)
+
+
+# --- Actions --------------------------------------------------------------------------
+
+
+def block_member(scenario: FaultScenario) -> None:
+    """Block TCP, or only large packets, between one member and the rest."""
+    _block(scenario, [scenario.random_node().hostname])
+
+
+def block_site(scenario: FaultScenario) -> None:
+    """Do the same for a home network or, if there is none, for half of the members."""
+    cluster = scenario.cluster
+    if cluster.sites:
+        site = scenario.rng.choice(list(cluster.sites.values()))
+        side = [name for name, node in cluster.nodes.items() if node.site is site]
+    else:
+        side = scenario.rng.sample(list(cluster.nodes), len(cluster.nodes) // 2)
+    _block(scenario, side)
+
+
+def block_relay(scenario: FaultScenario) -> None:
+    """Do the same for one relay."""
+    assert isinstance(scenario, NatScenario)
+    _block(scenario, [scenario.rng.choice(scenario.relays)])
+
+
+def block_one_direction(scenario: FaultScenario) -> None:
+    """Drop the large packets to or from one member."""
+    side = [scenario.random_node().hostname]
+    groups = [side, _others(scenario, side)]
+    scenario.rng.shuffle(groups)
+    sources, targets = groups
+    scenario.allow_link_drops(list(scenario.cluster.nodes), until_healed=True)
+    scenario.cluster.limit_tcp_one_way(sources, targets, TUNNEL_LIMIT)
+
+
+def say_long(scenario: FaultScenario) -> None:
+    """Send a message that needs a packet of the full size."""
+    hostname = scenario.random_node().hostname
+    scenario.cluster.say(hostname, LONG_TEXT, next(scenario.request_ids))
+
+
+def say_and_leave(scenario: FaultScenario) -> None:
+    """Send a message and leave, so that only others can tell that it is stuck."""
+    node = scenario.random_node()
+    if scenario.can_stop_a_node() and not node.host.paused:
+        scenario.cluster.say(node.hostname, LONG_TEXT, next(scenario.request_ids))
+        scenario.cluster.run(1)
+        scenario.allow_link_drops([node.hostname])
+        scenario.cluster.leave(node.hostname)
+
+
+def wait(scenario: FaultScenario) -> None:
+    """Send a message, and leave the faults in place until every warning is due."""
+    say_long(scenario)
+    scenario.cluster.run(WARNING_DEADLINE + 10)
+
+
+def _block(scenario: FaultScenario, side: list[str]) -> None:
+    scenario.allow_link_drops(list(scenario.cluster.nodes), until_healed=True)
+    max_bytes = scenario.rng.choice([0, TUNNEL_LIMIT])
+    scenario.cluster.limit_tcp(side, _others(scenario, side), max_bytes)
+
+
+def _others(scenario: FaultScenario, side: list[str]) -> list[str]:
+    return [hostname for hostname in scenario.cluster.nodes if hostname not in side]
+
+
+# --- Scripts, which must not change once they have regression seeds -------------------
+
+BLOCKED_SCRIPT: dict[Action, int] = {
+    scenarios.say: 4,
+    say_long: 2,
+    wait: 6,
+    block_member: 3,
+    block_site: 3,
+    block_one_direction: 2,
+    FaultScenario.heal: 3,
+    scenarios.fill_disk: 2,
+    FaultScenario.repair_disks: 1,
+    say_and_leave: 2,
+    scenarios.restart: 2,
+    scenarios.reboot: 1,
+    scenarios.pause: 1,
+    scenarios.break_clocks: 2,
+}
+
+BLOCKED_NAT_SCRIPT: dict[Action, int] = {
+    **BLOCKED_SCRIPT,
+    block_relay: 3,
+    nat_scenarios.forget_mappings: 1,
+    nat_scenarios.sleep: 2,
+}
+
+BLOCKED_TEAM_SCRIPT: dict[Action, int] = {
+    **BLOCKED_SCRIPT,
+    team_scenarios.invite: 2,
+    team_scenarios.remove: 2,
+}
