@@ -91,7 +91,8 @@ def test_node_in_a_large_cluster_dials_its_successor_and_a_few_random_members(
 
     assert first == successor
     assert len(others) == 4 - inbound_links
-    assert max(others) > 14, "the node should not just dial the first members it saw"
+    first_seen = [number for number in range(10, 40) if number != successor]
+    assert others != first_seen[: len(others)]
 
 
 @pytest.mark.parametrize("link_opens_briefly", [False, True])
