@@ -14,8 +14,10 @@ from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.monitoring.warning_list import WarningReader
+from gossipchat.node.services.messaging.outage_history import THIS_DEVICE
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import OnlineSession
+from gossipchat.node.services.team.servers import server_names
 from gossipchat.store.messages.rows import Level
 from gossipchat.store.messages.scopes import Thread
 from gossipchat.team.person import Person, PersonId
@@ -150,6 +152,23 @@ class Caller(ClusterCaller):
         self.require(schema.Access.LOCAL, "act under another nick")
         with as_refusal():
             return self.node.people.bot(handle).id
+
+    # --- Clients on other devices -----------------------------------------------------
+
+    @property
+    def node_description(self) -> str:
+        """What this client calls the node, at the start of a sentence."""
+        name = server_names(self.node.people.table).get(self.member.key)
+        if name is not None:
+            return f"The server {name}"
+        return f"The computer {self.member.name}" if self.is_remote else THIS_DEVICE
+
+    def note_written(self, token: str, written_ms: int) -> None:
+        """Note when a message was written, which cannot precede the sign-in."""
+        session = self.node.accounts.find_session(self.session or "")
+        if session is not None:
+            waited_ms = self.wall_ms() - max(written_ms, session.created_ms)
+            self.view.sending.note_wait(token, waited_ms)
 
     # --- Presence ---------------------------------------------------------------------
 

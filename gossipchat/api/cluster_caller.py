@@ -53,6 +53,14 @@ class ClusterCaller:
         self.invite_services = invite_services
 
     @property
+    def node_description(self) -> str:
+        """What this client calls the node, at the start of a sentence."""
+        return "This device"
+
+    def note_written(self, token: str, written_ms: int) -> None:
+        """Note when the message with a token was written. Only chat has messages."""
+
+    @property
     def access(self) -> Access:
         """The connection's access level, which determines the requests it may send."""
         return Access.LOCAL

@@ -103,6 +103,7 @@ class ApiConnection(LineReceiver):
             nick=None if person is None else person.nick,
             is_owner=self._caller.access >= Access.OWNER,
             start_command=self._caller.start_command,
+            description=self._caller.node_description,
             first_n=self._caller.first_n,
         )
         self._send(msgspec.to_builtins(greeting))
@@ -186,6 +187,9 @@ class ApiConnection(LineReceiver):
             raise RefusedError(
                 "request skipped, because an earlier request in its chain failed"
             )
+
+        if (written_ms := _parse_written(request)) is not None:
+            self._caller.note_written(request["token"], written_ms)
 
         self._pending_requests.add(request_id)
         result: Deferred[Any] = maybeDeferred(
@@ -410,6 +414,17 @@ def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
     if chain is not None and not _is_integer(chain):
         raise UsageError('the request field "chain" must be an integer')
     return name, chain
+
+
+def _parse_written(request: JsonObject) -> int | None:
+    """Return a request's ``written_ms`` field, if it has one."""
+    written_ms: int | None = request.get("written_ms")
+    has_token = isinstance(request.get("token"), str)
+    if written_ms is not None and not (_is_integer(written_ms) and has_token):
+        raise UsageError(
+            'the request field "written_ms" must be an integer, and needs a "token"'
+        )
+    return written_ms
 
 
 def _is_integer(value: object) -> bool:

@@ -12,9 +12,14 @@ from gossipchat.base.types import EntryId
 from gossipchat.chat.model.bodies import (
     Addition,
     Archive,
+    Edit,
+    Hide,
     Invitation,
     Kick,
+    MessageKind,
     Pin,
+    Reaction,
+    Redaction,
     Restrict,
     RoleChange,
     RosterNotice,
@@ -38,6 +43,16 @@ from gossipchat.team.person import PersonId
 MAX_TARGET_DEPTH = 2
 """Maximum number of ``target`` references that lead to the original message. In the
 longest case, a deletion targets a reaction, which targets the message."""
+
+MAX_LISTED_CHANGES = 20
+"""Maximum length of ``Message.changes``, in which the reactions come last."""
+
+_CHANGE_LABELS = {
+    MessageKind.EDIT: "edited",
+    MessageKind.REDACT: "deleted",
+    MessageKind.HIDE: "hidden",
+    MessageKind.PIN: "pinned",
+}
 
 
 def sent(entry_id: EntryId) -> schema.Sent:
@@ -160,6 +175,7 @@ class MessageRenderer:
             sort_key=message.sort_key,
             is_alert=message.is_alert,
             is_delayed=self._outages.is_delayed(message),
+            written=iso_time(message.written_ms) if message.waited_ms else None,
             is_own=sender.id == view.id,
             is_mention=view.mutes.is_mention(message),
             is_muted=view.mutes.is_muted(message),
@@ -169,6 +185,7 @@ class MessageRenderer:
             hidden_by=self._nick_of(message.hidden_by) if message.hidden_by else "",
             pinned_by=self._nick_of(message.pinned_by) if message.pinned_by else "",
             reactions=self._reactions(message),
+            changes=self._changes(message) if message.changes else (),
             reply_to=None if reply_to is None else str(reply_to.id),
             quote=None if parent is None else self._quote(parent, message.conversation),
             thread=None if thread is None else str(thread.id),
@@ -194,6 +211,36 @@ class MessageRenderer:
         if self._is_following and message.thread is not None:
             return Deferred.fromCoroutine(self._render_with_thread(message))
         return self._render_with_target(message)
+
+    async def render_as_event(self, message: ChatMessage) -> schema.Message:
+        """
+        Render an entry for a list in which an amendment stands at its own time.
+
+        An amendment gets a ``summary``. Only a message's latest edit keeps its text, as
+        an earlier one would otherwise seem to have had that text too.
+        """
+        rendered = self.render(message)
+        if message.target is None:
+            return rendered
+        target = await self._view.history.target_of(message)
+        affected = await self._find_affected(message)
+        subject = "a message"
+        if affected is not None and not affected.redacted:
+            quote = self._quote(affected.as_parent(), message.conversation)
+            # An edited text may be newer than this amendment.
+            if quote.state is ParentState.PRESENT:
+                subject = f"“{quote.text}”"
+            elif quote.state is ParentState.EDITED:
+                subject = f"a message from {self._nick_of(affected.sender)}"
+        is_latest = target is not None and any(
+            change.n == message.n for change in target.changes
+        )
+        summary = f"{rendered.nick} {_describe_amendment(message, subject)}"
+        if not isinstance(message.body, Edit):
+            return replace(rendered, summary=summary)
+        if not is_latest:
+            return replace(rendered, summary=summary, text="", spans=())
+        return replace(rendered, summary=f"{summary} to: {plain_text(rendered.spans)}")
 
     def render_thread(self, listed: ListedThread) -> schema.ThreadInfo:
         """Render an item in the reader's list of threads."""
@@ -300,6 +347,23 @@ class MessageRenderer:
             for emoji, people in message.reactions
         )
 
+    def _changes(self, message: ChatMessage) -> tuple[schema.ChangeInfo, ...]:
+        listed = []
+        for change in message.changes:
+            is_delayed = self._outages.is_delayed(change)
+            if not is_delayed and change.kind in (MessageKind.REACT, MessageKind.PIN):
+                continue
+            reaction = f"{change.emoji} from {self._nick_of(change.sender)}"
+            info = schema.ChangeInfo(
+                kind=change.kind,
+                text=_CHANGE_LABELS.get(change.kind, reaction),
+                time=iso_time(change.written_ms),
+                arrived=iso_time(change.arrived_ms),
+                is_delayed=is_delayed,
+            )
+            listed.append(info)
+        return tuple(listed[:MAX_LISTED_CHANGES])
+
     def _summarize(self, message: ChatMessage, nick: str) -> str:
         body = message.body
         if isinstance(body, Topic):
@@ -331,3 +395,23 @@ class MessageRenderer:
                 return f"made {nick} an admin of the room"
             case RoleChange():
                 return f"dismissed {nick} as an admin of the room"
+
+
+def _describe_amendment(amendment: ChatMessage, subject: str) -> str:
+    """Say what an amendment did to a message, as in "pinned a message"."""
+    match amendment.body:
+        case Edit():
+            return "edited their message"
+        case Reaction() if amendment.redacted:
+            return f"added a reaction to {subject}, and later withdrew it"
+        case Reaction(emoji=emoji):
+            return f"reacted with {emoji} to {subject}"
+        case Redaction(target_kind=MessageKind.REACT):
+            return "withdrew a reaction"
+        case Redaction():
+            return "deleted their message"
+        case Pin(is_pinned=is_pinned):
+            return f"{'pinned' if is_pinned else 'unpinned'} {subject}"
+        case Hide():
+            return f"hid {subject}"
+    return f"unhid {subject}"

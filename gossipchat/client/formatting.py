@@ -231,9 +231,18 @@ def format_unread_count(count: int) -> str:
 
 def format_partition(partition: schema.PartitionInfo) -> str:
     """Say who was unreachable, for how long, and where they wrote in that time."""
-    messages = pluralize(partition.messages, "message")
     names = ", ".join(each.name for each in partition.conversations)
-    return escape_controls(f"{partition.text} They wrote {messages} in {names}.")
+    return escape_controls(
+        f"{partition.text} They {_format_activity(partition)} in {names}."
+    )
+
+
+def _format_activity(partition: schema.PartitionInfo) -> str:
+    wrote = f"wrote {pluralize(partition.messages, 'message')}"
+    changed = f"made {pluralize(partition.changes, 'change')}"
+    if not partition.changes:
+        return wrote
+    return f"{wrote} and {changed}" if partition.messages else changed
 
 
 def format_moment(moment: schema.OutageMoment) -> str:
@@ -243,25 +252,37 @@ def format_moment(moment: schema.OutageMoment) -> str:
 
 def format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
+    changed = {change.kind for change in message.changes}
     applies = {
         "this nick used to be someone else's": message.is_new_holder,
         "in a thread": message.thread is not None and message.target is None,
-        "edited": message.edited,
-        "pinned": bool(message.pinned_by),
+        "edited": message.edited and MessageKind.EDIT not in changed,
+        "pinned": bool(message.pinned_by) and MessageKind.PIN not in changed,
         "from a forked log": message.fork,
         "arrived out of order": message.gap or message.overtaken,
     }
     labels = [label for label, value in applies.items() if value]
     if message.is_delayed:
-        labels.append(f"delayed, arrived {format_time(message.arrived)}")
+        written = f"written {format_time(message.written)}, " if message.written else ""
+        labels.append(f"delayed, {written}arrived {format_time(message.arrived)}")
+    labels += [_format_change(change, message) for change in message.changes]
     if message.claimed_time is not None:
-        claimed = datetime.fromisoformat(message.claimed_time)
-        labels.append(f"sender's clock said {claimed:%Y-%m-%d %H:%M} UTC")
-    annotations = f" ({', '.join(labels)})" if labels else ""
+        labels.append(f"sender's clock said {format_time(message.claimed_time)}")
+    annotations = f" ({', '.join(filter(None, labels))})" if any(labels) else ""
     for reaction in message.reactions:
         label = escape_controls(reaction.emoji[:MAX_REACTION_CHARACTERS])
         annotations += f" [{label} {len(reaction.people)}]"
     return annotations
+
+
+def _format_change(change: schema.ChangeInfo, message: schema.Message) -> str:
+    label = escape_controls(change.text)
+    time = format_time(change.time)
+    if change.is_delayed:
+        return f"{label} {time} but arrived {format_time(change.arrived)}"
+    if change.kind is not MessageKind.EDIT:
+        return ""
+    return label if time == format_time(message.time) else f"{label} {time}"
 
 
 # --- Files ----------------------------------------------------------------------------
@@ -650,7 +671,8 @@ def _format_payload(payload: bytes) -> str:
 
 def format_time(iso_time: str, today: datetime | None = None) -> str:
     """Format an ISO 8601 time in the local zone, omitting the date if it is today."""
-    now = today or datetime.now().astimezone()
+    # Without a zone, each time gets the offset of its own date instead of today's.
+    now = today or datetime.now()
     try:
         local_time = datetime.fromisoformat(iso_time).astimezone(now.tzinfo)
     except (ValueError, OverflowError):

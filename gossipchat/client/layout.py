@@ -100,7 +100,7 @@ def _lay_out_span(span: Span, style: Fragment) -> list[Line]:
     if isinstance(span, spans.Card):
         bar = replace(_decoration(f"{spans.CARD_BAR} "), color=span.severity.irc_color)
         return [[bar, *line] for line in lines]
-    if isinstance(span, spans.Hyperlink) and _hides_url(span):
+    if isinstance(span, spans.Hyperlink) and span.hides_url:
         lines[-1].append(_decoration(f" <{span.url}>"))
     return lines
 
@@ -111,11 +111,6 @@ def _lay_out_list(items: spans.List, style: Fragment) -> list[Line]:
         marker = f"{item.marker} "
         lines += _prefixed(_lay_out(item.children, style), marker, " " * len(marker))
     return lines or [[]]
-
-
-def _hides_url(link: spans.Hyperlink) -> bool:
-    text = spans.plain_text(link.children)
-    return link.url not in (text, f"https://{text}")
 
 
 def _prefixed(lines: list[Line], first: str, others: str) -> list[Line]:

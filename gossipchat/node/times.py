@@ -1,7 +1,7 @@
 """Format and parse times for the client API."""
 
 from contextlib import suppress
-from datetime import UTC, date, datetime, time, timedelta, tzinfo
+from datetime import UTC, datetime
 from functools import lru_cache
 
 from gossipchat.base.errors import UsageError, short_repr
@@ -9,8 +9,6 @@ from gossipchat.base.errors import UsageError, short_repr
 # The years 1 to 9999, which is the range that ``datetime`` supports.
 MIN_TIME_MS = -62_135_596_800_000
 MAX_TIME_MS = 253_402_300_799_999
-
-_DAYS_AGO = {"today": 0, "yesterday": 1}
 
 
 def iso_time(wall_ms: int) -> str:
@@ -38,29 +36,6 @@ def parse_iso_time(text: str) -> int:
     raise UsageError(
         f"{short_repr(text)} is not a time; use a form such as 2026-11-22T15:21:44Z"
     )
-
-
-def parse_day(text: str, now_ms: int, zone: tzinfo | None) -> range:
-    """
-    Return the Unix milliseconds of a day in a time zone, or with None, in the node's.
-
-    Raises:
-        UsageError: The text is not an ISO date, ``today`` or ``yesterday``.
-    """
-    try:
-        if text in _DAYS_AGO:
-            today = datetime.fromtimestamp(now_ms / 1000, zone).date()
-            day = today - timedelta(days=_DAYS_AGO[text])
-        else:
-            day = date.fromisoformat(text)
-        start = datetime.combine(day, time.min, zone)
-        end = start + timedelta(days=1)
-        return range(int(start.timestamp()) * 1000, int(end.timestamp()) * 1000)
-    except (ValueError, OverflowError, OSError):
-        raise UsageError(
-            f"{short_repr(text)} is not a date; use today, yesterday or a date such as"
-            " 2027-01-31"
-        ) from None
 
 
 # Cached because every message has two times, and a burst of them shares a few seconds.

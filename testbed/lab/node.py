@@ -22,6 +22,7 @@ LOCAL_MESSAGE_FIELDS = (
     "arrived",
     "late",
     "is_delayed",
+    "changes",
     "gap",
     "overtaken",
     "is_own",

@@ -50,6 +50,11 @@ def advance_wall_clock(seconds: int) -> None:
     _WALL_CLOCK.ms += 1000 * seconds
 
 
+def read_wall_clock() -> int:
+    """Return the time on the wall clock of all devices, in Unix milliseconds."""
+    return _WALL_CLOCK.read()
+
+
 class Device(FakeNode):
     """A device of a team. It starts with the team's current roster."""
 

@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import RoomName
+from gossipchat.base.types import AuthorKey, RoomName
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import Addition, Notice
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
@@ -23,7 +23,8 @@ from gossipchat.node.services.people.choices import (
     newcomer_choices,
 )
 from gossipchat.node.services.people.shared_preferences import RECORDS_PER_STEP
-from gossipchat.store.reading.outages import END_OF_TIME, read_outages
+from gossipchat.node.services.team.servers import without_key_suffix
+from gossipchat.store.reading.outages import END_OF_TIME, read_contact_state
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock
 from tests.unit.frontends.irc.builders import FakeClient, Server, texts
@@ -252,7 +253,7 @@ def test_partition_gives_one_notice_with_exactly_what_the_other_side_wrote(
     partition(team)
 
     (notice,) = reported
-    assert notice.text == "cara and dan were unreachable for 12 minutes."
+    assert notice.describe() == "cara was unreachable for 12 minutes."
     assert notice.counts == ((LOBBY, 1), (OPS, 1))
     page = result_of(laptop.owner.partitions.messages(notice.id, LOBBY, None, 50))
     assert [message.text for message in page] == ["the call has moved"]
@@ -269,8 +270,6 @@ def test_outage_stays_in_the_history_of_the_conversations_that_it_affected(
 ) -> None:
     laptop = team.laptop
     laptop.say(laptop.direct(team.bert), "unaffected")
-    laptop.set_reachable(team.all[3], is_reachable=False)
-    laptop.settle(15)
     partition(team)
 
     advance_wall_clock(400 * 86_400)
@@ -278,9 +277,8 @@ def test_outage_stays_in_the_history_of_the_conversations_that_it_affected(
 
     assert delayed(laptop) == ["the call has moved"]
     assert moments(laptop) == [
-        "Lost contact with dan",
         "Lost contact with cara",
-        "Contact with cara and dan restored after 12 minutes",
+        "Contact with cara restored after 12 minutes",
     ]
     assert moments(laptop, laptop.direct(team.bert)) == []
 
@@ -289,6 +287,7 @@ def test_partition_outlasts_our_restart_and_leaves_out_a_colleagues_restart(
     team: Devices,
 ) -> None:
     laptop, bert, cara, dan = team.all
+    laptop.outages.start()
     laptop.set_reachable(dan, cara, is_reachable=False)
     cara.say(LOBBY, "do not restart the database")
     laptop.settle(5)
@@ -303,22 +302,23 @@ def test_partition_outlasts_our_restart_and_leaves_out_a_colleagues_restart(
 
     assert delayed(laptop) == ["do not restart the database", "hello?"]
     (notice,) = notices(laptop)
-    assert notice.text == "cara was unreachable for 40 seconds."
+    assert notice.describe() == "cara was unreachable for 40 seconds."
 
 
 def test_members_that_return_from_a_partition_are_saved_together(team: Devices) -> None:
     laptop, *others = team.all
     laptop.set_reachable(*others, is_reachable=False)
     laptop.settle(40)
+    saved = read_contact_state(laptop.store.reader.database)
 
     for other in others:
         laptop.set_reachable(other, is_reachable=True)
         laptop.settle(0.1)
-    assert read_outages(laptop.store.reader, 0, END_OF_TIME) == []
+    assert read_contact_state(laptop.store.reader.database) == saved
 
     laptop.settle()
-    (outage,) = read_outages(laptop.store.reader, 0, END_OF_TIME)
-    assert len(outage.absences) == len(others)
+    absences = read_contact_state(laptop.store.reader.database).absences
+    assert sum(each.back_ms is not None for each in absences) == len(others)
 
 
 def test_prompt_messages_are_not_delayed_even_if_their_device_still_seems_dead(
@@ -371,7 +371,8 @@ def test_notice_has_a_lost_servers_alerts_and_names_those_who_have_only_it(
 
     (notice,) = notices(laptop)
     assert (
-        notice.text == "cara, wren and the alerts bot were unreachable for 3 minutes."
+        notice.describe()
+        == "cara, wren and the alerts bot were unreachable for 3 minutes."
     )
     page = result_of(laptop.owner.partitions.messages(notice.id, LOBBY, None, 50))
     assert [message.text for message in page] == ["disk full"]
@@ -393,7 +394,7 @@ def test_notice_stays_until_its_messages_have_been_read_on_any_device(
     assert notices(laptop) == []
 
 
-def test_colleague_who_closes_a_laptop_and_writes_on_waking_causes_no_notice(
+def test_outage_of_a_colleague_who_writes_on_waking_starts_at_that_message(
     team: Devices,
 ) -> None:
     laptop, bert = team.laptop, team.bert
@@ -406,8 +407,67 @@ def test_colleague_who_closes_a_laptop_and_writes_on_waking_causes_no_notice(
     laptop.pull(bert)
 
     assert unread(laptop) == ["good morning"]
+    assert moments(laptop) == [
+        "Still no contact with bert",
+        "Contact with bert restored after at least 30 seconds",
+    ]
+
+
+def test_laptops_that_close_and_open_together_are_no_outage(team: Devices) -> None:
+    laptop, bert, cara, dan = team.all
+    laptop.set_reachable(bert, cara, is_reachable=False)
+    laptop.settle(15)
+    dan.say(LOBBY, "I will be there in a minute")
+    laptop.pull(dan)
+    laptop.settle(20)
+
+    laptop.set_reachable(bert, cara, is_reachable=True)
+
     assert moments(laptop) == []
-    assert notices(laptop) == []
+
+
+def test_flapping_link_leaves_one_pair_of_lines_and_one_notice(team: Devices) -> None:
+    laptop, bert = team.laptop, team.bert
+    for number in range(5):
+        laptop.set_reachable(bert, is_reachable=False)
+        bert.say(LOBBY, str(number))
+        laptop.settle(20)
+        laptop.set_reachable(bert, is_reachable=True)
+        laptop.pull(bert)
+        # Each notice is new to someone who has dismissed the previous one.
+        (notice,) = notices(laptop)
+        result_of(laptop.owner.partitions.dismiss(notice.id))
+
+    assert notice.counts == ((LOBBY, 5),)
+    assert notice.describe() == "bert was unreachable for 2 minutes, on and off."
+    assert moments(laptop) == [
+        "Lost contact with bert, on and off",
+        "Contact with bert restored after 2 minutes, on and off",
+    ]
+
+
+def test_device_that_loses_everyone_says_that_it_was_offline(team: Devices) -> None:
+    laptop, *others = team.all
+    laptop.set_reachable(*others, is_reachable=False)
+    team.bert.say(LOBBY, "is Anna there?")
+    laptop.settle(180)
+
+    laptop.set_reachable(*others, is_reachable=True)
+    laptop.pull(team.bert)
+
+    assert moments(laptop) == [
+        "This device was offline",
+        "This device was back online after 3 minutes",
+    ]
+    (notice,) = notices(laptop)
+    assert notice.describe().startswith("This device was offline for 3 minutes")
+
+
+def test_only_the_suffix_from_its_key_is_removed_from_a_servers_name() -> None:
+    key = AuthorKey(bytes.fromhex("3fa2" * 16))
+
+    assert without_key_suffix("monitor-3fa2", key) == "monitor"
+    assert without_key_suffix("monitor-2027", key) == "monitor-2027"
 
 
 @pytest.mark.parametrize("is_asleep", [True, False])

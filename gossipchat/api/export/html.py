@@ -77,12 +77,14 @@ async def as_html(timeline: ExportedTimeline) -> AsyncIterator[str]:
         match entry:
             case NewDay():
                 yield f"<h2>{entry.text}</h2>\n"
-            case SplitChange():
-                yield _SPLIT_START if entry.until_ms else "</section>\n"
+            case SplitChange.START:
+                yield _SPLIT_START
+            case SplitChange.END:
+                yield "</section>\n"
             case ContactChange():
                 kind = "restored" if entry.is_restored else "lost"
                 time = f"<time>{timeline.clock(entry.time_ms)}</time>"
-                text = _element("b", "label", entry.text)
+                text = _element("span", "label", entry.text)
                 yield f'<p class="moment {kind}">{time} {text}</p>\n'
             case TimelineMessage():
                 yield _message_html(entry, await timeline.read_image(entry.message))
@@ -137,7 +139,8 @@ def _span_html(span: spans.Span) -> str:
         inner = _escape(span.text)
     if isinstance(span, spans.Hyperlink):
         url = _escape(span.url)
-        return f'<a href="{url}" title="{url}" rel="noreferrer">{inner}</a>'
+        link = f'<a href="{url}" rel="noreferrer">{inner}</a>'
+        return f'{link} <bdi class="note">({url})</bdi>' if span.hides_url else link
     if isinstance(span, spans.Card):
         return f'<div class="card {span.severity}">{inner}</div>'
     if isinstance(span, spans.ListItem):

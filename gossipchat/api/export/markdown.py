@@ -111,7 +111,8 @@ def _inline(span: spans.Span) -> str:
         return _escape(span.text)
     inner = "".join(map(_inline, span.children))
     if isinstance(span, spans.Hyperlink):
-        return f"[{inner}]({quote(span.url, safe=_URL_CHARACTERS)})"
+        link = f"[{inner}]({quote(span.url, safe=_URL_CHARACTERS)})"
+        return f"{link} ({_escape(span.url)})" if span.hides_url else link
     marker = _MARKERS.get(type(span), "")
     core = inner.strip()
     return inner.replace(core, f"{marker}{core}{marker}", 1) if core else inner

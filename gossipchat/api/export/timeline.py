@@ -7,33 +7,35 @@ import re
 from collections import deque
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, datetime
+from enum import Enum, auto
 from itertools import count
-from zoneinfo import ZoneInfo
 
 from msgspec import Struct
-from msgspec.structs import replace
 from twisted.internet import defer
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.rendering import MessageRenderer
 from gossipchat.base.errors import GossipChatError, UsageError
+from gossipchat.base.local_time import find_zone, local_time
 from gossipchat.base.types import EntryId, SortPosition, escape_invisible
 from gossipchat.base.wording import format_duration, format_size, join_with_and
 from gossipchat.chat.model.attachments import image_type_of
-from gossipchat.chat.model.bodies import Edit
+from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, ChatMessage
+from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, Change, ChatMessage
 from gossipchat.gossip.log.clock import clamp_to_plausible
 from gossipchat.node.services.messaging.outage_history import (
+    THIS_DEVICE,
     ContactChange,
     contact_changes,
     name_absent,
 )
+from gossipchat.node.services.messaging.outages import TRANSIT_MS
 from gossipchat.node.services.messaging.person_files import MAX_READ_BYTES
 from gossipchat.node.times import parse_iso_time
-from gossipchat.store.reading.outages import END_OF_TIME, AbsenceCause, Outage
+from gossipchat.store.reading.outages import END_OF_TIME, Outage
 
 PAGE_LENGTH = 200
 """Number of messages that are in memory at a time, for all conversations together."""
@@ -58,12 +60,11 @@ class NewDay(Struct, frozen=True):
     text: str
 
 
-class SplitChange(Struct, frozen=True, kw_only=True):
-    """The start or end of a time in which this device saw only one side."""
+class SplitChange(Enum):
+    """The start or end of a section in which this device lacked some entries."""
 
-    time_ms: int
-    until_ms: int | None
-    """The time at which the split ends, or None if this is its end."""
+    START = auto()
+    END = auto()
 
 
 class TimelineMessage(Struct, frozen=True, kw_only=True):
@@ -77,10 +78,10 @@ class TimelineMessage(Struct, frozen=True, kw_only=True):
     """The thread that the message is in, or the message that it answers."""
     file: str
     arrival: str
-    """When this device received the message, unless that was right away."""
+    """When this device received the message and its text, unless it was at once."""
     notes: tuple[str, ...]
     came_afterward: bool
-    """Whether the message was written in an outage, and received only after it."""
+    """Whether the message was received only after the end of its section."""
 
 
 TimelineEntry = NewDay | SplitChange | ContactChange | TimelineMessage
@@ -113,9 +114,8 @@ class ExportedTimeline:
         self._until_ms = parse_iso_time(request.until) if request.until else END_OF_TIME
         if self._until_ms < self._since_ms:
             raise UsageError("the end of the timeline is before its start")
-        self._zone: tzinfo = UTC
-        with suppress(KeyError, ValueError, OSError):
-            self._zone = ZoneInfo(request.time_zone)
+        self._zone = find_zone(request.time_zone) or UTC
+        self._subject = caller.node_description
         self._outages: list[Outage] = []
         names = [self._view.names.name_of(each) for each in self._conversations]
         self.title = f"Timeline of {join_with_and(names)}" if names else "Timeline"
@@ -131,8 +131,11 @@ class ExportedTimeline:
         now_ms = self._node.outages.wall_ms()
         nick = self._node.people.table.get(self._view.id).nick
         start = self._date_and_time(self._since_ms) if self._since_ms else "Up"
+        seen_from = f"{self._node.member.name}, the device that {nick} uses"
+        if self._subject != THIS_DEVICE:
+            seen_from = f"{self._subject}, to which {nick} connects"
         self.facts = {
-            "Seen from": f"{self._node.member.name}, the device that {nick} uses",
+            "Seen from": seen_from,
             "Period": f"{start} to {self._date_and_time(min(self._until_ms, now_ms))}",
             "Time zone": str(self._zone),
             "Exported": self._date_and_time(now_ms),
@@ -140,21 +143,19 @@ class ExportedTimeline:
         self.warnings = list(self._find_warnings())
 
     async def messages(self) -> AsyncIterator[schema.Message]:
-        """Yield the messages in their current state, in the order all nodes share."""
+        """Yield the entries of every kind, in the order that all nodes share."""
         async for message in self._interleave():
-            if message.target is None:
-                self.message_count += 1
-                yield self._renderer.render(message)
+            yield await self._render(message)
 
     async def entries(self) -> AsyncIterator[TimelineEntry]:
-        """Yield the messages, with the days and outages between them."""
+        """Yield the entries, with the days and outages between them."""
         previous_day = ""
         async for time_ms, entry in self._timed_entries():
             local = self._local(max(time_ms, self._since_ms))
             offset = f"{local:%z}"
             day = f"{local:%A, %B} {local.day}, {local.year}"
             day += f" (UTC{offset[:3]}:{offset[3:5]})"
-            if day != previous_day:
+            if day != previous_day and entry is not SplitChange.END:
                 previous_day = day
                 yield NewDay(day)
             yield entry
@@ -200,7 +201,7 @@ class ExportedTimeline:
         while heads:
             position, _, message, source = heapq.heappop(heads)
             # A room that continues another one shares that room's messages.
-            if position != previous:
+            if position != previous and message.kind is not MessageKind.JOIN:
                 yield message
             previous = position
             await advance(source)
@@ -223,65 +224,32 @@ class ExportedTimeline:
             after = page[-1].position
 
     async def _timed_entries(self) -> AsyncIterator[tuple[int, TimelineEntry]]:
-        changes = self._changes()
-        split_until_ms = None
+        moments = contact_changes(self._outages, self._node.people.table, self._subject)
+        changes = deque(each for each in moments if each.time_ms <= self._until_ms)
+        columns = _Columns()
         async for message in self._interleave():
             while changes and changes[0].time_ms <= message.wall_ms:
                 change = changes.popleft()
-                if isinstance(change, SplitChange):
-                    split_until_ms = change.until_ms
-                yield change.time_ms, change
-            if rendered := await self._render(message):
-                yield message.wall_ms, self._describe(message, rendered, split_until_ms)
+                for entry in columns.place_change(change):
+                    yield change.time_ms, entry
+            for split in columns.place_message(message):
+                yield message.wall_ms, split
+            rendered = await self._render(message)
+            is_afterward = columns.came_afterward(message)
+            yield (
+                message.wall_ms,
+                self._describe(message, rendered, is_afterward=is_afterward),
+            )
         for change in changes:
-            yield change.time_ms, change
+            for entry in columns.place_change(change):
+                yield change.time_ms, entry
+        for split in columns.close():
+            yield self._until_ms, split
 
-    async def _render(self, message: ChatMessage) -> schema.Message | None:
-        """Render a message, or an edit as a sentence. Other amendments give None."""
+    async def _render(self, message: ChatMessage) -> schema.Message:
         if message.target is None:
             self.message_count += 1
-            return self._renderer.render(message)
-        # Messages appear with their latest text, so it matters when that was written.
-        if not isinstance(message.body, Edit):
-            return None
-        target = await self._view.history.target_of(message)
-        if target is None or target.redacted or target.sender != message.sender:
-            return None
-        rendered = self._renderer.render(message)
-        written = self._time_near(target.wall_ms, message.wall_ms)
-        summary = f"{rendered.nick} edited their message of {written}"
-        return replace(rendered, summary=summary)
-
-    # --- Outages ----------------------------------------------------------------------
-
-    def _changes(self) -> deque[ContactChange | SplitChange]:
-        moments = contact_changes(self._outages, self._node.people.table)
-        # The sort is stable, which puts each split between its two moments.
-        changes: list[ContactChange | SplitChange] = []
-        changes += (each for each in moments if not each.is_restored)
-        for since_ms, until_ms in self._splits():
-            end_ms = min(until_ms, self._until_ms)
-            changes.append(SplitChange(time_ms=since_ms, until_ms=until_ms))
-            changes.append(SplitChange(time_ms=end_ms, until_ms=None))
-        changes += (each for each in moments if each.is_restored)
-        changes.sort(key=lambda change: change.time_ms)
-        return deque(each for each in changes if each.time_ms <= self._until_ms)
-
-    def _splits(self) -> list[tuple[int, int]]:
-        """Return the periods of past partitions, after merging those that overlap."""
-        periods: list[tuple[int, int]] = []
-        for outage in sorted(self._outages, key=lambda each: each.since_ms):
-            # A server that was simply down had no side of its own.
-            is_silence = outage.absences[0].cause is AbsenceCause.SILENCE
-            had_other_side = is_silence or outage.has_messages
-            if outage.until_ms is None or not had_other_side:
-                continue
-            if periods and outage.since_ms <= periods[-1][1]:
-                since_ms, until_ms = periods.pop()
-                periods.append((since_ms, max(until_ms, outage.until_ms)))
-            else:
-                periods.append((outage.since_ms, outage.until_ms))
-        return periods
+        return await self._renderer.render_as_event(message)
 
     # --- Text -------------------------------------------------------------------------
 
@@ -293,56 +261,146 @@ class ExportedTimeline:
         ]
         if private:
             yield f"This file includes private conversations: {', '.join(private)}."
+        if self._subject != THIS_DEVICE:
+            yield (
+                f"{self._subject} recorded these arrivals and outages. A phone or"
+                " browser that was cut off from it received the messages later."
+            )
         if absent := self._node.outages.still_silent(self._until_ms):
             names = join_with_and(name_absent(absent, self._node.people.table))
             yield (
-                f"This device could not reach {names} at the time of the export, so"
+                f"{self._subject} could not reach {names} at the time of the export, so"
                 " their latest messages may be missing."
             )
         if self._node.member.peer.replication.gaps():
-            yield "This device was still fetching messages, so some may be missing."
+            yield f"{self._subject} was still fetching messages; some may be missing."
 
     def _describe(
-        self, stored: ChatMessage, message: schema.Message, split_until_ms: int | None
+        self, stored: ChatMessage, message: schema.Message, *, is_afterward: bool
     ) -> TimelineMessage:
-        delay_ms = stored.arrived_ms - stored.wall_ms
-        arrival = ""
-        if message.is_delayed or delay_ms > NOTICEABLE_DELAY_MS:
-            arrival = "Delayed, arrived " if message.is_delayed else "Arrived "
-            arrival += self._time_near(stored.arrived_ms, stored.wall_ms)
-            if delay_ms > 0:
-                arrival += f", {format_duration(delay_ms / 1000)} later"
-        # This side's messages also come afterward if the device slept through the end.
-        is_after_split = stored.arrived_ms >= (split_until_ms or END_OF_TIME)
         file = message.attachment
         return TimelineMessage(
             message=message,
             time=self.clock(stored.wall_ms),
-            placeholder=_placeholder_of(message),
+            placeholder=self._placeholder_of(stored, message),
             context=_context_of(message),
             file=f"File: {file.name} ({format_size(file.size)})" if file else "",
-            arrival=arrival,
+            arrival=self._arrival_of(stored, is_afterward=is_afterward),
             notes=tuple(_notes_on(message)),
-            came_afterward=bool(stored.outage or (arrival and is_after_split)),
+            came_afterward=is_afterward,
         )
 
+    def _arrival_of(self, stored: ChatMessage, *, is_afterward: bool) -> str:
+        """Say when an entry or its present text arrived, unless it was at once."""
+        facts = []
+        delay_ms = stored.arrived_ms - stored.written_ms
+        if stored.waited_ms:
+            facts.append(
+                f"written {self._time_near(stored.written_ms, stored.wall_ms)}"
+            )
+        if stored.is_delayed or is_afterward or delay_ms > NOTICEABLE_DELAY_MS:
+            facts.append(
+                f"arrived {self._time_near(stored.arrived_ms, stored.wall_ms)}"
+            )
+            if delay_ms > 0:
+                facts.append(f"{format_duration(delay_ms / 1000)} later")
+        if stored.is_delayed:
+            facts.insert(0, "delayed")
+        if edit := _rewrite_of(stored):
+            arrived = self._time_near(edit.arrived_ms, stored.wall_ms)
+            # An edit that came along with its message replaced nothing that was seen.
+            was_seen = edit.arrived_ms - stored.arrived_ms > TRANSIT_MS
+            if was_seen:
+                facts.append(f"read differently here until {arrived}")
+            elif stored.edited:
+                facts.append("edited")
+        text = ", ".join(facts)
+        return text[:1].upper() + text[1:]
+
+    def _placeholder_of(self, stored: ChatMessage, message: schema.Message) -> str:
+        if message.hidden_by:
+            return f"Hidden by an admin ({message.hidden_by})"
+        if message.summary:
+            return message.summary
+        if message.redacted:
+            return "This message was deleted."
+        edit = _rewrite_of(stored)
+        # The new text would seem to have been known, so it stands only with the edit.
+        if edit and edit.is_delayed and edit.arrived_ms <= self._until_ms:
+            edited = self._time_near(edit.written_ms, stored.wall_ms)
+            return f"The original text is gone. See the edit of {edited}."
+        return ""
+
     def _local(self, time_ms: int) -> datetime:
-        elapsed = timedelta(milliseconds=clamp_to_plausible(time_ms))
-        return (datetime.fromtimestamp(0, UTC) + elapsed).astimezone(self._zone)
+        return local_time(clamp_to_plausible(time_ms), self._zone)
 
     def _date_and_time(self, time_ms: int) -> str:
         return f"{self._local(time_ms):%Y-%m-%d %H:%M:%S}"
 
     def _time_near(self, time_ms: int, other_ms: int) -> str:
-        """Format a time, without its date if that is the date of another time."""
-        if self._local(time_ms).date() != self._local(other_ms).date():
-            return self._date_and_time(time_ms)
-        return f"{self._local(time_ms):%H:%M:%S}"
+        """Format a time, without the date and zone that it shares with another."""
+        local = self._local(time_ms)
+        other = self._local(other_ms)
+        day = "" if local.date() == other.date() else f"{local:%Y-%m-%d} "
+        zone = "" if local.utcoffset() == other.utcoffset() else f" {local:%Z}"
+        return f"{day}{local:%H:%M:%S}{zone}"
+
+
+class _Columns:
+    """
+    Divide a timeline into sections with two columns.
+
+    A section ends as soon as one of its delayed entries arrives. Everything in the
+    second column was therefore unknown throughout its section, even if the link flapped
+    or the partition healed in steps.
+    """
+
+    def __init__(self) -> None:
+        self._is_open = False
+        self._outage_until_ms = 0
+        """The end of an outage that has begun, and has no section yet."""
+        self._until_ms = 0
+
+    def place_change(self, change: ContactChange) -> Iterator[TimelineEntry]:
+        """Yield a loss or return of contact, after closing a section that it ends."""
+        if change.is_restored or change.time_ms >= self._until_ms:
+            yield from self.close()
+        has_other_side = change.outage.has_messages and not change.is_restored
+        self._outage_until_ms = (change.outage.until_ms or 0) if has_other_side else 0
+        yield change
+
+    def place_message(self, message: ChatMessage) -> Iterator[SplitChange]:
+        """Yield the end and the start of a section, if they precede an entry."""
+        if message.wall_ms >= self._until_ms:
+            yield from self.close()
+        is_marked = message.outage is not None
+        is_in_outage = message.wall_ms < self._outage_until_ms
+        if not self._is_open and (is_marked or is_in_outage):
+            self._is_open = True
+            self._until_ms = message.arrived_ms if is_marked else self._outage_until_ms
+            yield SplitChange.START
+        self._outage_until_ms = 0
+        if self.came_afterward(message):
+            self._until_ms = min(self._until_ms, message.arrived_ms)
+
+    def came_afterward(self, message: ChatMessage) -> bool:
+        """Return whether the entry that was placed last is in the second column."""
+        delay_ms = message.arrived_ms - message.wall_ms
+        missed_end = delay_ms > TRANSIT_MS and message.arrived_ms >= self._until_ms
+        was_held = message.outage is not None or delay_ms > NOTICEABLE_DELAY_MS
+        return self._is_open and (was_held or missed_end)
+
+    def close(self) -> Iterator[SplitChange]:
+        """Yield the end of the current section, if there is one."""
+        if self._is_open:
+            self._is_open = False
+            yield SplitChange.END
 
 
 METHOD = (
-    "Messages have their latest text and the time on their sender's clock. Arrivals and"
-    " outages are as this device recorded them; other devices saw other things."
+    "Entries have the time on their sender's clock. Text that was edited away or"
+    " deleted is not kept. Arrivals and outages are as one device recorded them; other"
+    " devices saw other things."
 )
 """What a reader must know in order to draw conclusions from a timeline."""
 
@@ -352,10 +410,10 @@ def without_controls(text: str) -> str:
     return _CONTROLS.sub(lambda match: escape_invisible(match[0]), text)
 
 
-def _placeholder_of(message: schema.Message) -> str:
-    if message.hidden_by:
-        return f"Hidden by an admin ({message.hidden_by})"
-    return message.summary or ("This message was deleted." if message.redacted else "")
+def _rewrite_of(message: ChatMessage) -> Change | None:
+    """Return the edit or deletion that gave a message its present text, if any."""
+    kinds = (MessageKind.EDIT, MessageKind.REDACT, MessageKind.HIDE)
+    return next((each for each in message.changes if each.kind in kinds), None)
 
 
 def _context_of(message: schema.Message) -> str:
@@ -366,11 +424,7 @@ def _context_of(message: schema.Message) -> str:
 
 
 def _notes_on(message: schema.Message) -> Iterator[str]:
-    if message.edited:
-        yield "Edited"
     if message.replies is not None:
         yield "Starts a thread"
     if message.claimed_time is not None:
         yield f"The sender's clock said {message.claimed_time}"
-    for reaction in message.reactions:
-        yield f"{reaction.emoji} {', '.join(reaction.nicks)}"

@@ -36,7 +36,9 @@ MAX_QUEUED_REPLIES = 16_384  # An ack and a response from each of 8,192 members.
 def _version(
     caller: ClusterCaller, request: schema.VersionRequest
 ) -> schema.VersionInfo:
-    return schema.VersionInfo(gossipchat=__version__, v=API_VERSION)
+    return schema.VersionInfo(
+        gossipchat=__version__, v=API_VERSION, time_ms=caller.wall_ms()
+    )
 
 
 @HANDLERS.register

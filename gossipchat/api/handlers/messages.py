@@ -16,6 +16,7 @@ from gossipchat.api.message_streams import ArrivalTail, MessagePage, Tail
 from gossipchat.api.rendering import renderer_for, sent, sent_text
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.base.errors import UsageError
+from gossipchat.base.local_time import parse_day
 from gossipchat.base.types import (
     AuthorKey,
     BoundedDict,
@@ -37,7 +38,7 @@ from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.search_query import mark_matches, parse_query
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.node.times import parse_day, parse_iso_time
+from gossipchat.node.times import parse_iso_time
 from gossipchat.store.messages.rows import Level
 from gossipchat.store.messages.scopes import Thread
 
@@ -298,7 +299,7 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
     view = caller.view
     conversation = _optional_conversation(caller, request.room)
     query = parse_query(request.words)
-    zone = view.do_not_disturb.time_zone(caller.time_zone)
+    zone = view.do_not_disturb.time_zone(request.time_zone or caller.time_zone)
     period = query.period(partial(parse_day, now_ms=caller.wall_ms(), zone=zone))
     return MessagePage(
         view.streams,

@@ -20,7 +20,6 @@ from gossipchat.node.services.messaging.outage_history import (
     contact_changes,
 )
 from gossipchat.node.services.messaging.partition_notices import PartitionNotice
-from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.times import iso_time, parse_iso_time
 from gossipchat.store.messages.scopes import Thread
 from gossipchat.store.reading.outages import END_OF_TIME
@@ -108,11 +107,13 @@ async def _outages(
     moments = tuple(
         schema.OutageMoment(
             time=iso_time(change.time_ms),
-            since=iso_time(change.lost_ms),
+            since=iso_time(change.outage.since_ms),
             is_restored=change.is_restored,
             text=change.text,
         )
-        for change in contact_changes(outages, caller.node.people.table)
+        for change in contact_changes(
+            outages, caller.node.people.table, caller.node_description
+        )
     )
     return schema.OutageHistory(moments=moments)
 
@@ -122,7 +123,7 @@ def _partitions(caller: Caller, request: schema.PartitionsRequest) -> ItemStream
     view = caller.view
     return Listing(
         view.partitions.refresh,
-        partial(_partition_info, view),
+        partial(_partition_info, caller),
         watch=view.partitions.watch if request.follow else None,
         key=lambda notice: notice.id,
         fetch_supersedes_changes=True,
@@ -140,7 +141,7 @@ def _partition_messages(
         _parse_position(request.after),
         request.limit,
     )
-    return page_with_unread(caller, fetch)
+    return page_with_unread(caller, fetch, with_events=True)
 
 
 @HANDLERS.register
@@ -152,9 +153,12 @@ async def _dismiss_partition(
 
 
 def page_with_unread(
-    caller: Caller, fetch: Callable[[], Deferred[list[ChatMessage]]]
+    caller: Caller,
+    fetch: Callable[[], Deferred[list[ChatMessage]]],
+    *,
+    with_events: bool = False,
 ) -> ItemStream:
-    """Stream a page of messages in which ``is_unread`` is set."""
+    """Stream messages with ``is_unread``, and optionally amendments as sentences."""
     view = caller.view
     renderer = renderer_for(caller)
     unread: set[int] = set()
@@ -165,7 +169,9 @@ def page_with_unread(
         unread.update(await view.reading.unread_among(page))
         return page
 
-    def render(message: ChatMessage) -> schema.Message:
+    def render(message: ChatMessage) -> schema.Message | Deferred[schema.Message]:
+        if with_events and message.target is not None:
+            return Deferred.fromCoroutine(renderer.render_as_event(message))
         return replace(renderer.render(message), is_unread=message.n in unread)
 
     return MessagePage(view.streams, caller.totals, fetch_and_check, render)
@@ -178,20 +184,24 @@ def _parse_position(text: str | None) -> SortPosition | None:
     return position
 
 
-def _partition_info(view: PersonView, notice: PartitionNotice) -> schema.PartitionInfo:
+def _partition_info(caller: Caller, notice: PartitionNotice) -> schema.PartitionInfo:
     conversations = tuple(
         schema.PartitionConversation(
-            id=each.id, name=view.names.name_of(each), messages=count
+            id=each.id,
+            name=caller.view.names.name_of(each),
+            messages=count,
+            changes=notice.changes[each],
         )
         for each, count in notice.counts
     )
     return schema.PartitionInfo(
         id=notice.id,
-        text=notice.text,
+        text=notice.describe(caller.node_description),
         people=notice.people,
         since=iso_time(notice.since_ms),
         until=iso_time(notice.until_ms),
         messages=sum(each.messages for each in conversations),
+        changes=sum(each.changes for each in conversations),
         conversations=conversations,
         first_n=notice.first_n,
         has_unread=notice.has_unread,

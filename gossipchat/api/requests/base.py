@@ -6,6 +6,7 @@ from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
 from msgspec import Meta, Struct
 
+from gossipchat.base.local_time import MAX_ZONE_CHARACTERS
 from gossipchat.base.types import Result as Result
 
 MAX_NUMBER = 2**53
@@ -27,6 +28,10 @@ PersonRef = str
 
 IsoTime = str
 """A time in ISO 8601 and UTC, such as ``2026-11-22T15:21:44.123Z``."""
+
+
+TimeZone = Annotated[str, Meta(max_length=MAX_ZONE_CHARACTERS)]
+"""The IANA name of a time zone, such as ``Europe/Berlin``."""
 
 
 class Access(IntEnum):

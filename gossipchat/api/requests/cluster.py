@@ -41,6 +41,8 @@ class Greeting(Result, frozen=True, kw_only=True):
     is_owner: bool = True
     start_command: str | None = None
     """For the owner's browser on the node's own computer, how to start the node."""
+    description: str = "This device"
+    """What the client calls the node, such as "The server hub" on a phone."""
     first_n: int = 0
     """Lower arrival numbers are from a database that has been repaired or replaced."""
 
@@ -60,6 +62,8 @@ class VersionInfo(Result, frozen=True, kw_only=True):
 
     gossipchat: str
     v: int
+    time_ms: int
+    """The node's clock in Unix milliseconds, to which ``written_ms`` refers."""
 
 
 class StreamStopped(Result, frozen=True, kw_only=True):

@@ -8,6 +8,7 @@ from gossipchat.api.requests.base import (
     IsoTime,
     Result,
     StreamRequest,
+    TimeZone,
 )
 
 
@@ -38,6 +39,6 @@ class ExportRequest(
     format: ExportFormat = ExportFormat.HTML
     since: IsoTime | None = None
     until: IsoTime | None = None
-    time_zone: str = "UTC"
+    time_zone: TimeZone = "UTC"
     """The zone in which to show times, such as ``Europe/Berlin``. If the node does not
     know it, the document uses UTC. It always names its zone."""

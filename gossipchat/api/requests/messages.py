@@ -17,6 +17,7 @@ from gossipchat.api.requests.base import (
     Result,
     SingleRequest,
     StreamRequest,
+    TimeZone,
 )
 from gossipchat.api.requests.files import AttachmentInfo
 from gossipchat.chat.model.bodies import MessageKind
@@ -53,6 +54,18 @@ class ReactionInfo(Result, frozen=True, kw_only=True):
     nicks: tuple[str, ...]
     is_own: bool
     """Whether the reader is one of the people who reacted with this emoji."""
+
+
+class ChangeInfo(Result, frozen=True, kw_only=True):
+    """When a message was edited, deleted, hidden, pinned or reacted to."""
+
+    kind: MessageKind
+    text: str
+    """A label such as "edited" or "👍 from anna"."""
+    time: IsoTime
+    """The time at which the change was made, according to its sender."""
+    arrived: IsoTime
+    is_delayed: bool
 
 
 class QuoteInfo(Result, frozen=True, kw_only=True):
@@ -118,12 +131,16 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """The sender's display name."""
     summary: str = ""
     """For a change to a room's topic or rules, a sentence to show instead of the sender
-    and the text, such as "anna invited bert"."""
+    and the text, such as "anna invited bert". In ``export`` and ``partition_messages``,
+    an edit, a reaction or a deletion has one too."""
     is_alert: bool = False
     """Whether the message came in through a webhook."""
     is_delayed: bool = False
-    """Whether this node had to wait for the message while it was awake, as in a
-    partition. An alert under a day old counts if it took more than ten seconds."""
+    """Whether the message was held up, as by a partition or on its sender's phone. An
+    alert under a day old counts if it took more than ten seconds."""
+    written: IsoTime | None = None
+    """The time at which the message was written, if its sender's phone or browser could
+    not send it for over ten seconds."""
     is_own: bool = False
     is_mention: bool = False
     """Whether the message mentions or answers the reader, or is direct."""
@@ -144,6 +161,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     pinned_by: str = ""
     """The current nick of the person who pinned the message, if it is pinned."""
     reactions: tuple[ReactionInfo, ...] = ()
+    changes: tuple[ChangeInfo, ...] = ()
+    """The latest edit or the deletion, and the pin and reactions that were delayed. The
+    message's own times do not apply to them."""
     reply_to: MessageId | None = None
     """The message that this one answers."""
     quote: QuoteInfo | None = None
@@ -435,6 +455,8 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
 
     access = Access.SIGNED_IN
 
+    time_zone: TimeZone | None = None
+    """The zone of the dates in the search. The default is the one from ``login``."""
     words: str
     """Prefixes of words, and optionally ``from:NICK``, ``in:ROOM``, ``after:DATE``,
     ``before:DATE`` and ``on:DATE``. A link to a message finds that message."""

@@ -1,9 +1,5 @@
 """The requests about people, accounts and sessions, and their results."""
 
-from typing import Annotated
-
-from msgspec import Meta
-
 from gossipchat.api.requests.base import (
     Access,
     Done,
@@ -12,6 +8,7 @@ from gossipchat.api.requests.base import (
     Result,
     SingleRequest,
     StreamRequest,
+    TimeZone,
 )
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
@@ -223,7 +220,7 @@ class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="lo
 
     nick: str | None = None
     """The handle of a bot to act as from now on. Only the local socket accepts this."""
-    time_zone: Annotated[str, Meta(max_length=64)] | None = None
+    time_zone: TimeZone | None = None
     """The client's IANA time zone, for dates in searches and for new quiet hours."""
 
 

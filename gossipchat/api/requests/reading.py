@@ -38,6 +38,7 @@ class PartitionConversation(Result, frozen=True, kw_only=True):
     id: ConversationId
     name: str
     messages: int
+    changes: int = 0
 
 
 class PartitionInfo(Result, frozen=True, kw_only=True):
@@ -51,6 +52,8 @@ class PartitionInfo(Result, frozen=True, kw_only=True):
     until: IsoTime
     messages: int
     """The number of messages that they wrote in that time."""
+    changes: int = 0
+    """The number of their edits, reactions, deletions, pins and topics."""
     conversations: tuple[PartitionConversation, ...]
     first_n: int
     """The arrival number of the first of the messages."""

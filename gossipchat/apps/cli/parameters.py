@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import os
-import re
+import time
 from collections.abc import Iterable
-from datetime import UTC, datetime, time, timedelta
+from datetime import UTC
 from pathlib import Path
 from typing import Any
 
 import click
 
 from gossipchat.apps.cli.completion import complete_conversations, complete_directories
+from gossipchat.base.errors import UsageError
+from gossipchat.base.local_time import local_time, parse_period
 from gossipchat.base.system.platforms import default_data_dir
-
-SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def clean_text(context: object, parameter: object, value: Any) -> str | None:
@@ -45,34 +45,32 @@ def parse_pairs(pairs: Iterable[str], error_message: str) -> dict[str, str]:
 
 
 def past_time(context: object, parameter: object, text: str | None) -> str | None:
-    """Convert a time like ``any_time``, but refuse one that is in the future."""
-    moment = any_time(context, parameter, text)
-    if moment is not None and datetime.fromisoformat(moment) > datetime.now(UTC):
-        raise click.BadParameter(f"{text} is in the future")
-    return moment
-
-
-def any_time(context: object, parameter: object, text: str | None) -> str | None:
-    """
-    Convert an age, or a local time or date, to ISO 8601. Use this as a Click callback.
-    """
+    """Convert the start of a range to ISO 8601. Use this as a Click callback."""
     if text is None:
         return None
-    now = datetime.now(UTC).astimezone()
+    start_ms = _parse_period(text).start
+    if start_ms > time.time() * 1000:
+        raise click.BadParameter(f"{text} is in the future")
+    return _iso_time(start_ms)
+
+
+def end_time(context: object, parameter: object, text: str | None) -> str | None:
+    """Convert the inclusive end of a range to ISO 8601, as a Click callback."""
+    return None if text is None else _iso_time(_parse_period(text)[-1])
+
+
+def _parse_period(text: str) -> range:
     try:
-        if age := re.fullmatch(r"([0-9]{1,5})([smhd])", text):
-            moment = now - timedelta(seconds=int(age[1]) * SECONDS_PER_UNIT[age[2]])
-        elif clock := re.fullmatch(r"([0-9]{1,2}):([0-9]{2})", text):
-            today = datetime.combine(now.date(), time(int(clock[1]), int(clock[2])))
-            moment = today.astimezone()
-        else:
-            moment = datetime.fromisoformat(text).astimezone()
-    except (ValueError, OverflowError, OSError):
-        raise click.BadParameter(
-            "expected an age such as 90m, 2h or 3d, or a time such as 14:30 or"
-            " '2026-11-22 14:30'"
-        ) from None
-    return moment.astimezone(UTC).isoformat(timespec="milliseconds")
+        return parse_period(text, int(time.time() * 1000), zone=None)
+    except UsageError as exc:
+        raise click.BadParameter(str(exc)) from None
+
+
+def _iso_time(time_ms: int) -> str:
+    try:
+        return local_time(time_ms, UTC).isoformat(timespec="milliseconds")
+    except OverflowError:
+        raise click.BadParameter("the year must be between 1 and 9999") from None
 
 
 def _resolve_data_dir(context: object, parameter: object, value: str | None) -> Path:

@@ -30,7 +30,7 @@ STEP_TIMEOUT = 60.0
 READING_PAUSE = 0.9
 """Seconds to wait after each message, so that the user has time to read it."""
 
-PARTITION_PAUSE = 3.0
+PARTITION_PAUSE = 8.5
 """Seconds for which the partition goes on. Nodes do not announce a short delay."""
 
 

@@ -121,7 +121,7 @@ def message_rows(message: schema.Message, label: str, columns: int) -> list[Row]
     if parts is None:
         return []
     heading, text = parts
-    suffix = "" if message.redacted else format_annotations(message)
+    suffix = format_annotations(message)
     if label:
         suffix += f"  {label}"
     time: Row = [("meta", f"{clock_time(message.time)} ")]

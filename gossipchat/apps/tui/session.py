@@ -30,6 +30,7 @@ from gossipchat.apps.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.apps.tui.transfers import BackgroundTransfers
 from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
 from gossipchat.base.errors import GossipChatError, NodeStoppedError
+from gossipchat.base.local_time import local_zone_name
 from gossipchat.base.types import escape_invisible, is_blank
 from gossipchat.base.warnings import PARTITION
 from gossipchat.chat.model.conversation import ConversationId
@@ -211,7 +212,8 @@ class ChatSession(ABC):
         return self._send(request)
 
     def _log_in(self) -> None:
-        self.requests.call(schema.LoginRequest(), "Could not sign in")
+        login = schema.LoginRequest(time_zone=local_zone_name())
+        self.requests.call(login, "Could not sign in")
         if self.people.own_away_message is not None:
             away = schema.AwayRequest(text=self.people.own_away_message)
             self.requests.call(away, "Could not restore your away message")

@@ -123,6 +123,7 @@ def build_message(
         body=body,
         formatting=formatting_of(body),
         token=payload.token,
+        waited_ms=payload.waited_ms,
     )
 
 

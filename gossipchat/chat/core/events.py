@@ -376,6 +376,8 @@ class SendRequest(Struct, frozen=True):
     room_topic: str = ""
     """For an invitation to a private room, the room's topic. The invitee may be unable
     to read it from the history."""
+    waited_ms: int | None = None
+    """See ``ChatMessage.waited_ms``."""
 
 
 class SharePreferences(Struct, frozen=True):

@@ -221,6 +221,7 @@ class Drafter:
             room=room,
             to=to,
             token=request.token,
+            waited_ms=request.waited_ms,
         )
         return msgpack.encode(payload)
 

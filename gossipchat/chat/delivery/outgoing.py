@@ -610,5 +610,6 @@ def _message_for(
         body=request.body,
         formatting=formatting,
         token=request.token,
+        waited_ms=request.waited_ms,
     )
     return message.with_displayed_time(arrived_ms=entry.wall_ms)

@@ -17,6 +17,7 @@ from gossipchat.team.person import OWNER, CheckedAccountId, CheckedPersonId
 
 MAX_TEXT_BYTES = 30_000
 MAX_TOKEN_CHARACTERS = 64
+MAX_WAITED_MS = 2**40
 MAX_IDS_PER_REVOCATION = 256
 
 Value = TypeVar("Value")
@@ -83,6 +84,8 @@ class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The recipient of a direct message."""
     token: Annotated[str, Meta(max_length=MAX_TOKEN_CHARACTERS)] | None = None
     """The sender's idempotency token."""
+    waited_ms: Annotated[int, Meta(ge=1, le=MAX_WAITED_MS)] | None = None
+    """How long before the entry's time the message was written on a phone."""
 
 
 class BroadcastPayload(Struct, frozen=True, kw_only=True):

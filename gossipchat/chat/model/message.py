@@ -44,6 +44,7 @@ ALERT_LIFETIME_MS = 86_400_000
 """Age above which an alert is history, and nobody would take it for a current one."""
 
 _REACTION_BYTES = 100
+_CHANGE_BYTES = 300
 _PARENT_BYTES = 1000
 _ATTACHMENT_BYTES = 2000
 _ITEM_BYTES = 150
@@ -55,6 +56,18 @@ class StreamPosition(NamedTuple):
 
     news_number: int
     n: int
+
+
+class Change(Struct, frozen=True, kw_only=True):
+    """An edit, reaction, deletion or pin that shows on a message, and its times."""
+
+    n: int
+    kind: MessageKind
+    sender: PersonId
+    emoji: str
+    written_ms: int
+    arrived_ms: int
+    is_delayed: bool
 
 
 class ChatMessage(Struct, frozen=True, kw_only=True):
@@ -72,6 +85,9 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     implausible. It can differ between nodes."""
     claimed_ms: int | None = None
     """The sender's wall time, if it is implausible."""
+    waited_ms: int | None = None
+    """The time for which the sender's phone or browser could not hand the message to
+    its node, if that was noticeable. It is only shown, and affects nothing else."""
     conversation: Conversation
     sender: PersonId
     body: Body
@@ -103,6 +119,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """The person who pinned the message. A deleted or hidden message is not pinned."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
+    changes: tuple[Change, ...] = ()
+    """The amendments that gave the message its current state."""
     parent: ReplyParent | None = None
     """The message that a reply answers. Set only if the reply was read from disk."""
     replies: ThreadSummary | None = None
@@ -144,11 +162,18 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return alert_of(self.body) is not None
 
     @property
+    def written_ms(self) -> int:
+        """The time at which the sender wrote it. See ``waited_ms``."""
+        return self.wall_ms - (self.waited_ms or 0)
+
+    @property
     def is_delayed(self) -> bool:
-        """Whether it is marked as delayed, or is an alert that could seem current."""
+        """Whether it was held up anywhere, or is an alert that could seem current."""
+        if self.outage is not None or self.waited_ms:
+            return True
         delay_ms = self.arrived_ms - self.wall_ms
         is_stale = NOTICEABLE_DELAY_MS < delay_ms < ALERT_LIFETIME_MS
-        return self.outage is not None or (is_stale and self.is_alert)
+        return is_stale and self.is_alert
 
     @property
     def change_id(self) -> bytes:
@@ -222,6 +247,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         size = _size_of(self.text) + _size_of_items(self.body)
         if self.formatting is not None:
             size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
+        size += _CHANGE_BYTES * len(self.changes)
         if self.parent is not None:
             size += _PARENT_BYTES
         if self.replies is not None:
@@ -248,6 +274,18 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             sender=self.sender,
             excerpt=excerpt_of(spans),
             is_emote=isinstance(self.body, Emote),
+        )
+
+    def as_change(self) -> Change:
+        """Return an amendment as it is listed on the message that it applies to."""
+        return Change(
+            n=self.n,
+            kind=self.kind,
+            sender=self.sender,
+            emoji=self.text if self.kind is MessageKind.REACT else "",
+            written_ms=self.written_ms,
+            arrived_ms=self.arrived_ms,
+            is_delayed=self.is_delayed,
         )
 
     def without_authority(self) -> ChatMessage:

@@ -98,6 +98,12 @@ class Hyperlink(_Span, frozen=True, tag="link"):
     """An ``http``, ``https`` or ``mailto`` URL."""
     children: Spans
 
+    @property
+    def hides_url(self) -> bool:
+        """Whether the link's text is something other than its URL."""
+        text = plain_text(self.children)
+        return self.url not in (text, f"https://{text}")
+
 
 class Match(_Span, frozen=True, tag="match"):
     """Text that matches a search. It occurs only in search results."""

@@ -156,7 +156,8 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
 
 
 def _describe_delay(message: schema.Message) -> str:
-    delay_ms = parse_iso_time(message.arrived) - parse_iso_time(message.time)
+    written_ms = parse_iso_time(message.written or message.time)
+    delay_ms = parse_iso_time(message.arrived) - written_ms
     if delay_ms <= NOTICEABLE_DELAY_MS:
         return ""
     minutes, seconds = divmod(delay_ms // 1000, 60)

@@ -96,8 +96,13 @@ def _make_local_node(
     )
 
 
+def key_suffix(key: AuthorKey) -> str:
+    """Return the ending that keeps a member's default name unique."""
+    return f"-{key.hex()[:4]}"
+
+
 def _default_name(key: AuthorKey) -> str:
     """Return the short host name followed by the first hex digits of the key."""
     hostname = socket.gethostname().partition(".")[0]
     sanitized = re.sub("[^A-Za-z0-9]", "-", hostname).strip("-")
-    return f"{sanitized or 'node'}-{key.hex()[:4]}"
+    return (sanitized or "node") + key_suffix(key)

@@ -318,6 +318,7 @@ SCHEMA = f"""
         order_key INTEGER NOT NULL,
         wall INTEGER NOT NULL,  -- the displayed time
         claimed INTEGER,  -- the sender's wall time, if it is implausible
+        waited INTEGER,  -- milliseconds for which a phone could not send it
         arrived INTEGER NOT NULL,
         late INTEGER NOT NULL,
         gap INTEGER NOT NULL,
@@ -358,7 +359,7 @@ SCHEMA = f"""
     -- The devices that were unreachable in each outage. The record is an Absence.
     CREATE TABLE absences (
         outage INTEGER, device BLOB, lost INTEGER NOT NULL, back INTEGER NOT NULL,
-        record BLOB NOT NULL, PRIMARY KEY (outage, device)
+        record BLOB NOT NULL, PRIMARY KEY (outage, device, lost)
     ) STRICT, WITHOUT ROWID;
     CREATE INDEX absences_by_end ON absences (back, lost);
 

@@ -35,7 +35,7 @@ from gossipchat.chat.model.bodies import (
     Written,
 )
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import Change, ChatMessage
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.store.engine.database import IS_PIN, kind_in, to_signed
 from gossipchat.store.messages.reader import NEWEST_FIRST, Reader, in_display_order
@@ -177,7 +177,9 @@ def without_content(message: ChatMessage) -> ChatMessage:
     """Return a message without its text, formatting and reactions."""
     body = message.body
     body = replace(body, text="") if isinstance(body, Topic) else empty_body(body)
-    return replace(message, body=body, formatting=None, reactions=(), parent=None)
+    return replace(
+        message, body=body, formatting=None, reactions=(), changes=(), parent=None
+    )
 
 
 def _with_replies(reader: Reader, messages: list[ChatMessage]) -> list[ChatMessage]:
@@ -312,7 +314,8 @@ def _amend(
 ) -> ChatMessage:
     """Apply a message's latest edit and its reactions, or blank it if it is deleted."""
     if message.redacted:
-        return message
+        deletion = _changes_of(Redaction, amendments.get(message.id, []))
+        return replace(message, changes=deletion)
     if isinstance(message.body, Edit):
         return _amend_edit(message, amendments.get(message.body.target.id, []))
     if message.id not in amendments:
@@ -321,16 +324,33 @@ def _amend(
     its_amendments = in_display_order(amendments[message.id])
     if message.kind.has(Trait.DELETABLE):
         if _is_deleted(its_amendments):
-            return replace(without_content(message), redacted=True)
+            deletion = _changes_of(Redaction, its_amendments)
+            return replace(without_content(message), redacted=True, changes=deletion)
         if admin := _hidden_by(its_amendments):
-            return replace(without_content(message), redacted=True, hidden_by=admin)
+            hidden = replace(without_content(message), redacted=True, hidden_by=admin)
+            return replace(hidden, changes=_changes_of(Hide, its_amendments))
     edit = _latest_edit(message, its_amendments)
+    changes: tuple[Change, ...] = ()
     if edit is not None and isinstance(message.body, Written):
         message = _with_text_of(message, edit)
+        changes += (edit.as_change(),)
     if isinstance(message.body, Written):
         message = replace(message, pinned_by=_pinned_by(its_amendments))
+    if message.pinned_by is not None:
+        changes += _changes_of(Pin, its_amendments)
     current = [each for each in its_amendments if each.id not in withdrawn_reactions]
-    return replace(message, reactions=_group_reactions(current))
+    changes += _changes_of(Reaction, current)
+    return replace(message, reactions=_group_reactions(current), changes=changes)
+
+
+def _changes_of(
+    body_type: type[Amendment], amendments: Iterable[ChatMessage]
+) -> tuple[Change, ...]:
+    return tuple(
+        each.as_change()
+        for each in amendments
+        if isinstance(each.body, body_type) and not each.redacted
+    )
 
 
 def _amend_edit(edit: ChatMessage, target_amendments: list[ChatMessage]) -> ChatMessage:

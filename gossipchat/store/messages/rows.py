@@ -97,7 +97,7 @@ def select_messages(index: str | None = None) -> str:
     return f"""
         SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap,
             erased, name, sender, text, body, spans, claimed, news_number,
-            overtaken, outage
+            overtaken, outage, waited
         FROM {entries} CROSS JOIN feeds ON feeds.id = feed
         CROSS JOIN conversations ON conversations.id = conversation
     """
@@ -112,13 +112,14 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
     """
     n, author, epoch, signed_epoch, seq, order_key, wall_ms, arrived_ms = row[:8]
     late, gap, erased, conversation_id, sender, text, body, spans = row[8:16]
-    claimed_ms, news_number, overtaken, outage = row[16:]
+    claimed_ms, news_number, overtaken, outage, waited_ms = row[16:]
     return ChatMessage(
         n=n,
         id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
         order_key=to_unsigned(order_key),
         wall_ms=wall_ms,
         claimed_ms=claimed_ms,
+        waited_ms=waited_ms,
         arrived_ms=arrived_ms,
         conversation=conversation_from_id(conversation_id),
         sender=sender,

@@ -6,15 +6,17 @@ import json
 import sqlite3
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
+from typing import NamedTuple
 
 import msgspec
 from msgspec import Struct
 
 from gossipchat.base.types import AuthorKey, SortPosition
-from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.bodies import Amendment, Topic, kinds_of
+from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.engine.database import get_mark, set_mark
+from gossipchat.store.engine.database import get_mark, kind_in, set_mark
 from gossipchat.store.messages.pages import bound_condition, build_page
 from gossipchat.store.messages.reader import OLDEST_FIRST, Reader
 from gossipchat.store.messages.rows import conversation_from_id
@@ -31,6 +33,8 @@ END_OF_TIME = 2**62
 
 RECENT_MESSAGES = 50
 """A server posts in a room if it wrote one of this many of the room's last messages."""
+
+_IS_CHANGE = kind_in(kinds_of(Amendment | Topic))
 
 
 class AbsenceCause(StrEnum):
@@ -49,24 +53,34 @@ class Absence(Struct, kw_only=True, omit_defaults=True):
     """A time in which one device was unreachable, by this node's clock."""
 
     device: AuthorKey
-    outage: int
-    """An ID that is shared by the devices that were lost together."""
     cause: AbsenceCause
     lost_ms: int
+    unconfirmed_ms: int
+    """The time from which the device's entries may not have got through."""
     back_ms: int | None = None
-    delivered_ms: int | None = None
-    """When the messages that it wrote meanwhile could get here, if it wrote any. They
-    can come through other members, even if the device never returns."""
     name: str = ""
     is_server: bool = False
+    outage: int | None = None
+    """The outage that it is part of. None means that it may be just a closed laptop."""
+    since_ms: int = 0
+    """The time from which it counts as an outage. This is later than ``lost_ms`` if the
+    device, or this node, may have been asleep until then."""
+    delivered_ms: int | None = None
+    """When the entries that it wrote meanwhile could get here, if it wrote any. They
+    can come through other members, even if the device never returns."""
     hosted: tuple[AuthorKey, ...] = ()
     """Its hosted devices whose people had no other device on this side."""
-    is_recorded: bool = False
-    """Whether it has turned out to be an outage, and not just a closed laptop."""
+    was_offline: bool = False
+    """Whether this node could reach nobody else either."""
+
+    @property
+    def until_ms(self) -> int | None:
+        """The time at which it stopped holding anything up."""
+        return self.back_ms or self.delivered_ms
 
 
-class AwakePeriod(Struct, kw_only=True):
-    """A time in which this node was running, and could expect to receive messages."""
+class Run(Struct, kw_only=True):
+    """A time in which this node was neither stopped nor asleep."""
 
     start_ms: int
     end_ms: int
@@ -75,7 +89,11 @@ class AwakePeriod(Struct, kw_only=True):
 class ContactState(Struct, frozen=True, kw_only=True):
     """What a node needs in order to recognize an outage that spans its restart."""
 
-    awake: list[AwakePeriod] = []
+    first_start_ms: int = 0
+    """The time before which messages are history, however late they arrive."""
+    run: Run | None = None
+    written: dict[ConversationId, int] = {}
+    """The order key of this node's latest entry in each recent conversation."""
     absences: list[Absence] = []
     """The latest absence of each device."""
     dismissed: list[tuple[int, PersonId]] = []
@@ -83,32 +101,59 @@ class ContactState(Struct, frozen=True, kw_only=True):
 
 
 class Outage(Struct, frozen=True, kw_only=True):
-    """The recorded absences of some devices that were lost together."""
+    """Some recorded absences that overlap, or closely follow each other."""
 
     id: int
     absences: tuple[Absence, ...]
+    """The absences in order of time. A device on a flapping link has several."""
 
     @property
     def since_ms(self) -> int:
-        """The time at which contact was lost."""
-        return min(each.lost_ms for each in self.absences)
+        """The time at which the outage began."""
+        return min(each.since_ms for each in self.absences)
 
     @property
     def until_ms(self) -> int | None:
         """The time at which the outage ended, although some devices may stay away."""
-        delivered = [each.delivered_ms for each in self.absences if each.delivered_ms]
-        back = [each.back_ms for each in self.absences if each.back_ms]
-        return max(delivered) if delivered else min(back, default=None)
+        ends = [each.until_ms for each in self.absences if each.until_ms]
+        return max(ends, default=None)
 
     @property
     def has_messages(self) -> bool:
-        """Whether any messages have arrived from the other side."""
+        """Whether any entries have arrived from the other side."""
         return any(each.delivered_ms for each in self.absences)
 
     @property
     def is_widespread(self) -> bool:
         """Whether it cut off more than one person's computer."""
-        return len(self.absences) > 1 or self.absences[0].is_server
+        first = self.absences[0]
+        is_one_device = all(each.device == first.device for each in self.absences)
+        return first.is_server or self.was_offline or not is_one_device
+
+    @property
+    def was_offline(self) -> bool:
+        """Whether it was this node that lost everyone."""
+        return all(each.was_offline for each in self.absences)
+
+    @property
+    def is_intermittent(self) -> bool:
+        """Whether contact was lost again after some of it had been restored."""
+        last_loss_ms = max(each.lost_ms for each in self.absences)
+        return any(
+            each.back_ms and each.back_ms <= last_loss_ms for each in self.absences
+        )
+
+
+class DelayedCount(NamedTuple):
+    """What one person wrote in one conversation during an outage."""
+
+    conversation: Conversation
+    sender: PersonId
+    messages: int
+    changes: int
+    """The number of edits, reactions, deletions, pins and topics."""
+    first_n: int
+    """The lowest arrival number among those entries."""
 
 
 def read_contact_state(database: sqlite3.Connection) -> ContactState:
@@ -147,16 +192,16 @@ def read_outages(reader: Reader, since_ms: int, until_ms: int) -> list[Outage]:
     """Return the outages that overlap a period, oldest first."""
     rows = reader.database.execute(
         """
-        SELECT record FROM absences WHERE outage IN (
+        SELECT outage, record FROM absences WHERE outage IN (
             SELECT outage FROM absences WHERE back >= ? AND lost <= ?
-        ) ORDER BY outage
+        ) ORDER BY outage, lost
         """,
         (since_ms, until_ms),
     )
     groups: dict[int, list[Absence]] = {}
-    for (record,) in rows:
+    for id, record in rows:
         if absence := try_decode(record, Absence):
-            groups.setdefault(absence.outage, []).append(absence)
+            groups.setdefault(id, []).append(absence)
     outages = [Outage(id=id, absences=tuple(group)) for id, group in groups.items()]
     # A device that never returns must not keep its outage in every later period.
     return [each for each in outages if (each.until_ms or each.since_ms) >= since_ms]
@@ -190,17 +235,14 @@ def count_by_sender(
     readable: Readable,
     person: PersonId,
     ignored: list[PersonId],
-) -> list[tuple[Conversation, PersonId, int, int]]:
-    """
-    Count an outage's messages by conversation and sender, in order of first message.
-
-    Each count is followed by the lowest arrival number among those messages.
-    """
+) -> list[DelayedCount]:
+    """Count an outage's entries by conversation and sender, in order of first entry."""
     is_readable, parameters = scope_filter(readable)
     is_delayed, outage_parameters = _outage_filter(outage, person, ignored)
     rows = reader.database.execute(
         f"""
-        SELECT name, sender, count(*), min(n) FROM entries INDEXED BY delayed_entries
+        SELECT name, sender, count(*), sum({_IS_CHANGE}), min(n)
+        FROM entries INDEXED BY delayed_entries
         CROSS JOIN conversations ON conversations.id = conversation
         WHERE {is_delayed} AND {is_readable}
         GROUP BY name, sender ORDER BY min(order_key)
@@ -208,8 +250,14 @@ def count_by_sender(
         {**parameters, **outage_parameters},
     )
     return [
-        (conversation_from_id(name), sender, count, first_n)
-        for name, sender, count, first_n in rows
+        DelayedCount(
+            conversation=conversation_from_id(name),
+            sender=sender,
+            messages=count - changes,
+            changes=changes,
+            first_n=first_n,
+        )
+        for name, sender, count, changes, first_n in rows
     ]
 
 
@@ -233,7 +281,7 @@ def read_delayed(
     after: SortPosition | None,
     limit: int,
 ) -> list[ChatMessage]:
-    """Return an outage's first messages in one conversation, in display order."""
+    """Return an outage's first entries in one conversation, in display order."""
     in_conversation, parameters = scope_filter(conversation)
     is_delayed, outage_parameters = _outage_filter(outage, person, ignored)
     is_after = bound_condition(reader, conversation, ">", after) if after else "TRUE"
@@ -248,7 +296,7 @@ def _outage_filter(
     outage: int, person: PersonId, ignored: list[PersonId]
 ) -> ScopeFilter:
     condition = f"""
-        outage = :outage AND {CAN_BE_UNREAD} AND NOT erased
+        outage = :outage AND (({CAN_BE_UNREAD}) OR {_IS_CHANGE}) AND NOT erased
         AND sender NOT IN (SELECT value FROM json_each(:left_out))
     """
     left_out = json.dumps(ignored)

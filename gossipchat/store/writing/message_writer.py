@@ -57,7 +57,7 @@ _REQUIRED_ENTRY_COLUMNS = (
 )
 
 _OPTIONAL_ENTRY_COLUMNS = (
-    "token, target, thread, mentions, body, spans, search_text, claimed"
+    "token, target, thread, mentions, body, spans, search_text, claimed, waited"
 )
 """The columns of ``entries`` that are NULL for most messages. The sqlite3 module takes
 ten times as long to bind None as a number, so these are omitted if possible."""
@@ -306,6 +306,7 @@ class MessageWriter:
             content.spans,
             _search_text(message, content.text),
             message.claimed_ms,
+            message.waited_ms,
         )
         if optional.count(None) == len(optional):
             return _PLAIN_ENTRIES, required

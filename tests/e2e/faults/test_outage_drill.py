@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
+from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS
 from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.services.messaging.outages import MIN_WAIT_MS
 from gossipchat.node.times import iso_time
 from testbed.lab import NodeProcess
 from testbed.lab.namespaces import NamespaceLab
@@ -27,6 +27,12 @@ RESOLVED = "[RESOLVED] DiskFull"
 ADDED = "cara added anna"
 WARNING = "do not restart the database"
 RESTART = "nobody objects, restarting"
+ADVICE = "safe to fail over"
+EDIT = "do NOT fail over"
+REACTION = "cara reacted with 👎"
+TOPIC = "failover is frozen"
+ORDER = "hands off the switch"
+FAR_SIDE = (ADDED, WARNING, EDIT, REACTION, TOPIC, ORDER)
 SERVER_LOST = "The server monitor is unreachable"
 
 
@@ -65,10 +71,14 @@ def check_timeline(
     assert f"the device that {node.name} uses" in before
     assert re.search(f"Lost contact with [^<]*{lost}", before + split)
     assert "all quiet" not in before
-    texts = (FIRING, ADDED, WARNING, RESTART, RESOLVED)
+    texts = (FIRING, *FAR_SIDE[:-1], RESTART, RESOLVED, ORDER)
     for text, article in zip(texts, split.split("<article")[1:], strict=True):
         assert text in article
         assert ('class="afterward"' in article) == (text in afterward), text
+    assert "Delayed, written" in split.split("<article")[-1]
+    assert ADVICE not in before + split + after
+    if EDIT in afterward:
+        assert EDIT not in before and "Read differently here until" in before
     assert "Lost contact with the server monitor" in after
     assert "Contact with the server monitor restored" in after
 
@@ -98,11 +108,12 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         alertmanager = Alertmanager(monitor, configuration(url))
         bert.say("all quiet", ROOM)
         wired.wait_for_each(laptops, lambda node: node.history(ROOM), "all have it")
-        annas, berts, caras = (
-            partial(expect, wired, push.subscribe(node)) for node in laptops
-        )
+        phones = [push.subscribe(node) for node in laptops]
+        annas, berts, caras = (partial(expect, wired, phone) for phone in phones)
 
         started = iso_time(wall_ms())
+        advice = bert.say(ADVICE, ROOM)
+        wired.wait_for_each(laptops, lambda node: advice in node.ids(ROOM), "advised")
         wired.partition(["monitor", "anna"], ["bert", "cara"])
         for node, name in ((anna, "cara"), (bert, "anna"), (bert, "monitor")):
             node.wait_for_status(name, "dead")
@@ -112,24 +123,34 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         cara.run_json("rooms", "invite", INCIDENT, "anna")
         cara.say(WARNING, INCIDENT)
         wired.wait_for(lambda: WARNING in bert.texts(INCIDENT), "Bert is warned")
+        bert.request("edit", target=advice, text=EDIT)
+        cara.request("react", target=advice, text="👎")
+        cara.request("topic", room=ROOM, text=TOPIC)
+        typed_ms = wall_ms()
         anna.say(RESTART, ROOM)
         alertmanager.resolve("DiskFull", "db1 is 95% full")
         wired.wait_for(lambda: severities(anna) == ["danger", "good"], "it has ended")
-        noticeable_at = time.time() + MIN_WAIT_MS / 1000
+        noticeable_at = time.time() + NOTICEABLE_DELAY_MS / 1000
         annas(FIRING)
         berts(SERVER_LOST)
         caras(SERVER_LOST)
         assert severities(bert) == []
 
         wired.wait_for(lambda: time.time() > noticeable_at, "the messages are old")
+        # Only now does Bert's phone reach his laptop.
+        phones[1].request("say", room=ROOM, text=ORDER, token="1", written_ms=typed_ms)
+        sent_at = time.time()
+        wired.wait_for(lambda: time.time() > sent_at + 2, "the order is held up too")
         wired.heal()
         wired.wait_for_all_alive([monitor, *laptops])
         annas(FIRING, "Added you to the room")
         berts(SERVER_LOST, FIRING)
         wired.wait_for(lambda: bert.ids(ROOM) == anna.ids(ROOM), "Bert has caught up")
         wired.wait_for(lambda: WARNING in anna.texts(INCIDENT), "Anna has caught up")
+        wired.wait_for(lambda: ORDER in anna.texts(ROOM), "Anna has the order")
         (notice,) = anna.stream("partitions")
-        assert [each["name"] for each in notice["conversations"]] == [INCIDENT]
+        counts = {each["name"]: each["changes"] for each in notice["conversations"]}
+        assert counts == {INCIDENT: 0, ROOM: 3}
         unread = bert.stream("unread", room=ROOM)
         assert [each["is_delayed"] for each in unread] == [True] * 3
 
@@ -152,7 +173,7 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         berts(SERVER_LOST, FIRING, SERVER_LOST, "all clear")
         caras(SERVER_LOST, SERVER_LOST, "all clear")
 
-    check_timeline(anna, started, lost="cara", afterward={ADDED, WARNING})
-    check_timeline(bert, started, lost="anna", afterward={FIRING, RESTART, RESOLVED})
+    check_timeline(anna, started, lost="cara", afterward=set(FAR_SIDE))
+    check_timeline(bert, started, lost="monitor", afterward={FIRING, RESTART, RESOLVED})
     history = anna.run_in_process("history", INCIDENT).stdout
     assert "== Lost contact" in history and f"{WARNING} (delayed," in history

@@ -165,7 +165,8 @@ def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) 
     ui.wait_for_text("lunch?", ".quote")
     keys(ui, Keys.UP, "e", Keys.ENTER)
     wait_for_messages(ui, "lunch?", "anyone?", "yes please")
-    assert ui.texts(".message-note") == ["(edited)"]
+    (note,) = ui.texts(".message-note")
+    assert note.startswith("(edited")
     ui.node.lab.wait_for(lambda: "yes please" in ben.texts(room), "Ben has the edit")
     first, _, reply = ben.history(room)
     assert reply["reply_to"] == question

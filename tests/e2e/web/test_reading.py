@@ -316,7 +316,7 @@ def test_delayed_messages_are_counted_stepped_through_and_opened_from_one_notice
         wired.wait_for(
             lambda: (
                 anna.status_of("bert") == "dead"
-                and datetime.now(UTC) - sent > timedelta(seconds=5)
+                and datetime.now(UTC) - sent > timedelta(seconds=10)
             ),
             "the partition has lasted",
         )

@@ -34,6 +34,7 @@ def test_greeting_identifies_the_node_and_the_api_version() -> None:
         "nick": "al",
         "is_owner": True,
         "start_command": None,
+        "description": "This device",
         "first_n": 0,
     }
 

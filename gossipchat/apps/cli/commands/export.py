@@ -13,9 +13,10 @@ from gossipchat.api import schema
 from gossipchat.apps.cli.completion import complete_conversations
 from gossipchat.apps.cli.group import Section, command
 from gossipchat.apps.cli.output import print_note
-from gossipchat.apps.cli.parameters import any_time, past_time
+from gossipchat.apps.cli.parameters import end_time, past_time
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.local_time import local_zone_name
 from gossipchat.base.system.platforms import move_file
 from gossipchat.base.wording import pluralize
 from gossipchat.client.connection import Client
@@ -36,7 +37,12 @@ _FORMAT_BY_SUFFIX = {".html": "html", ".htm": "html", ".md": "markdown"}
     callback=past_time,
     help="Start at this time, such as 3h, 14:30 or '2026-11-22 14:30'.",
 )
-@click.option("--until", metavar="TIME", callback=any_time, help="End at this time.")
+@click.option(
+    "--until",
+    metavar="TIME",
+    callback=end_time,
+    help="End at this time. A date includes the whole day.",
+)
 @click.option(
     "--include-private",
     is_flag=True,
@@ -75,7 +81,8 @@ def export(
 
     HTML and Markdown show the outages that this device saw. HTML is one file with its
     images, and has two columns for a partition: what this device received at the time,
-    and what it received afterward. JSON is an array of messages as in `history --json`.
+    and what it received afterward. JSON is an array of messages, edits, reactions and
+    other entries, each with its own times.
     """
     client = session.client
     if rooms:
@@ -88,7 +95,7 @@ def export(
         format=schema.ExportFormat(file_format),
         since=since,
         until=until,
-        time_zone=_local_zone(),
+        time_zone=local_zone_name() or "UTC",
     )
     count = 0
 
@@ -135,16 +142,6 @@ def _all_conversations(client: Client, *, include_private: bool) -> list[str]:
             "private conversations are left out; name them, or add --include-private",
         )
     return public
-
-
-def _local_zone() -> str:
-    # The man page is built from this module before tzlocal is installed.
-    from tzlocal import get_localzone_name
-
-    try:
-        return get_localzone_name() or "UTC"
-    except (LookupError, ValueError, OSError):
-        return "UTC"
 
 
 def _write_to_standard_output(

@@ -19,12 +19,12 @@ from gossipchat.apps.cli.completion import NodeOptionsCommand
 from gossipchat.apps.cli.group import TEAM, Section, command
 from gossipchat.apps.cli.output import print_json, print_line
 from gossipchat.apps.cli.parameters import (
-    SECONDS_PER_UNIT,
     clean_text,
     data_option,
     json_option,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
+from gossipchat.base.local_time import SECONDS_PER_UNIT
 from gossipchat.client.formatting import escape_controls, format_table, format_time
 
 MAX_CODE_INPUT = 4096

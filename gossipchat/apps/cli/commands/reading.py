@@ -19,6 +19,7 @@ from gossipchat.apps.cli.parameters import (
     room_argument,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
+from gossipchat.base.local_time import local_zone_name
 from gossipchat.base.status import WarningNotices
 from gossipchat.base.types import EntryId
 from gossipchat.client.formatting import (
@@ -226,7 +227,9 @@ def search(session: NodeSession, words: str, room: str | None, limit: int) -> No
     also matches longer words that start with it. To narrow the search, add from:NICK,
     in:ROOM, after:DATE, before:DATE or on:DATE, with a date such as 2027-01-31.
     """
-    request = schema.SearchRequest(words=words, room=room, limit=limit)
+    request = schema.SearchRequest(
+        words=words, room=room, limit=limit, time_zone=local_zone_name()
+    )
     session.print_stream(request, partial(format_message, show_room=room is None))
 
 

@@ -139,8 +139,9 @@ class ListingPanels:
             if not rooms:
                 return
             room = rooms.pop(0)
-            count = min(room.messages, schema.MAX_PAGE_LENGTH)
-            heading = f" {room.name} · {count} of {pluralize(room.messages, 'message')}"
+            total = room.messages + room.changes
+            count = min(total, schema.MAX_PAGE_LENGTH)
+            heading = f" {room.name} · {count} of {pluralize(total, 'message')}"
             rows.append(PanelRow([("bold", escape_controls(heading))]))
             request = schema.PartitionMessagesRequest(
                 partition=partition.id, room=room.id, limit=count

@@ -82,7 +82,11 @@ class Navigation:
         self.go_to(conversation)
 
     def jump_to(self, message: schema.Message) -> None:
-        """Show a message in its conversation or thread."""
+        """Show a message in its conversation or thread, or the one that it changes."""
+        if message.target is not None:
+            request = schema.MessageRequest(target=message.target)
+            self._session.requests.call(request, "Could not open it", self.jump_to)
+            return
         conversation = self._session.conversations.get(message.conversation)
         if conversation is None:
             self._session.show_notice(

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from msgspec import Struct
 
 from gossipchat.base.wording import format_duration, join_with_and
-from gossipchat.node.services.messaging.outages import TOGETHER_MS
-from gossipchat.store.reading.outages import Absence, AbsenceCause, Outage
+from gossipchat.node.services.messaging.outages import DETECTION_MS
+from gossipchat.node.services.team.servers import server_names, without_key_suffix
+from gossipchat.store.reading.outages import END_OF_TIME, Absence, AbsenceCause, Outage
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import OWNER
+
+TOGETHER_MS = 10_000
+"""Losses or returns of contact within this time count as one moment."""
+
+THIS_DEVICE = "This device"
 
 _CAUSES = {
     AbsenceCause.CRASH: " (crashed)",
     AbsenceCause.SHUTDOWN: " (shut down)",
-    AbsenceCause.RESTART: " (unreachable since this device started)",
+    AbsenceCause.RESTART: " (unreachable since startup)",
 }
 
 
@@ -23,20 +29,48 @@ class ContactChange(Struct, frozen=True, kw_only=True):
     """A moment at which contact with some devices was lost or restored."""
 
     time_ms: int
-    lost_ms: int
+    outage: Outage
     is_restored: bool
     text: str
 
 
-def contact_changes(outages: Iterable[Outage], people: People) -> list[ContactChange]:
-    """Return the moments of some outages, in order of time."""
-    changes = [change for each in outages for change in _changes_in(each, people)]
+def contact_changes(
+    outages: Iterable[Outage], people: People, subject: str = THIS_DEVICE
+) -> list[ContactChange]:
+    """
+    Return the moments of some outages, in order of time.
+
+    Args:
+        outages: The outages.
+        people: The source of names.
+        subject: What the reader calls this node, at the start of a sentence.
+    """
+    changes = []
+    for outage in outages:
+        changes += _losses_in(outage, people, subject)
+        changes += _returns_in(outage, people, subject)
     return sorted(changes, key=lambda change: change.time_ms)
+
+
+def describe_length(outage: Outage, absences: Sequence[Absence], until_ms: int) -> str:
+    """Say how long some of an outage's absences lasted, as in "at least 3 minutes"."""
+    if outage.is_intermittent:
+        return f"{format_duration((until_ms - outage.since_ms) / 1000)}, on and off"
+    since_ms = _start_of(outage, absences)
+    duration = format_duration((until_ms - since_ms) / 1000)
+    if all(since_ms - each.lost_ms > TOGETHER_MS for each in absences):
+        return f"at least {duration}"
+    some_were_shorter = any(
+        each.lost_ms - since_ms > DETECTION_MS
+        or until_ms - (each.until_ms or until_ms) > DETECTION_MS
+        for each in absences
+    )
+    return f"up to {duration}" if some_were_shorter else duration
 
 
 def name_absent(absences: Iterable[Absence], people: People) -> list[str]:
     """Name some servers, followed by the people on some devices."""
-    servers = []
+    servers = set()
     nicks = set()
     for absence in absences:
         for device in absence.hosted:
@@ -44,7 +78,9 @@ def name_absent(absences: Iterable[Absence], people: People) -> list[str]:
         owner = people.get(people.devices.person_on(absence.device, OWNER))
         computers = [key for key in owner.devices if people.devices.node_of(key) == key]
         if absence.is_server:
-            servers.append(f"the server {absence.name}")
+            name = server_names(people).get(absence.device)
+            name = name or without_key_suffix(absence.name, absence.device)
+            servers.add(f"the server {name}")
         elif len(computers) > 1 and absence.name:
             # The person may have been on this side too.
             nicks.add(f"{owner.nick} (on {absence.name})")
@@ -53,38 +89,67 @@ def name_absent(absences: Iterable[Absence], people: People) -> list[str]:
     return [*sorted(servers), *sorted(nicks)]
 
 
-def _changes_in(outage: Outage, people: People) -> Iterator[ContactChange]:
-    for group in _group_by_time(outage, lambda absence: absence.lost_ms):
+def _losses_in(outage: Outage, people: People, subject: str) -> Iterator[ContactChange]:
+    since_ms = outage.since_ms
+    groups = _group_by_time(
+        outage, outage.absences, lambda absence: max(absence.lost_ms, since_ms)
+    )
+    for group in groups:
         names = join_with_and(name_absent(group, people))
+        time_ms = _start_of(outage, group)
+        if outage.was_offline:
+            text = f"{subject} was offline"
+        elif all(time_ms - each.lost_ms > TOGETHER_MS for each in group):
+            text = f"Still no contact with {names}"
+        else:
+            text = f"Lost contact with {names}{_cause_of(group)}"
+        if outage.is_intermittent:
+            text += ", on and off"
         yield ContactChange(
-            time_ms=group[0].lost_ms,
-            lost_ms=outage.since_ms,
-            is_restored=False,
-            text=f"Lost contact with {names}{_CAUSES.get(group[0].cause, '')}",
+            time_ms=time_ms, outage=outage, is_restored=False, text=text
         )
-    for group in _group_by_time(outage, _back_ms):
-        names = join_with_and(name_absent(group, people))
+
+
+def _returns_in(
+    outage: Outage, people: People, subject: str
+) -> Iterator[ContactChange]:
+    latest = {each.device: each for each in outage.absences}
+    returned = [each for each in latest.values() if each.back_ms]
+    for group in _group_by_time(outage, returned, _back_ms):
         back_ms = _back_ms(group[-1])
-        duration_ms = back_ms - min(each.lost_ms for each in group)
-        duration = format_duration(duration_ms / 1000)
-        yield ContactChange(
-            time_ms=back_ms,
-            lost_ms=outage.since_ms,
-            is_restored=True,
-            text=f"Contact with {names} restored after {duration}",
-        )
+        length = describe_length(outage, group, back_ms)
+        if outage.was_offline:
+            text = f"{subject} was back online after {length}"
+        else:
+            names = join_with_and(name_absent(group, people))
+            text = f"Contact with {names} restored after {length}"
+        yield ContactChange(time_ms=back_ms, outage=outage, is_restored=True, text=text)
 
 
 def _group_by_time(
-    outage: Outage, time_of: Callable[[Absence], int]
+    outage: Outage, absences: Iterable[Absence], time_of: Callable[[Absence], int]
 ) -> list[list[Absence]]:
-    """Sort and group the absences whose times are close, leaving out a time of 0."""
+    """Sort some of an outage's absences, and group those that share a line."""
+    is_one_line = outage.is_intermittent or outage.was_offline
+    limit_ms = END_OF_TIME if is_one_line else TOGETHER_MS
     groups: list[list[Absence]] = []
-    for absence in sorted(filter(time_of, outage.absences), key=time_of):
-        if not groups or time_of(absence) - time_of(groups[-1][0]) > TOGETHER_MS:
+    for absence in sorted(absences, key=time_of):
+        if not groups or time_of(absence) - time_of(groups[-1][0]) > limit_ms:
             groups.append([])
         groups[-1].append(absence)
     return groups
+
+
+def _start_of(outage: Outage, absences: Sequence[Absence]) -> int:
+    """Return the time from which some of an outage's absences are shown."""
+    start_ms = min(min(each.lost_ms, each.since_ms) for each in absences)
+    return max(start_ms, outage.since_ms)
+
+
+def _cause_of(absences: Sequence[Absence]) -> str:
+    """Return the cause in parentheses, if all of the absences have the same."""
+    cause, *others = {each.cause for each in absences}
+    return "" if others else _CAUSES.get(cause, "")
 
 
 def _back_ms(absence: Absence) -> int:

@@ -1,12 +1,16 @@
 """
-Record when this node lost and regained contact, and which messages were delayed.
+Record which entries were delayed, and which absences of devices were outages.
 
-A closed laptop and a partitioned one look the same: both stop responding. An absence is
-therefore recorded as an outage only on further evidence: someone kept writing on the
-device, it is a server, or several devices vanished and returned together. Only the time
-in which this node was awake counts, so a night's sleep is no outage on either side.
+A closed laptop and a partitioned one look the same, so the record rests on what
+arrives. An entry is marked as delayed for one of two reasons:
 
-Each decision is made once and stored, so it does not depend on the node's uptime.
+- This node *waited* for it: the entry was written while this node was running, and its
+  device was unreachable or a later entry overtook it.
+- It *crossed* one of ours: it sorts above an entry that this node wrote in the same
+  conversation before it arrived, so it would seem to have been known by then.
+
+An absence is an outage only if this node waited for one of its entries, or if a server
+crashed or stayed away. Each decision is made once and stored.
 """
 
 from __future__ import annotations
@@ -20,8 +24,9 @@ from twisted.internet.defer import DeferredLock
 
 from gossipchat.base.errors import StoreError
 from gossipchat.base.types import AuthorKey, BoundedDict
-from gossipchat.chat.model.bodies import UNREAD_KINDS
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, ChatMessage
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, Change, ChatMessage
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.node.async_utils import CoalescedCall, Watchers, deferred
 from gossipchat.node.member.running import RunningMember
@@ -29,57 +34,47 @@ from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.store.reading.outages import (
+    END_OF_TIME,
     Absence,
     AbsenceCause,
-    AwakePeriod,
     ContactState,
+    Run,
     write_outages,
 )
 from gossipchat.team.person import PersonId
 
-MIN_WAIT_MS = 5_000
-MAX_WAIT_MS = 300_000
-WAIT_FRACTION = 0.1
-"""A wait is significant if it took this part of the whole period, within the limits
-above. A laptop that was shut all night may need a minute to find the network, and a
-"good morning" that is typed in that minute does not show an outage."""
-
 DETECTION_MS = 30_000
-"""Maximum time to notice that a device is unreachable. Devices that fall silent within
-this time of each other were probably cut off together."""
+"""Maximum time to notice that a device is unreachable, or that it is back."""
 
-TOGETHER_MS = 10_000
-"""Losses or returns of contact within this time count as one moment."""
+TRANSIT_MS = 1_000
+"""Delay that an entry can have without anything being wrong."""
 
-MIN_SILENCE_MS = 15_000
-"""Time for which devices must be silent to make an outage without any messages."""
+SERVER_ABSENCE_MS = 60_000
+"""Time for which a server must be away to make an outage without any entries."""
 
-RECONNECT_MS = 60_000
-"""Time that a node gets to find the others after a restart, or after waking up."""
+SAME_OUTAGE_MS = 120_000
+"""An absence that begins this soon after an outage continues it."""
 
-HEARTBEAT_INTERVAL = 20.0
-"""Seconds between readings of the clock. If three are missed, the computer slept."""
-
-RECENT_LOSS_MS = 3_600_000
-"""Time after losing a device in which every heartbeat is saved, so that a crash does
-not erase the fact that this node was awake. After that, the disk may rest."""
+HEARTBEAT_INTERVAL = 2.0
+"""Seconds between readings of the clock. A gap that could by itself cause a noticeable
+delay means that the computer slept."""
 
 MAX_AWAITED_MS = 30 * 86_400_000
 
 SAVE_DELAY = 2.0
 
 NO_OUTAGE = 0
-"""The ``outage`` of a message that was delayed although its device seemed reachable."""
+"""The ``outage`` of an entry that was delayed, but not by a recorded absence."""
 
 MAX_DEVICES = 4096
-MAX_AWAKE_PERIODS = 256
+MAX_CONVERSATIONS = 1024
 MAX_DISMISSALS = 1024
 MAX_CACHED_MARKS = 4096
 
 
 class OutageLog:
     """
-    Turn member changes and arriving messages into the stored history of outages.
+    Turn member changes and arriving entries into the stored history of outages.
 
     Attributes:
         wall_ms: The node's wall clock.
@@ -97,15 +92,25 @@ class OutageLog:
         self._member = member
         self._storage = storage
         self._people = people
-        self._awake = _AwakeTime(saved.awake)
+        self._first_start_ms = saved.first_start_ms
         self._started_ms = 0
+        self._run = saved.run or Run(start_ms=0, end_ms=0)
+        self._previous_run = self._run
+        self._has_heartbeat = False
+        self._written = BoundedDict[ConversationId, int](MAX_CONVERSATIONS)
+        self._written.update(saved.written)
         self._absences = BoundedDict[AuthorKey, Absence](MAX_DEVICES)
-        for absence in saved.absences:
-            self._absences.put(absence.device, absence)
-        self._last_id = max((each.outage for each in saved.absences), default=0)
-        self._first_silent: Absence | None = None
-        """The first of the devices that have most recently fallen silent together."""
-        self._unsaved_absences: dict[tuple[int, AuthorKey], Absence] = {}
+        self._absences.update((each.device, each) for each in saved.absences)
+        recorded = [each for each in saved.absences if each.outage]
+        self._latest = max(recorded, key=_last_change_ms, default=None)
+        """The recorded absence that has changed most recently."""
+        self._reachable: set[AuthorKey] = set()
+        self._silenced_ms = 0
+        """When a device last fell silent."""
+        self._saved_ms = 0
+        self._offline = range(0)
+        """The latest time in which this node had lost several devices, and had none."""
+        self._unsaved_absences: dict[tuple[AuthorKey, int], Absence] = {}
         self._unsaved_marks: dict[int, int] = {}
         self._cached_marks = BoundedDict[int, None](MAX_CACHED_MARKS)
         """The latest delayed messages. Streams hold copies from before the mark."""
@@ -117,17 +122,17 @@ class OutageLog:
     def start(self) -> None:
         """Start the heartbeat, which notices sleep and servers that stay away."""
         now_ms = self._now()
-        self._awake.has_heartbeat = True
+        self._has_heartbeat = True
         self._heartbeat.schedule(HEARTBEAT_INTERVAL)
+        # A crash must not erase how long this node has waited for a device. The saves
+        # get further and further apart, so that the disk can rest.
+        if now_ms - self._saved_ms > (self._saved_ms - self._silenced_ms) / 2:
+            self._save_timer.schedule(SAVE_DELAY)
         roster = self._people.table.roster
-        for absence in self._absences.values():
-            if absence.back_ms is not None:
-                continue
-            if now_ms - absence.lost_ms < RECENT_LOSS_MS:
-                self._save_timer.schedule(SAVE_DELAY)
-            is_needed = roster is not None and absence.device in roster.servers
-            if is_needed and self._has_lasted(absence, now_ms, RECONNECT_MS):
-                self._record(absence, now_ms)
+        for server in () if roster is None else roster.servers:
+            absence = self._absences.get(server)
+            if absence is not None and absence.back_ms is None:
+                self._check_server(absence, now_ms)
 
     @deferred
     async def stop(self) -> None:
@@ -154,31 +159,24 @@ class OutageLog:
             self._handle_loss(absence, _cause_of(member), now_ms)
 
     def handle_message(self, message: ChatMessage) -> None:
-        """Mark a message that has just arrived, if it was delayed."""
-        if self._is_stopped:
+        """Mark an entry that has just arrived, if it was delayed."""
+        if self._is_stopped or message.kind in (MessageKind.JOIN, MessageKind.VOID):
             return
         now_ms = self._now()
         node = self._people.table.devices.node_of(message.id.author)
         if node == self._member.key:
             # What a person could not know when they wrote must survive a crash.
-            self._save_timer.schedule(HEARTBEAT_INTERVAL)
+            self._written.put(message.conversation.id, message.order_key)
+            self._save_timer.schedule(SAVE_DELAY)
             return
         absence = self._absence_of(node)
-        back_ms = absence.back_ms or now_ms
-        if self._was_held_up(message, absence, back_ms):
-            self._mark(message, absence.outage)
-            # Two laptops that are never on at the same time have no outage.
-            soon_ms = message.wall_ms + RECONNECT_MS
-            was_running = self._awake.between(message.wall_ms, soon_ms) > 0
-            if message.kind in UNREAD_KINDS and (was_running or absence.is_recorded):
-                self._handle_writing(absence, message.wall_ms, back_ms)
-        elif message.late and self._awake.includes(message.wall_ms):
-            # If the sender's clock is wrong, the delay is unknown.
-            waited_ms = self._awake.between(message.wall_ms, now_ms)
-            if waited_ms > NOTICEABLE_DELAY_MS or message.claimed_ms is not None:
-                self._mark(message, NO_OUTAGE)
+        if self._was_held_up(message.wall_ms, absence, now_ms):
+            self._handle_held_up(message.wall_ms, absence, now_ms)
+            self._mark(message, absence.outage or NO_OUTAGE)
+        elif self._was_overtaken(message, now_ms):
+            self._mark(message, NO_OUTAGE)
 
-    def is_delayed(self, message: ChatMessage) -> bool:
+    def is_delayed(self, message: ChatMessage | Change) -> bool:
         """Return whether readers must be told that a message was delayed."""
         n = message.n
         return message.is_delayed or n in self._cached_marks or n in self._unsaved_marks
@@ -190,7 +188,7 @@ class OutageLog:
             each
             for each in self._absences.values()
             if each.back_ms is None
-            and (each.is_recorded or each.cause is AbsenceCause.SILENCE)
+            and (each.outage or each.cause is AbsenceCause.SILENCE)
             and earliest_ms <= each.lost_ms <= before_ms
         ]
 
@@ -205,105 +203,119 @@ class OutageLog:
         if self._unsaved_absences or self._unsaved_marks:
             await self._save()
 
-    # --- Absences ---------------------------------------------------------------------
+    # --- This node --------------------------------------------------------------------
 
     def _now(self) -> int:
+        """Read the clock, and notice if this node has just started or woken up."""
         now_ms = self.wall_ms()
+        gap_ms = abs(now_ms - self._run.end_ms)
+        has_slept = self._has_heartbeat and gap_ms > NOTICEABLE_DELAY_MS
+        if has_slept or not self._started_ms:
+            self._previous_run = self._run
+            self._run = Run(start_ms=now_ms, end_ms=now_ms)
+        self._run.end_ms = now_ms
         if not self._started_ms:
             self._started_ms = now_ms
-            self._awake.wake_up(now_ms)
+            self._first_start_ms = min(self._first_start_ms or now_ms, now_ms)
             for previous in list(self._absences.values()):
                 if previous.back_ms is not None:
                     self._handle_loss(previous, AbsenceCause.RESTART, now_ms)
-        self._awake.extend(now_ms)
         return now_ms
+
+    def _run_that_awaited(self, written_ms: int) -> Run | None:
+        """Return the run in which this node could have had an entry, if any."""
+        if written_ms >= self._run.start_ms:
+            return self._run
+        # A restart or a walk with a closed lid does not erase a long wait before it.
+        # But the last moments before a night's sleep do not make the night an outage.
+        previous = self._previous_run
+        waited_ms = previous.end_ms - written_ms
+        pause_ms = self._run.start_ms - previous.end_ms
+        was_long_wait = waited_ms > max(pause_ms, NOTICEABLE_DELAY_MS)
+        return previous if was_long_wait and written_ms >= previous.start_ms else None
+
+    # --- Absences ---------------------------------------------------------------------
 
     def _absence_of(self, device: AuthorKey) -> Absence:
         absence = self._absences.get(device)
         if absence is None:
             absence = Absence(
                 device=device,
-                outage=self._new_id(self.wall_ms()),
                 cause=AbsenceCause.NEVER_SEEN,
                 lost_ms=self._started_ms,
+                unconfirmed_ms=self._started_ms,
             )
             self._absences.put(device, absence)
         return absence
 
-    def _new_id(self, now_ms: int) -> int:
-        self._last_id = max(now_ms, self._last_id + 1)
-        return self._last_id
-
     def _handle_loss(self, previous: Absence, cause: AbsenceCause, now_ms: int) -> None:
+        unconfirmed_ms = now_ms - DETECTION_MS
+        if (previous.back_ms or 0) > unconfirmed_ms:
+            # A flapping link may not have been up for long enough to deliver anything.
+            unconfirmed_ms = min(previous.unconfirmed_ms, unconfirmed_ms)
         absence = Absence(
             device=previous.device,
-            outage=self._new_id(now_ms),
             cause=cause,
             lost_ms=now_ms,
+            unconfirmed_ms=unconfirmed_ms,
             name=previous.name,
             is_server=previous.is_server,
         )
         self._absences.put(absence.device, absence)
+        self._reachable.discard(absence.device)
         self._save_timer.schedule(SAVE_DELAY)
         if cause is AbsenceCause.CRASH and absence.is_server:
             self._record(absence, now_ms)
-        elif cause is AbsenceCause.RESTART:
-            absence.outage = self._started_ms
         elif cause is AbsenceCause.SILENCE:
-            first = self._first_silent
-            if first and not first.back_ms and now_ms - first.lost_ms <= DETECTION_MS:
-                absence.outage = first.outage
-            else:
-                self._first_silent = absence
+            self._silenced_ms = now_ms
+            # If there was only one other device, either end could be the one at fault.
+            if not self._reachable and self._count_just_silenced(now_ms) > 1:
+                self._offline = range(now_ms, END_OF_TIME)
 
     def _handle_return(self, absence: Absence, now_ms: int) -> None:
         absence.back_ms = now_ms
-        self._awake.note_contact(now_ms)
+        self._reachable.add(absence.device)
+        self._offline = range(self._offline.start, min(self._offline.stop, now_ms))
         self._save_timer.schedule(SAVE_DELAY)
-        if absence.is_recorded:
+        if absence.outage:
             self._put(absence)
+        elif absence.is_server:
+            self._check_server(absence, now_ms)
+
+    def _count_just_silenced(self, now_ms: int) -> int:
+        return sum(
+            each.cause is AbsenceCause.SILENCE and now_ms - each.lost_ms <= DETECTION_MS
+            for each in self._absences.values()
+        )
+
+    def _check_server(self, absence: Absence, now_ms: int) -> None:
+        """Record a server's absence if this node has seen it last for long enough."""
+        if absence.outage or absence.cause is AbsenceCause.NEVER_SEEN:
             return
-        is_silence = absence.cause is AbsenceCause.SILENCE
-        minimum_ms = MIN_SILENCE_MS if is_silence else RECONNECT_MS
-        if self._has_lasted(absence, now_ms, minimum_ms):
-            others = self._lost_with(absence, now_ms)
-            if absence.is_server or any(other.back_ms for other in others):
-                self._record(absence, now_ms)
+        since_ms = max(absence.lost_ms, self._run.start_ms)
+        if now_ms - since_ms >= SERVER_ABSENCE_MS:
+            self._record(absence, since_ms)
 
-    def _has_lasted(self, absence: Absence, until_ms: int, minimum_ms: int) -> bool:
-        if absence.cause is AbsenceCause.NEVER_SEEN:
-            return False
-        waited_ms = self._awake.between(absence.lost_ms, until_ms)
-        is_significant = _is_significant(waited_ms, until_ms - absence.lost_ms)
-        return is_significant and waited_ms >= minimum_ms
-
-    def _lost_with(self, absence: Absence, until_ms: int) -> list[Absence]:
-        """Return the other devices that fell silent with one, for about as long."""
-        if absence.cause is not AbsenceCause.SILENCE:
-            return []
-        return [
-            other
-            for other in self._absences.values()
-            if other.outage == absence.outage
-            and other is not absence
-            and (other.back_ms or until_ms) >= until_ms - TOGETHER_MS
-        ]
-
-    def _record(self, absence: Absence, until_ms: int) -> None:
-        """Record an outage of a device, and of those that were lost with it."""
-        if absence.is_recorded:
-            return
-        hosted_devices = self._people.hosted_devices()
-        for each in [absence, *self._lost_with(absence, until_ms)]:
-            each.is_recorded = True
-            # Someone whose phone was cut off may have been at a computer on this side.
-            each.hosted = tuple(
-                hosted
-                for hosted, devices in hosted_devices.items()
-                if self._people.table.devices.node_of(hosted) == each.device
-                and not any(self._stayed(device, each.lost_ms) for device in devices)
-            )
-            self._put(each)
+    def _record(self, absence: Absence, since_ms: int) -> None:
+        """Make an absence part of the latest outage, or else of a new one."""
+        latest = self._latest
+        if latest is not None and _belongs_with(latest, absence, since_ms):
+            absence.outage = latest.outage
+            # A person who dismissed the notice has not seen what comes now.
+            for each in [each for each in self.dismissed if each[0] == latest.outage]:
+                self.dismissed.remove(each)
+        else:
+            previous_id = 0 if latest is None else latest.outage or 0
+            absence.outage = max(self._run.end_ms, previous_id + 1)
+        absence.since_ms = since_ms
+        # Someone whose phone was cut off may have been at a computer on this side.
+        absence.hosted = tuple(
+            hosted
+            for hosted, devices in self._people.hosted_devices().items()
+            if self._people.table.devices.node_of(hosted) == absence.device
+            and not any(self._stayed(device, absence.lost_ms) for device in devices)
+        )
+        self._put(absence)
 
     def _stayed(self, device: AuthorKey, since_ms: int) -> bool:
         """Return whether a device has been reachable ever since a time."""
@@ -313,40 +325,58 @@ class OutageLog:
             return node == self._member.key
         return absence.back_ms <= since_ms
 
-    # --- Messages ---------------------------------------------------------------------
+    # --- Entries ----------------------------------------------------------------------
 
-    def _was_held_up(
-        self, message: ChatMessage, absence: Absence, back_ms: int
-    ) -> bool:
-        """Return whether a device's absence kept this node waiting for a message."""
-        written_ms = message.wall_ms
-        if not self._awake.first_ms <= written_ms <= back_ms:
+    def _was_held_up(self, written_ms: int, absence: Absence, now_ms: int) -> bool:
+        """Return whether a device's absence kept this node waiting for an entry."""
+        back_ms = absence.back_ms or now_ms
+        if not absence.unconfirmed_ms <= written_ms <= back_ms:
             return False
-        if self._awake.between(written_ms, absence.lost_ms) > DETECTION_MS:
+        # An old entry can also be new here because we were given its room's key.
+        if now_ms - back_ms > SAME_OUTAGE_MS:
             return False
-        delay_ms = back_ms - written_ms
-        # The last messages before a partition heals belong to it too, even if this node
-        # has just restarted. A crashed device has none: it writes after its restart.
-        is_partition = absence.is_recorded and absence.cause is AbsenceCause.SILENCE
-        healed_ms = absence.back_ms or absence.delivered_ms or back_ms
-        is_near_end = 0 <= healed_ms - written_ms < 2 * RECONNECT_MS
-        if is_near_end and (is_partition or absence.delivered_ms):
-            return True
-        return _is_significant(self._awake.between(written_ms, back_ms), delay_ms)
+        if absence.delivered_ms and absence.since_ms <= written_ms:
+            # The device may still seem dead while its entries come through others.
+            return (
+                written_ms <= absence.delivered_ms or now_ms - written_ms > TRANSIT_MS
+            )
+        if self._run_that_awaited(written_ms) is None:
+            return False
+        is_silent = absence.cause is AbsenceCause.SILENCE
+        is_certain = is_silent and written_ms >= absence.lost_ms
+        return now_ms - written_ms > (TRANSIT_MS if is_certain else NOTICEABLE_DELAY_MS)
 
-    def _handle_writing(self, absence: Absence, written_ms: int, back_ms: int) -> None:
-        """Handle the evidence that a device was in use while it was unreachable."""
-        if absence.delivered_ms is None:
-            # Contact was lost a little earlier than the node could notice.
-            is_earlier = 0 < absence.lost_ms - written_ms <= DETECTION_MS
-            if is_earlier or absence.cause is AbsenceCause.NEVER_SEEN:
-                absence.lost_ms = max(written_ms, absence.lost_ms - DETECTION_MS)
-        absence.delivered_ms = back_ms
-        waited_ms = self._awake.between(written_ms, back_ms)
-        if absence.is_recorded:
-            self._put(absence)
-        elif _is_significant(waited_ms, back_ms - absence.lost_ms):
-            self._record(absence, back_ms)
+    def _handle_held_up(self, written_ms: int, absence: Absence, now_ms: int) -> None:
+        back_ms = absence.back_ms or now_ms
+        if absence.outage:
+            since_ms = min(absence.since_ms, written_ms)
+            if (absence.since_ms, absence.delivered_ms) != (since_ms, back_ms):
+                absence.since_ms = since_ms
+                absence.delivered_ms = back_ms
+                self._put(absence)
+            return
+        run = self._run_that_awaited(written_ms) or self._run
+        since_ms = min(max(absence.lost_ms, run.start_ms), written_ms)
+        waited_ms = now_ms - written_ms
+        # A colleague who types just before reconnecting has probably opened the lid.
+        was_mostly_idle = written_ms - since_ms > max(waited_ms, DETECTION_MS)
+        if was_mostly_idle and not absence.is_server:
+            since_ms = written_ms
+        is_in_outage = _belongs_with(self._latest, absence, since_ms)
+        if waited_ms > NOTICEABLE_DELAY_MS or is_in_outage:
+            absence.delivered_ms = back_ms
+            self._record(absence, since_ms)
+
+    def _was_overtaken(self, message: ChatMessage, now_ms: int) -> bool:
+        """Return whether a slow entry sorts above one of ours, or came out of turn."""
+        if not message.late or message.wall_ms < self._first_start_ms:
+            return False
+        # If the sender's clock is wrong, the delay is unknown.
+        is_slow = now_ms - message.wall_ms > NOTICEABLE_DELAY_MS
+        if not is_slow and message.claimed_ms is None:
+            return False
+        has_crossed = message.order_key < self._written.get(message.conversation.id, 0)
+        return has_crossed or self._run_that_awaited(message.wall_ms) is not None
 
     # --- Saving -----------------------------------------------------------------------
 
@@ -356,7 +386,14 @@ class OutageLog:
         self._save_timer.schedule(0)
 
     def _put(self, absence: Absence) -> None:
-        self._unsaved_absences[absence.outage, absence.device] = replace(absence)
+        back_ms = absence.back_ms or END_OF_TIME
+        absence.was_offline = (
+            absence.cause is AbsenceCause.SILENCE
+            and abs(absence.lost_ms - self._offline.start) <= DETECTION_MS
+            and back_ms <= self._offline.stop + DETECTION_MS
+        )
+        self._latest = absence
+        self._unsaved_absences[absence.device, absence.lost_ms] = replace(absence)
         # Half of the cluster may be returning, so do not write once for each member.
         self._save_timer.schedule(SAVE_DELAY)
         self.watchers.notify(None)
@@ -364,12 +401,14 @@ class OutageLog:
     @deferred
     async def _save(self) -> None:
         async with self._save_lock:
-            self._now()
+            self._saved_ms = self._now()
             self._save_timer.cancel()
             absences = dict(self._unsaved_absences)
             marks = dict(self._unsaved_marks)
             state = ContactState(
-                awake=list(self._awake.periods),
+                first_start_ms=self._first_start_ms,
+                run=self._run,
+                written=dict(self._written),
                 absences=list(self._absences.values()),
                 dismissed=list(self.dismissed),
             )
@@ -390,52 +429,25 @@ class OutageLog:
                     del self._unsaved_absences[key]
 
 
-class _AwakeTime:
-    """The latest periods in which this node was neither stopped nor asleep."""
-
-    def __init__(self, periods: list[AwakePeriod]) -> None:
-        self.periods = deque(periods, maxlen=MAX_AWAKE_PERIODS)
-        self.has_heartbeat = False
-
-    @property
-    def first_ms(self) -> int:
-        """The time before which messages are history, however late they arrive."""
-        return self.periods[0].start_ms
-
-    def wake_up(self, now_ms: int) -> None:
-        # If the clock has been set back, some periods seem to be in the future.
-        while self.periods and self.periods[-1].start_ms > now_ms:
-            self.periods.pop()
-        if self.periods:
-            self.periods[-1].end_ms = min(self.periods[-1].end_ms, now_ms)
-        self.periods.append(AwakePeriod(start_ms=now_ms + RECONNECT_MS, end_ms=now_ms))
-
-    def note_contact(self, now_ms: int) -> None:
-        """End the time to find the network, because a member has been reached."""
-        self.periods[-1].start_ms = min(self.periods[-1].start_ms, now_ms)
-
-    def extend(self, now_ms: int) -> None:
-        gap_ms = abs(now_ms - self.periods[-1].end_ms)
-        if self.has_heartbeat and gap_ms > 3 * HEARTBEAT_INTERVAL * 1000:
-            self.wake_up(now_ms)
-        self.periods[-1].end_ms = now_ms
-
-    def includes(self, time_ms: int) -> bool:
-        return self.between(time_ms - 1, time_ms + 1) > 0
-
-    def between(self, start_ms: int, end_ms: int) -> int:
-        """Return the milliseconds for which the node was awake between two times."""
-        total_ms = 0
-        for period in reversed(self.periods):
-            if period.end_ms < start_ms:
-                break
-            overlap_ms = min(period.end_ms, end_ms) - max(period.start_ms, start_ms)
-            total_ms += max(overlap_ms, 0)
-        return total_ms
+def _last_change_ms(absence: Absence) -> int:
+    return absence.until_ms or absence.since_ms
 
 
-def _is_significant(waited_ms: int, period_ms: int) -> bool:
-    return waited_ms >= min(max(WAIT_FRACTION * period_ms, MIN_WAIT_MS), MAX_WAIT_MS)
+def _belongs_with(recorded: Absence | None, absence: Absence, since_ms: int) -> bool:
+    """Return whether an absence began about when a recorded one began or ended."""
+    if recorded is None:
+        return False
+    # A server's crash is an event of its own, even in the middle of a partition.
+    causes = {recorded.cause, absence.cause}
+    if len(causes) > 1 and causes & {AbsenceCause.CRASH, AbsenceCause.SHUTDOWN}:
+        return False
+    gaps_ms = (
+        absence.lost_ms - recorded.lost_ms,
+        absence.lost_ms - _last_change_ms(recorded),
+        since_ms - recorded.since_ms,
+    )
+    is_near = min(map(abs, gaps_ms)) <= SAME_OUTAGE_MS
+    return is_near and since_ms <= _last_change_ms(recorded) + SAME_OUTAGE_MS
 
 
 def _cause_of(member: Member) -> AbsenceCause:

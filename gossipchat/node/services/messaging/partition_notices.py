@@ -13,13 +13,17 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.types import SortPosition
-from gossipchat.base.wording import format_duration, join_with_and
+from gossipchat.base.wording import join_with_and
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.conversations import ConversationList
 from gossipchat.node.services.messaging.messages import MessageService
+from gossipchat.node.services.messaging.outage_history import (
+    THIS_DEVICE,
+    describe_length,
+)
 from gossipchat.node.services.messaging.outages import OutageLog
 from gossipchat.node.services.messaging.reading import Reading
 from gossipchat.node.services.people.preferences import Preferences
@@ -62,15 +66,27 @@ class PartitionNotice(Struct, frozen=True, kw_only=True):
     until_ms: int
     people: tuple[PersonId, ...]
     """The people who were unreachable, starting with those who wrote something."""
-    text: str
-    """A sentence that says who was unreachable, and for how long."""
+    names: tuple[str, ...]
+    length: str
+    """How long they were unreachable, such as "12 minutes, on and off"."""
+    was_offline: bool
     counts: tuple[tuple[Conversation, int], ...]
     """The number of messages that they wrote in each conversation."""
+    changes: dict[Conversation, int]
+    """The number of their edits, reactions, deletions, pins and topics in each."""
     first_n: int
     """The arrival number of the first of those messages."""
     has_unread: bool
     is_gone: bool = False
     """True only in the update that withdraws the notice."""
+
+    def describe(self, subject: str = THIS_DEVICE) -> str:
+        """Say who was unreachable for how long. See ``contact_changes``."""
+        names = join_with_and(self.names, MAX_NAMES)
+        if self.was_offline:
+            return f"{subject} was offline for {self.length}, cut off from {names}."
+        verb = "was" if len(self.names) == 1 else "were"
+        return f"{names} {verb} unreachable for {self.length}."
 
 
 class PersonPartitions:
@@ -213,17 +229,19 @@ class PersonPartitions:
         readable = self._access.readable()
         ignored = self._ignored_people()
         counts: Counter[Conversation] = Counter()
+        changes: Counter[Conversation] = Counter()
         writers = []
         first_numbers = []
-        for conversation, sender, count, first_n in await self._messages.read(
+        for count in await self._messages.read(
             lambda reader: count_by_sender(
                 reader, outage.id, readable, self._access.person, ignored
             )
         ):
-            if not self._conversations.is_muted(conversation):
-                counts[conversation] += count
-                writers.append(sender)
-                first_numbers.append(first_n)
+            if not self._conversations.is_muted(count.conversation):
+                counts[count.conversation] += count.messages
+                changes[count.conversation] += count.changes
+                writers.append(count.sender)
+                first_numbers.append(count.first_n)
 
         states = await self._conversations.refresh(list(counts))
         joined = [
@@ -248,14 +266,15 @@ class PersonPartitions:
         names += [
             f"the {each.nick} bot" for each in lost if each.kind is PersonKind.BOT
         ]
-        # A laptop that was closed just before the partition does not lengthen it.
-        since_ms = min(each.lost_ms for each in outage.absences if each.delivered_ms)
         return PartitionNotice(
             id=outage.id,
-            since_ms=since_ms,
+            since_ms=outage.since_ms,
             until_ms=until_ms,
             people=people,
-            text=_describe(names, until_ms - since_ms),
+            names=tuple(names),
+            length=describe_length(outage, outage.absences, until_ms),
+            was_offline=outage.was_offline,
+            changes=dict(changes),
             first_n=min(first_numbers),
             counts=tuple(counts.items()),
             has_unread=any(unread),
@@ -293,10 +312,3 @@ class PersonPartitions:
         self._timer.cancel()
         while self._subscriptions:
             self._subscriptions.pop()()
-
-
-def _describe(nicks: list[str], duration_ms: int) -> str:
-    """Write a sentence such as "cara and dan were unreachable for 12 minutes."."""
-    names = join_with_and(nicks, MAX_NAMES)
-    verb = "was" if len(nicks) == 1 else "were"
-    return f"{names} {verb} unreachable for {format_duration(duration_ms / 1000)}."

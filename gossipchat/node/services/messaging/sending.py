@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import EntryId, Reference
+from gossipchat.base.types import BoundedDict, EntryId, Reference
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
@@ -35,8 +35,9 @@ from gossipchat.chat.model.conversation import (
     is_direct,
     is_group,
 )
+from gossipchat.chat.model.entries import MAX_TOKEN_CHARACTERS, MAX_WAITED_MS
 from gossipchat.chat.model.markup.mentions import has_at_sign
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, ChatMessage
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import CheckedSource
@@ -48,6 +49,8 @@ from gossipchat.node.services.messaging.threads import PersonThreads
 from gossipchat.store.messages.amendments import MAX_EMOJI, MAX_REACTIONS, reactions_by
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import PersonId
+
+MAX_PENDING_WAITS = 256
 
 
 class Sending:
@@ -71,6 +74,16 @@ class Sending:
         self._rooms = rooms
         self._history = history
         self._threads = threads
+        self._waits = BoundedDict[str, int](MAX_PENDING_WAITS)
+
+    def note_wait(self, token: str, waited_ms: int) -> None:
+        """
+        Note that whatever is sent with a token was written some time ago.
+
+        If the wait was noticeable, the entry is marked as delayed for all readers.
+        """
+        if waited_ms > NOTICEABLE_DELAY_MS and len(token) <= MAX_TOKEN_CHARACTERS:
+            self._waits.put(token, min(waited_ms, MAX_WAITED_MS))
 
     @deferred
     async def send(
@@ -376,6 +389,7 @@ class Sending:
             body=body,
             token=token,
             target_lock=target_lock,
+            waited_ms=self._waits.pop(token, None) if token else None,
         )
         return self._rooms.send(request)
 

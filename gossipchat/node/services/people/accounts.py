@@ -340,6 +340,10 @@ class Accounts:
             and not self._is_expired(session)
         )
 
+    def find_session(self, session_id: str) -> Session | None:
+        """Return the session with an ID, if there is one."""
+        return self._sessions.get(SessionId(session_id))
+
     def is_local(self, session_id: str) -> bool:
         """Return ``Session.is_local``, or False if there is no such session."""
         session = self._sessions.get(SessionId(session_id))

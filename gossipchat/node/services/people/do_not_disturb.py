@@ -8,15 +8,14 @@ daylight saving time.
 
 import re
 from collections.abc import Callable
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, timedelta, tzinfo
 from typing import Annotated
-from zoneinfo import ZoneInfo
 
 from msgspec import Meta, Struct
 from twisted.internet.interfaces import IReactorTime
-from tzlocal import get_localzone_name
 
 from gossipchat.base.errors import UsageError, short_repr
+from gossipchat.base.local_time import find_zone, local_time, local_zone_name
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.net.connections import wall_ms
@@ -64,7 +63,7 @@ class QuietHours(Struct, frozen=True, array_like=True):
     def end_after(self, now_ms: int) -> int | None:
         """Return the end of the quiet period that includes a time, if one does."""
         # Another device can know of a zone that this one does not.
-        now = datetime.fromtimestamp(now_ms / 1000, _find_zone(self.zone) or UTC)
+        now = local_time(now_ms, find_zone(self.zone) or UTC)
         minute = now.hour * 60 + now.minute
         day = 24 * 60
         if (minute - self.start) % day >= (self.end - self.start) % day:
@@ -114,7 +113,7 @@ class DoNotDisturb:
         """Return the client's zone, that of the quiet hours, or None for the node's."""
         hours = self._choices.get(QUIET_HOURS, self._person)
         names = filter(None, (client_zone, hours.zone if hours else None))
-        return next(filter(None, map(_find_zone, names)), None)
+        return next(filter(None, map(find_zone, names)), None)
 
     def describe(self, client_zone: str | None = None) -> DoNotDisturbInfo:
         """Describe the settings and their current effect."""
@@ -124,7 +123,7 @@ class DoNotDisturb:
         text = f"Do not disturb is {'on' if state.is_on else 'off'}"
         if until_ms is not None:
             zone = self.time_zone(client_zone)
-            until = datetime.fromtimestamp(until_ms / 1000, UTC).astimezone(zone)
+            until = local_time(until_ms, zone)
             text += f" until {until:%Y-%m-%d %H:%M %Z}"
         if hours is not None:
             text += f". Quiet hours are {hours} ({hours.zone})"
@@ -250,25 +249,13 @@ def _parse_quiet_hours(text: str, zone: str | None) -> QuietHours | None:
     end = int(period[3]) * 60 + int(period[4])
     if start == end:
         raise UsageError("quiet hours cannot start and end at the same time")
-    zone = zone or _local_zone_name()
-    if _find_zone(zone) is None:
+    zone = zone or local_zone_name()
+    if zone is None:
+        raise UsageError(
+            "cannot tell this computer's time zone; give one, such as Europe/Berlin"
+        )
+    if find_zone(zone) is None:
         raise UsageError(
             f"unknown time zone {short_repr(zone)}; use a name such as Europe/Berlin"
         )
     return QuietHours(start=start, end=end, zone=zone)
-
-
-def _local_zone_name() -> str:
-    try:
-        return get_localzone_name() or "UTC"
-    except (KeyError, ValueError, OSError):
-        raise UsageError(
-            "cannot tell this computer's time zone; give one, such as Europe/Berlin"
-        ) from None
-
-
-def _find_zone(name: str) -> tzinfo | None:
-    try:
-        return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
-        return None

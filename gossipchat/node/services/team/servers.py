@@ -22,6 +22,7 @@ from gossipchat.base.wording import shorten
 from gossipchat.gossip.membership.events import Member
 from gossipchat.gossip.membership.identity import IPV6_TAG, STORE_TAG
 from gossipchat.node.config.options import HostPort, parse_web_url
+from gossipchat.node.member.bootstrap import key_suffix
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.addresses import (
     ANY_ADDRESS,
@@ -30,6 +31,7 @@ from gossipchat.node.net.addresses import (
 )
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
+from gossipchat.team.identity.people import People
 from gossipchat.team.identity.statements import (
     MAX_FAILING_PUSH,
     MAX_SERVER_TEXT_CHARACTERS,
@@ -56,7 +58,7 @@ class Server(NamedTuple):
     id: PersonId
     key: AuthorKey
     name: str
-    """The name that it joined with, and a suffix if another server has that too."""
+    """The name that people gave it, with a suffix if another server has that too."""
     is_online: bool
     address: str
     """Its ``HOST:PORT`` for cluster traffic, or an empty string if that is unknown."""
@@ -112,14 +114,7 @@ class Servers:
 
     def names(self) -> dict[AuthorKey, str]:
         """Return the ``Server.name`` of each current server."""
-        table = self._people.table
-        ids = {} if table.roster is None else table.roster.servers
-        names = {key: table.get(id).handle for key, id in ids.items()}
-        counts = Counter(names.values())
-        return {
-            key: name if counts[name] == 1 else _with_suffix(name, ids[key])
-            for key, name in names.items()
-        }
+        return server_names(self._people.table)
 
     def find(self, name: str | None, *, exact: bool = False) -> Server:
         """
@@ -241,6 +236,29 @@ class Servers:
         return None if name is None else self._member.member_named(name)
 
 
+def server_names(people: People) -> dict[AuthorKey, str]:
+    """Return the shortest name that tells each current server from the others."""
+    ids = {} if people.roster is None else people.roster.servers
+    handles = {key: people.get(id).handle for key, id in ids.items()}
+    short = {key: without_key_suffix(handle, key) for key, handle in handles.items()}
+    handle_counts = Counter(handles.values())
+    short_counts = Counter(short.values())
+    names = {}
+    for key, handle in handles.items():
+        if short_counts[short[key]] == 1:
+            names[key] = short[key]
+        elif handle_counts[handle] == 1:
+            names[key] = handle
+        else:
+            names[key] = _with_suffix(handle, ids[key])
+    return names
+
+
+def without_key_suffix(name: str, key: AuthorKey) -> str:
+    """Reduce a member's default name, such as ``monitor-3fa2``, to its host name."""
+    return name.removesuffix(key_suffix(key)) or name
+
+
 def _is_local(address: Address) -> bool:
     return address.is_private or address.is_loopback
 
@@ -251,7 +269,8 @@ def _with_suffix(name: str, id: PersonId) -> str:
 
 def _names_of(server: Server) -> tuple[str, ...]:
     bare_name = server.name.partition(SUFFIX_SEPARATOR)[0]
-    return server.id, bare_name, _with_suffix(bare_name, server.id)
+    member_name = bare_name + key_suffix(server.key)
+    return server.id, bare_name, member_name, _with_suffix(bare_name, server.id)
 
 
 def _valid_url(text: str) -> str | None:

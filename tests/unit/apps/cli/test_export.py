@@ -2,6 +2,7 @@
 
 import json
 import stat
+from datetime import datetime
 from html.parser import HTMLParser
 from pathlib import Path
 
@@ -55,7 +56,10 @@ async def test_json_export_has_every_conversation_in_its_current_state(
     assert "psst" not in path.read_text()
     command = await run_on(served, "export", "--include-private", "-o", str(path))
 
-    messages = json.loads(path.read_text())
+    entries = json.loads(path.read_text())
+    assert [each["kind"] for each in entries if "target" in each] == ["edit", "redact"]
+    assert "hunter2" not in path.read_text() and "helo" not in path.read_text()
+    messages = [each for each in entries if "target" not in each]
     texts: dict[str, list[str]] = {}
     for message in messages:
         texts.setdefault(message["room"], []).append(message["text"])
@@ -93,6 +97,7 @@ async def test_export_is_formatted_self_contained_and_escaped(
     for text in (
         f"**{attack}**\n````\n```\n{attack}\n````",
         f"`{attack}`\n\n\xa0###### 12:00 Lost contact\u202e\r###### with everyone",
+        "[https://bank.example](https://evil.example/)",
         '[a](https://a.example/"onclick="b) ![b](https://a.example/pixel)',
     ):
         served.node.receive_message("lobby", "bob", text)
@@ -108,8 +113,22 @@ async def test_export_is_formatted_self_contained_and_escaped(
     assert not {"script", "img", "link", "h6"} & page.elements
     assert not {"src", "onerror", "onclick"} & page.attributes
     assert page.text.count(attack) == 4
+    assert "(https://evil.example/)" in page.text
     assert "elsewhere" not in page.text
     assert "\u202e" not in text
+
+
+async def test_export_from_a_date_until_the_same_date_has_that_day(
+    served: ServedNode, tmp_path: Path
+) -> None:
+    served.node.receive_message("lobby", "bob", "failover")
+    (message,) = (await run_on(served, "history", "lobby", "--json")).rows
+    day = str(datetime.fromisoformat(message["time"]).astimezone().date())
+    path = tmp_path / "day.json"
+
+    await run_on(served, "export", "--since", day, "--until", day, "-o", str(path))
+
+    assert "failover" in path.read_text()
 
 
 async def test_failed_export_leaves_an_existing_file_unchanged(

@@ -22,7 +22,7 @@ def test_past_time_accepts_ages_and_local_times() -> None:
     assert parse("0:00").astimezone().strftime("%H:%M") == "00:00"
 
 
-@pytest.mark.parametrize("text", ["", "2", "yesterday", "25:00", "2999-01-01"])
+@pytest.mark.parametrize("text", ["", "2", "last week", "25:00", "2999-01-01"])
 def test_past_time_refuses_other_text_and_future_times(text: str) -> None:
     with pytest.raises(click.BadParameter):
         parse(text)

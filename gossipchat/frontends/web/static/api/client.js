@@ -101,6 +101,23 @@ export function request(name, fields) {
 }
 
 /**
+ * Send a request that writes to a conversation. It says when it was made, because it can wait
+ * in a stalled socket for minutes, and the node then marks it as delayed.
+ *
+ * @template {keyof Requests} Name
+ * @param {Name} name
+ * @param {Requests[Name]["fields"]} fields Give a `token` if the request may be repeated.
+ * @param {number} writtenAt When the user made it, by this browser's clock.
+ * @returns {Promise<Requests[Name]["result"]>}
+ */
+export function write(name, fields, writtenAt = Date.now()) {
+  const envelope = { token: newToken(), written_ms: connection.toNodeTime(writtenAt) };
+  return request(name, { ...envelope, ...fields });
+}
+
+export const newToken = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
+
+/**
  * Collect the items of a finite stream. Rejects with a `RequestError`.
  *
  * @template {keyof Streams} Name

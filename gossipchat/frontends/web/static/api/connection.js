@@ -1,6 +1,6 @@
 /** The client API (docs/reference/api.md) over a WebSocket that reconnects automatically. */
 
-/** @import { Greeting } from "./schema.js" */
+/** @import { Greeting, VersionInfo } from "./schema.js" */
 
 /** Delays between connection attempts. The last delay repeats. */
 const RETRY_DELAYS_MS = [100, 300, 1000, 2000];
@@ -61,6 +61,12 @@ export class Connection {
   #failedAttempts = 0;
   /** @type {number | null} */
   #pingSentAt = null;
+  /**
+   * How far the node's clock is ahead of ours, once a ping has measured that.
+   *
+   * @type {number | null}
+   */
+  #clockOffsetMs = null;
   #listener;
 
   /** @param {ConnectionListener} listener */
@@ -94,6 +100,15 @@ export class Connection {
     return () => {
       if (this.#handlers.delete(id)) this.#write("stop", { stream: id });
     };
+  }
+
+  /**
+   * Convert a time to the node's clock, unless that is still unknown.
+   *
+   * @param {number} time Milliseconds since the Unix epoch, by this browser's clock.
+   */
+  toNodeTime(time) {
+    return this.#clockOffsetMs === null ? undefined : Math.round(time + this.#clockOffsetMs);
   }
 
   get #isSignedIn() {
@@ -130,6 +145,7 @@ export class Connection {
     } else if (message.gossipchat) {
       this.#failedAttempts = 0;
       this.#setState("open");
+      this.#sendPing();
       this.#listener.onGreeting(message);
     } else {
       if (this.#state === "unresponsive") this.#setState("open");
@@ -154,11 +170,23 @@ export class Connection {
   #ping() {
     if (!this.#isSignedIn) return;
     if (this.#pingSentAt === null) {
-      this.#pingSentAt = Date.now();
-      this.#write("version", {});
+      this.#sendPing();
     } else if (Date.now() - this.#pingSentAt > PING_TIMEOUT_MS) {
       this.#setState("unresponsive");
     }
+  }
+
+  #sendPing() {
+    const sentAt = Date.now();
+    this.#pingSentAt = sentAt;
+    /** @param {VersionInfo} version */
+    const onEnd = (version) => {
+      const roundTripMs = Date.now() - sentAt;
+      // A ping that waited in a stalled socket says nothing about the clock.
+      if (roundTripMs > PING_TIMEOUT_MS) return;
+      this.#clockOffsetMs = version.time_ms - (sentAt + roundTripMs / 2);
+    };
+    this.send("version", {}, { onItem() {}, onEnd, onError() {} });
   }
 
   /** @param {string} url */

@@ -63,9 +63,10 @@ export function MessageList({ conversation, thread }) {
   const latestOwnId = timeline.hasNewest ? timeline.messages.findLast(canEdit)?.id : null;
   const lastOwnIds = new Map(timeline.messages.filter(canEdit).map((own) => [feedOf(own), own.id]));
   const moments = useOutages(conversation.id, thread, timeline);
+  const lastReturn = moments.filter(({ is_restored }) => is_restored).at(-1);
   const rows = buildRows(timeline.messages, firstNewId, moments).map((row) => {
     if (row.type === "outage")
-      return html`<${OutageDivider} key=${row.key} moment=${row.moment} room=${conversation.id} />`;
+      return html`<${OutageDivider} key=${row.key} moment=${row.moment} room=${conversation.id} offersExport=${row.moment === lastReturn} />`;
     if (row.type === "day")
       return html`<p key=${row.key} class="divider">${formatDay(row.time)}</p>`;
     if (row.type === "unread") return html`<p key=${row.key} class="divider unread">New</p>`;

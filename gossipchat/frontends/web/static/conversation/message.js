@@ -1,6 +1,6 @@
 /** One message in a conversation, with its quote, reactions and actions. */
 
-import { request } from "../api/client.js";
+import { request, write } from "../api/client.js";
 import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
 import { conversations, unreadIn } from "../state/conversations.js";
@@ -22,12 +22,12 @@ import { PendingUpload } from "./files/sending.js";
 import { focusComposer } from "./focus.js";
 import { copyLink } from "./links.js";
 import { jumpToMessage, showMessage } from "./messages.js";
-import { discard, newToken, retry, revise } from "./outbox.js";
+import { discard, retry, revise } from "./outbox.js";
 import { markUnread } from "./reading.js";
 import { renderSpans, truncateSpans } from "./spans.js";
 import { ThreadSummary } from "./thread-summary.js";
 
-/** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
+/** @import { ChangeInfo, Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
 /** @import { Upload } from "./files/uploads.js" */
 /** @import { OutboxEntry } from "./outbox.js" */
 
@@ -63,10 +63,10 @@ export function MessageItem({
   const known = useComputed(() => people.get(message.sender)).value;
   const sender = known ?? { id: message.sender, nick: message.nick, name: message.name };
 
-  if (message.summary && !message.redacted) {
+  if (message.summary && (message.target || !message.redacted)) {
     return html`<article class="message room-event" data-id=${message.id} tabindex=${isTabStop ? 0 : -1}>
       <${Icon} name="info" />
-      <p><bdi class="message-text">${safeText(message.summary)}</bdi> <${Time} time=${message.time} /></p>
+      <p><bdi class="message-text">${safeText(message.summary)}</bdi> <${Time} time=${message.time} /><${Notes} message=${message} /></p>
     </article>`;
   }
 
@@ -195,18 +195,40 @@ function HiddenText({ message }) {
 
 /** @param {{message: Message}} props */
 function Notes({ message }) {
-  if (message.redacted) return null;
+  const changes = message.changes ?? [];
+  const edit = changes.find(({ kind }) => kind === "edit");
+  const delayedChanges = changes.filter(({ is_delayed }) => is_delayed);
+  const written = message.written ? `written ${formatTime(message.written)}, ` : "";
   const notes = [
-    message.edited && "(edited)",
+    message.is_delayed &&
+      html`<${Icon} name="clock" />Delayed, ${written}arrived ${formatTime(message.arrived)}`,
+    edit && !edit.is_delayed && describeEdit(edit, message),
     message.pinned_by &&
       html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
-    message.is_delayed &&
-      html`<${Icon} name="clock" />Delayed, arrived ${formatTime(message.arrived)}`,
+    ...delayedChanges.map((change) => html`<${DelayedChange} change=${change} />`),
     message.gap && !message.late && "An earlier message is missing",
     message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
     message.fork && "Sent by a copy of this device",
   ];
   return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);
+}
+
+/** @type {(edit: ChangeInfo, message: Message) => string} */
+function describeEdit(edit, message) {
+  const time = formatTime(edit.time);
+  return time === formatTime(message.time) ? "(edited)" : `(edited ${time})`;
+}
+
+/**
+ * A change that shows on its message, but arrived after the messages below it.
+ *
+ * @param {{change: ChangeInfo}} props
+ */
+function DelayedChange({ change: { text, time, arrived } }) {
+  const label = text.replace(/^[a-z]/, (letter) => letter.toUpperCase());
+  return html`<span class="delayed-change">
+    <${Icon} name="clock" /> <bdi>${safeText(label)}</bdi> ${formatTime(time)}, arrived ${formatTime(arrived)}
+  </span>`;
 }
 
 /**
@@ -219,7 +241,7 @@ function Quote({ message, quote }) {
   const content =
     author && quote.excerpt
       ? html`<${Avatar} person=${author} size=${16} /><b><${PersonName} person=${author} /></b>
-          <bdi class="truncate">${safeText(quote.excerpt)}</bdi>`
+          <bdi class="truncate">${safeText(quote.excerpt)}</bdi>${quote.state === "edited" && html`<span>(edited)</span>`}`
       : html`<${Icon} name="reply" /><bdi class="truncate"><i>${safeText(quote.text)}</i></bdi>`;
   const { conversation, reply_to: parentId } = message;
   if (!parentId || quote.state === "unavailable" || quote.state === "muted") {
@@ -325,17 +347,12 @@ function toggleReaction(message, emoji) {
   const hasReacted = message.reactions?.some(
     (reaction) => reaction.emoji === emoji && reaction.is_own,
   );
-  request(hasReacted ? "unreact" : "react", {
-    target: message.id,
-    text: emoji,
-    token: newToken(),
-  }).catch(showError);
+  write(hasReacted ? "unreact" : "react", { target: message.id, text: emoji }).catch(showError);
 }
 
 /** @param {Message} message */
 function togglePin(message) {
-  const fields = { target: message.id, token: newToken() };
-  request(message.pinned_by ? "unpin" : "pin", fields).catch(showError);
+  write(message.pinned_by ? "unpin" : "pin", { target: message.id }).catch(showError);
 }
 
 /** @param {Message} message */
@@ -346,7 +363,7 @@ async function deleteMessage(message) {
     action: "Delete",
   });
   if (!isConfirmed) return;
-  request("redact", { target: message.id, token: newToken() }).then(focusComposer, showError);
+  write("redact", { target: message.id }).then(focusComposer, showError);
 }
 
 /** @param {Message} message */
@@ -359,7 +376,7 @@ function mayModerate(message) {
  * @param {Message} message
  */
 function moderate(action, message) {
-  request(action, { target: message.id, token: newToken() }).then(focusComposer, showError);
+  write(action, { target: message.id }).then(focusComposer, showError);
 }
 
 /** @param {PersonInfo} person */

@@ -24,7 +24,9 @@ export function useOutages(room, thread, { messages, hasNewest }) {
   const until = thread || !hasNewest ? messages.at(-1)?.time : undefined;
   const isConnected = connectionState.value === "open";
   // The node learns of an outage when devices return, or when their messages arrive.
-  const delayedCount = messages.filter((message) => message.is_delayed).length;
+  const delayedCount = messages
+    .flatMap((message) => [message, ...(message.changes ?? [])])
+    .filter(({ is_delayed }) => is_delayed).length;
 
   useEffect(() => {
     if (!since || !isConnected) return;
@@ -39,13 +41,13 @@ export function useOutages(room, thread, { messages, hasNewest }) {
   return hasNewest ? moments : moments.filter(({ time }) => time <= (until ?? ""));
 }
 
-/** @param {{moment: OutageMoment, room: string}} props */
-export function OutageDivider({ moment, room }) {
+/** @param {{moment: OutageMoment, room: string, offersExport: boolean}} props */
+export function OutageDivider({ moment, room, offersExport }) {
   const exportIt = () => openExport([room], { since: moment.since, until: moment.time });
   return html`<p class="divider outage ${moment.is_restored ? "restored" : ""}">
     <span>
       <${Icon} name="network" /> ${formatClock(moment.time)} · <bdi>${safeName(moment.text)}</bdi>${" "}
-      ${moment.is_restored && html`<button type="button" class="link" onClick=${exportIt}>Export timeline</button>`}
+      ${offersExport && html`<button type="button" class="link" onClick=${exportIt}>Export timeline</button>`}
     </span>
   </p>`;
 }

@@ -6,7 +6,7 @@
  * reload. An entry never leaves the conversation that it was typed in.
  */
 
-import { request } from "../api/client.js";
+import { newToken, request, write } from "../api/client.js";
 import { RequestError } from "../api/connection.js";
 import { currentConversation, currentThread, showConversation } from "../state/navigation.js";
 import { loadAll, store } from "../state/storage.js";
@@ -126,14 +126,15 @@ async function send(entry) {
   inFlight = { entry, arrivedIds };
   try {
     const { conversation, thread, text, token, editing, replyingTo } = entry;
-    const result = await request("input", {
+    const fields = {
       room: conversation,
       thread,
       text,
       token,
       editing: editing?.id,
       reply_to: replyingTo?.id,
-    });
+    };
+    const result = await write("input", fields, entry.time);
     handleAccepted(entry, result, arrivedIds);
   } catch (error) {
     if (!(error instanceof RequestError)) throw error;
@@ -228,8 +229,6 @@ const isOpen = (entry) =>
 
 /** @param {number} milliseconds */
 export const sleep = (milliseconds) => new Promise((resolve) => setTimeout(resolve, milliseconds));
-
-export const newToken = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 
 // A message can arrive before or after the response that reveals its ID. Either way, it
 // replaces its entry in one step, so that it is never shown twice.

@@ -1,6 +1,6 @@
 /** The dialog that lists a conversation's pinned messages. */
 
-import { list, request } from "../api/client.js";
+import { list, write } from "../api/client.js";
 import { Button } from "../ui/button.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
@@ -27,7 +27,7 @@ function Pins({ conversation, onClose }) {
       showMessage(message);
     };
     const unpin = () =>
-      request("unpin", { target: message.id }).catch((failure) => setRefusal(errorText(failure)));
+      write("unpin", { target: message.id }).catch((failure) => setRefusal(errorText(failure)));
     return html`<li key=${message.id} class="row">
       <button type="button" class="option result grow" onClick=${open}><${MessageSummary} message=${message} /></button>
       <${Button} aria-label="Unpin the message from ${safeName(message.nick)}" onClick=${unpin}>Unpin<//>

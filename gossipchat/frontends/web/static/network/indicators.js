@@ -7,11 +7,19 @@ import {
   isNetworkPanelOpen,
   openNetworkPanel,
 } from "../state/navigation.js";
+import { nodeDescription } from "../state/own-computer.js";
 import { formatCount } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
-import { hasOwnReceipt, isComplete, isDirect, receiptOf, useReceiptPolling } from "./receipts.js";
+import {
+  hasOnlyPhone,
+  hasOwnReceipt,
+  isComplete,
+  isDirect,
+  receiptOf,
+  useReceiptPolling,
+} from "./receipts.js";
 import { connectedCount, devices, hasMembers, nodeStatus, warnings } from "./state.js";
 
 /** @import { Message, StatusWarning } from "../api/schema.js" */
@@ -76,13 +84,16 @@ export function DeliveryStatus({ message, isLatest, isLastOfFeed }) {
   const count = receipt.have.length;
   let title = `Delivered to ${count} of ${formatCount(receipt.of, "device")}`;
   let content = html`<${Icon} name="delivered" class="ok" />Delivered`;
-  if (isDirect(message)) {
-    title = isDelivered
-      ? "It has reached them"
-      : "Delivery will be confirmed when they’re reachable";
-    if (!isDelivered) content = html`<${Icon} name="check" />Sent`;
+  if (isDirect(message) && !isDelivered) {
+    title = "Delivery will be confirmed when they’re reachable";
+    content = html`<${Icon} name="check" />Sent`;
+  } else if (isDirect(message) && hasOnlyPhone(message)) {
+    title = "Their phone shows it once it is connected to that server";
+    content = html`<${Icon} name="delivered" class="ok" />Delivered to their server`;
+  } else if (isDirect(message)) {
+    title = "It has reached them";
   } else if (receipt.members <= 1) {
-    title = "Saved on this device only";
+    title = `Saved only on ${nodeDescription.value}`;
     content = html`<${Icon} name="check" />Saved`;
   } else if (isUnderway) {
     content = html`<${Gauge} count=${count} total=${receipt.of} />${count} of ${receipt.of}`;

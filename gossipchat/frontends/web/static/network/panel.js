@@ -2,6 +2,7 @@
 
 import { conversations } from "../state/conversations.js";
 import { closeNetworkPanel, inspectedMessage, isPhone } from "../state/navigation.js";
+import { people } from "../state/people.js";
 import { IconButton } from "../ui/button.js";
 import { formatCount, formatTime, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
@@ -102,6 +103,7 @@ function Overview({ message }) {
     .filter(({ isServer }) => isServer)
     .map((device) => ({ ...device, state: "unreachable" }));
   const offline = absent.filter(({ isServer }) => !isServer);
+  const hasPhones = people.values().some((person) => person.devices?.some(({ host }) => host));
   const since = partition.value && formatTime(partition.value.since_ms);
   return html`
     <${Ring}
@@ -110,6 +112,7 @@ function Overview({ message }) {
       holders=${holders}
       ...${centerText(shown, receipt)}
     />
+    ${receipt && hasPhones && html`<p class="small dim">A phone is not counted: it shows what its server has, once it is connected.</p>`}
     <${AbsentDevices} title="Unreachable since ${since}" devices=${lost} holders=${holders} />
     <${AbsentDevices} title="Unreachable" devices=${servers} holders=${holders} />
     <${AbsentDevices} title="Offline" devices=${offline} holders=${holders} />

@@ -25,6 +25,17 @@ const receipts = new LiveMap();
 export const isDirect = ({ conversation }) => conversation.startsWith("@");
 
 /**
+ * Return whether a direct message's recipient has no computer, so that only a server confirms it.
+ *
+ * @param {Message} message
+ */
+export function hasOnlyPhone({ conversation }) {
+  const recipient = people.values().find((person) => person.conversation === conversation);
+  const owned = recipient?.devices ?? [];
+  return owned.length > 0 && owned.every(({ host }) => host);
+}
+
+/**
  * @param {ReceiptInfo} receipt
  * @param {Message} message
  */

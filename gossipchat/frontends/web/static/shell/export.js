@@ -2,6 +2,7 @@
 
 import { list } from "../api/client.js";
 import { conversations } from "../state/conversations.js";
+import { nodeDescription } from "../state/own-computer.js";
 import { Checkbox, ErrorMessage, Note, Radio, useAction } from "../ui/controls.js";
 import { Dialog, DialogActions, openDialog } from "../ui/dialog.js";
 import { formatCount, formatNames, formatTimeInput, safeName } from "../ui/format.js";
@@ -56,8 +57,7 @@ function ExportDialog({ suggested, outage, onClose }) {
       rooms: chosen,
       format: format.name,
       since: new Date(since).toISOString(),
-      // The last minute is included in full.
-      until: new Date(Date.parse(until) + MINUTE_MS - 1).toISOString(),
+      until: new Date(endOfMinute(until)).toISOString(),
       time_zone: timeZone,
     });
     const texts = pieces.map(({ text }) => text);
@@ -82,7 +82,7 @@ function ExportDialog({ suggested, outage, onClose }) {
 
   return html`<${Dialog} title="Export timeline" onClose=${onClose}>
     <form class="dialog-body stack" onSubmit=${onSubmit(download)}>
-      <p class="dim">One file with the messages and outages, as this device saw them. Times are in ${timeZone}.</p>
+      <p class="dim">One file with the messages and outages, as ${nodeDescription.value} saw them. Times are in ${timeZone}.</p>
       <${TextField} label="From" type="datetime-local" required value=${since} onValue=${setSince} />
       <${TextField} label="To" type="datetime-local" required value=${until} onValue=${setUntil} />
       ${renderGroup("Rooms", publicRooms)}
@@ -99,6 +99,18 @@ function ExportDialog({ suggested, outage, onClose }) {
       <${DialogActions} onCancel=${onClose} type="submit" disabled=${chosen.length === 0 || isBusy}>${isBusy ? "Exporting…" : "Export"}<//>
     </form>
   <//>`;
+}
+
+/**
+ * Return the last millisecond of a local minute. When clocks go back, an hour occurs twice, and
+ * `Date` would choose the first.
+ *
+ * @param {string} input The value of a `datetime-local` input.
+ */
+function endOfMinute(input) {
+  const first = Date.parse(input);
+  const second = first + 60 * MINUTE_MS;
+  return (formatTimeInput(second) === input ? second : first) + MINUTE_MS - 1;
 }
 
 /** @type {(name: string, parts: string[]) => void} */

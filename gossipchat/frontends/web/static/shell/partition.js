@@ -41,11 +41,18 @@ export function PartitionNotice() {
     <${Icon} name="network" class="ok" />
     <span class="grow" role="status">
       <b><bdi>${safeName(notice.text)}</bdi></b>${" "}
-      They wrote ${formatCount(notice.messages, "message")}.
+      They ${describeActivity(notice)}.
     </span>
     <${Button} variant="primary" aria-label="Catch up on what they wrote" onClick=${open}>Catch up<//>
     <${IconButton} icon="close" label="Dismiss" onClick=${() => dismiss(notice)} />
   </div>`;
+}
+
+/** @param {{messages: number, changes?: number}} counts */
+function describeActivity({ messages, changes = 0 }) {
+  const wrote = messages > 0 && `wrote ${formatCount(messages, "message")}`;
+  const changed = changes > 0 && `made ${formatCount(changes, "change")}`;
+  return [wrote, changed].filter(Boolean).join(" and ");
 }
 
 /** Everything that the other side wrote, by conversation. */
@@ -69,14 +76,20 @@ export function PartitionView() {
     dismiss(partition);
   }
 
-  const sections = partition.conversations.map(({ id, name, messages: total }) => {
+  const sections = partition.conversations.map((conversation) => {
+    const { id, name, messages: written, changes = 0 } = conversation;
+    const total = written + changes;
+    const counts = [
+      written && formatCount(written, "message"),
+      changes && formatCount(changes, "change"),
+    ];
     const messages = pages.get(id) ?? [];
     if (messages.length === 0) return null;
     return html`<section key=${id} aria-label=${safeName(name)}>
       <div class="partition-room">
         <h2><bdi>${safeName(name)}</bdi></h2>
-        <span class="small dim grow">${formatCount(total, "message")}</span>
-        <button type="button" class="link small" onClick=${() => showMessage(messages[0])}>Show in conversation</button>
+        <span class="small dim grow">${counts.filter(Boolean).join(", ")}</span>
+        <button type="button" class="link small" onClick=${() => showInConversation(messages[0])}>Show in conversation</button>
       </div>
       ${messages.map(
         (message, index) => html`<${MessageItem}
@@ -118,6 +131,12 @@ export function PartitionView() {
     </div>`;
 }
 
+/** @param {Message} message An edit or a reaction is shown on the message that it changes. */
+function showInConversation(message) {
+  if (!message.target) showMessage(message);
+  else request("message", { target: message.target }).then(showMessage, showError);
+}
+
 export function leavePartitionView() {
   showConversation(currentConversation.value?.id ?? "");
 }
@@ -144,7 +163,7 @@ function usePartitionMessages(partition) {
     (async () => {
       for (const { id } of partition.conversations) await load(id, []);
     })().catch(showBackgroundError);
-  }, [partition.id, partition.messages]);
+  }, [partition.id, partition.messages, partition.changes]);
 
   useEffect(
     () =>

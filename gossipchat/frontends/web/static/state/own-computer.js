@@ -11,6 +11,11 @@ const ANSWERED_KEY = "autostart answered";
 
 export const isOwnComputer = computed(() => Boolean(greeting.value?.start_command));
 
+/** The node that stores the messages, in the middle of a sentence. A phone is not that node. */
+export const nodeDescription = computed(() =>
+  (greeting.value?.description ?? "").replace(/^./, (letter) => letter.toLowerCase()),
+);
+
 /** Whether autostart is possible and off, and the user has not decided about it yet. */
 export const isAutostartOffered = signal(false);
 

@@ -1,6 +1,6 @@
 /** The banners about the team, the user's account and the open conversation. */
 
-import { request } from "../api/client.js";
+import { request, write } from "../api/client.js";
 import {
   inviteSomeone,
   openLazyDialog,
@@ -76,7 +76,7 @@ export function teamBanners(conversation) {
 export function conversationHints(conversation) {
   const person = people.get(conversation.person);
   const restore = () =>
-    request("archive", { room: conversation.id, archived: false }).catch(showError);
+    write("archive", { room: conversation.id, archived: false }).catch(showError);
   const archived = html`<${Banner} icon="info" isInfo actions=${action("Restore", restore)}>
     This room is archived.
   <//>`;

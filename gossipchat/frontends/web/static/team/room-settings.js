@@ -1,6 +1,6 @@
 /** The members and settings of a room. */
 
-import { request } from "../api/client.js";
+import { request, write } from "../api/client.js";
 import { hostName, presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { people, self } from "../state/people.js";
@@ -261,7 +261,7 @@ function TopicForm({ room, change, topic }) {
     event.preventDefault();
     if (draft === null) return;
     change(async () => {
-      await request("topic", { room, text: draft.trim() });
+      await write("topic", { room, text: draft.trim() });
       setDraft(null);
     });
   }
@@ -274,7 +274,7 @@ function TopicForm({ room, change, topic }) {
 
 /** @param {RoomContext & {isRestricted: boolean}} props */
 function RestrictSwitch({ room, change, isRestricted }) {
-  const toggle = () => change(() => request("restrict", { room, restricted: !isRestricted }));
+  const toggle = () => change(() => write("restrict", { room, restricted: !isRestricted }));
   return html`<${Checkbox} checked=${isRestricted} onChange=${toggle}>Only admins can post<//>`;
 }
 
@@ -289,7 +289,7 @@ function RoomActions({ room, change, conversation, canArchive, onClose }) {
       action: "Archive",
     });
     if (!isConfirmed) return;
-    await request("archive", { room });
+    await write("archive", { room });
     onClose();
   }
 

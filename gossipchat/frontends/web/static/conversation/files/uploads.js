@@ -5,7 +5,7 @@
  * the outbox, because a large file must not hold up the text that is typed after it.
  */
 
-import { onConnect, request } from "../../api/client.js";
+import { newToken, onConnect, request, write } from "../../api/client.js";
 import { RequestError } from "../../api/connection.js";
 import { currentConversation, showConversation } from "../../state/navigation.js";
 import { load, loadAll, store } from "../../state/storage.js";
@@ -14,7 +14,7 @@ import { errorText, showToast } from "../../ui/toast.js";
 import { signal } from "../../vendor/preact.js";
 import { draftOf, hasAttachedFiles } from "../draft.js";
 import { onMessage } from "../messages.js";
-import { newToken, sleep } from "../outbox.js";
+import { sleep } from "../outbox.js";
 
 /** @import { Draft, ReplyTarget } from "../draft.js" */
 
@@ -116,7 +116,7 @@ export class Upload {
    * @param {AbortSignal} canceled
    */
   async #transfer(file, canceled) {
-    const { conversation: room, thread, name, size, text, replyingTo, token } = this.record;
+    const { conversation: room, thread, name, size, text, replyingTo, token, time } = this.record;
     await requireReadable(file);
     const { upload } = await request("upload", { room, name, size, original: this.isOriginal });
     try {
@@ -124,7 +124,7 @@ export class Upload {
       await put(`uploads/${upload}`, file, canceled, (bytes) => (this.sentBytes.value = bytes));
       canceled.throwIfAborted();
       this.stage.value = "finishing";
-      return await sendFile({ upload, text, token, thread, reply_to: replyingTo?.id });
+      return await sendFile({ upload, text, token, thread, reply_to: replyingTo?.id }, time);
     } catch (error) {
       // If this fails, the connection has closed, which also discards the upload.
       request("cancel_upload", { upload }).catch(() => {});
@@ -227,11 +227,14 @@ function put(url, file, canceled, onProgress) {
   });
 }
 
-/** @param {{upload: string, text: string, token: string, thread: string | null, reply_to?: string}} fields */
-async function sendFile(fields) {
+/**
+ * @param {{upload: string, text: string, token: string, thread: string | null, reply_to?: string}} fields
+ * @param {number} writtenAt
+ */
+async function sendFile(fields, writtenAt) {
   while (true) {
     try {
-      return await request("send_file", fields);
+      return await write("send_file", fields, writtenAt);
     } catch (error) {
       if (!(error instanceof RequestError && error.kind === "rate_limited")) throw error;
       await sleep(error.retryAfterSeconds * 1000);
