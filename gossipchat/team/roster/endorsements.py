@@ -84,14 +84,27 @@ class RemovedKeys:
 def keeping_endorsements(
     records: Iterable[FormerDevice], proofs: Iterable[DeviceProof]
 ) -> list[FormerDevice]:
-    """Make the records of former devices keep the endorsements in some proofs."""
+    """
+    Make the records of former devices keep the endorsements in some proofs.
+
+    A person who has never had a computer keeps all endorsements when their host is
+    removed. An admin may be approving their first computer at that moment, and they
+    would lose their identity with it. Admins can sign in as such a person anyway.
+    """
     endorsed = defaultdict(set)
+    has_had_computer = set()
     for proof in proofs:
+        if proof.host is None:
+            has_had_computer.add(proof.first)
         for endorser, device in pairwise(proof.chain):
             endorsed[proof.first, endorser].add(device)
     completed = []
     for record in records:
         keys = endorsed[record.proof.first, record.proof.device]
-        kept = tuple(sorted(keys)) if len(keys) <= MAX_ENDORSED else None
+        is_exempt = (
+            record.is_host_removed and record.proof.first not in has_had_computer
+        )
+        keeps_all = is_exempt or len(keys) > MAX_ENDORSED
+        kept = None if keeps_all else tuple(sorted(keys))
         completed.append(replace(record, endorsed=kept))
     return completed
