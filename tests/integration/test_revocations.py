@@ -231,7 +231,7 @@ async def webhook(_: object, node: ChatNode) -> Grant:
 
 def edit_roster(edit: RosterEdit, node: ChatNode) -> Awaitable[object]:
     assert node.team_admin is not None
-    return node.team_admin.edit(edit, keep=())
+    return node.team_admin.edit(edit, keep=(), out_of_date=True)
 
 
 async def team_member(name: str, test: "RevocationTests", node: ChatNode) -> Grant:
@@ -280,7 +280,9 @@ async def edit_and_keep_all(
 ) -> None:
     assert node.team_admin is not None
     keep = None
-    while review := await node.team_admin.edit(edit, keep, recovery_key):
+    while review := await node.team_admin.edit(
+        edit, keep, recovery_key, out_of_date=True
+    ):
         keep = [change.statement.id.hex() for change in review.changes]
 
 

@@ -137,10 +137,17 @@ def _server_info(caller: Caller, server: Server) -> schema.ServerInfo:
 async def _remove(caller: Caller, request: schema.RemoveRequest) -> schema.RosterReview:
     admin = _admin(caller)
     removal = _removal(caller, request)
-    change = admin.preview_removal if request.preview else admin.edit
-    pending = await change(removal, request.keep, request.recovery_key)
+    if not request.preview:
+        return await _edit(
+            caller,
+            removal,
+            request.keep,
+            request.recovery_key,
+            out_of_date=request.out_of_date,
+        )
+    pending = await admin.preview_removal(removal, request.keep, request.recovery_key)
     review = _review_info(pending)
-    if pending is None or not pending.webhook_devices:
+    if not pending.webhook_devices:
         return review
     listing = await webhooks_added_from(caller, pending.webhook_devices)
     consequences = (*review.consequences, *listing.warnings)
@@ -249,7 +256,13 @@ async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterR
         role=TeamRank.OWNER,
         primary=node.member.key if is_local else None,
     )
-    return await _edit(caller, edit, request.keep, request.recovery_key)
+    return await _edit(
+        caller,
+        edit,
+        request.keep,
+        request.recovery_key,
+        out_of_date=request.out_of_date,
+    )
 
 
 @HANDLERS.register
@@ -257,7 +270,7 @@ async def _repeat_change(
     caller: Caller, request: schema.RepeatChangeRequest
 ) -> schema.RosterReview:
     edit = _admin(caller).edit_to_repeat(request.change)
-    return await _edit(caller, edit, request.keep)
+    return await _edit(caller, edit, request.keep, out_of_date=request.out_of_date)
 
 
 @HANDLERS.register
@@ -298,8 +311,12 @@ async def _edit(
     edit: RosterEdit,
     keep: tuple[str, ...] | None,
     recovery_key: str | None = None,
+    *,
+    out_of_date: bool = False,
 ) -> schema.RosterReview:
-    return _review_info(await _admin(caller).edit(edit, keep, recovery_key))
+    admin = _admin(caller)
+    pending = await admin.edit(edit, keep, recovery_key, out_of_date=out_of_date)
+    return _review_info(pending)
 
 
 def _review_info(pending: PendingReview | None) -> schema.RosterReview:
@@ -311,6 +328,7 @@ def _review_info(pending: PendingReview | None) -> schema.RosterReview:
         warning=pending.warning,
         consequences=pending.consequences,
         sign_ins=pending.sign_ins,
+        out_of_date=pending.out_of_date,
     )
 
 

@@ -103,6 +103,10 @@ class RosterReview(Result, frozen=True, kw_only=True):
     webhooks: tuple[WebhookInfo, ...] = ()
     """In the preview of a device's removal, the webhooks that it added to servers. They
     keep working, so offer ``remove_webhook`` for each."""
+    out_of_date: str = ""
+    """In the preview of a removal, what could be lost because this node has reached
+    nobody or is still fetching. Ask about this separately, and set ``out_of_date`` in
+    the request if the user agrees."""
 
 
 class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"):
@@ -157,6 +161,10 @@ class RemoveRequest(
     A removal can undo earlier roster changes that depend on that person's authority,
     such as their invitations. In that case, the first request removes nobody, and only
     lists those changes.
+
+    A removal keeps only the messages that this node has, so the node first waits up to
+    five seconds to catch up. If it cannot, the request fails with
+    ``confirmation_needed`` unless ``out_of_date`` is set.
     """
 
     access = Access.OWNER
@@ -173,6 +181,8 @@ class RemoveRequest(
     """Whether ``user`` is the name or ID of a server."""
     keep_sign_ins: bool = False
     """Whether the phones and browsers that ``device`` signed in stay signed in."""
+    out_of_date: bool = False
+    """Whether to remove although this node may not have caught up."""
 
 
 class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="role"):
@@ -209,6 +219,8 @@ class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="
     recovery_key: str
     """The contents of the recovery key's file."""
     keep: tuple[str, ...] | None = None
+    out_of_date: bool = False
+    """As for ``remove``, if the change removes the former owner."""
 
 
 class RepeatChangeRequest(
@@ -224,6 +236,8 @@ class RepeatChangeRequest(
 
     change: str
     keep: tuple[str, ...] | None = None
+    out_of_date: bool = False
+    """As for ``remove``, if the change is a removal."""
 
 
 class DismissChangeRequest(

@@ -21,6 +21,7 @@ from zlib import crc32
 
 from gossipchat.base.types import FeedId
 from gossipchat.gossip.log.clock import COUNTER_BITS
+from gossipchat.gossip.replication.config import LONG_AGO
 from gossipchat.gossip.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
 FEEDS_PER_HASH = 4
@@ -178,6 +179,8 @@ class DigestExchange:
     Attributes:
         is_due: Whether the next flush should include a digest.
         force_next: Whether the next tick sends a digest even if nothing has changed.
+        asked_at: When ``ask`` was last called.
+        is_answered: Whether the neighbor has since advertised whatever we lack.
     """
 
     def __init__(self, buckets: Buckets) -> None:
@@ -185,6 +188,8 @@ class DigestExchange:
         self._buckets = buckets
         self.is_due = True
         self.force_next = False
+        self.asked_at = LONG_AGO
+        self.is_answered = False
         self._is_first = True
         self._wants_reply = False
         self._is_unanswered = True
@@ -204,6 +209,22 @@ class DigestExchange:
         self._wants_reply = True
         self._is_unanswered = True
         self.force_next = False
+
+    def ask(self, now: float) -> None:
+        """Schedule a digest that the neighbor must answer."""
+        self.asked_at = now
+        self.is_answered = False
+        self.force_next = True
+        self.tick()
+
+    def is_ready(self, *, is_advertising: bool) -> bool:
+        """
+        Return whether to send a digest now.
+
+        An answer follows the advertisements that the neighbor's digest caused, so that
+        it also tells the neighbor that there are no more.
+        """
+        return self.is_due and (self._is_first or not is_advertising)
 
     def take_digest(self) -> Digest:
         """Build the digest that is due, and mark it as sent."""
@@ -232,6 +253,8 @@ class DigestExchange:
         self._is_unanswered = False
         if theirs.wants_reply:
             self.is_due = True
+        elif not theirs.day_hashes:  # Only a link's first digest comes unasked.
+            self.is_answered = True
 
         version = self._buckets.version
         is_full_report = (
@@ -241,6 +264,7 @@ class DigestExchange:
         since = 0 if is_full_report else self._version_at_last_report
         feeds = self._buckets.differing(theirs, since)
         if feeds is None:
+            self.is_answered = True
             self._retries_left = MISMATCH_RETRIES
             self._consecutive_mismatches = 0
             return []

@@ -212,6 +212,12 @@ class AlertHostsChanged(Struct, frozen=True):
     hosts: frozenset[AuthorKey]
 
 
+class CompareLogs(Struct, frozen=True):
+    """Ask the neighbors what this node lacks, unless they were asked since a time."""
+
+    since: float
+
+
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
 StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
@@ -230,7 +236,13 @@ MembershipEvent = (
     | Joined
 )
 RoutingEvent = shared.KeepLinks | shared.CloseLink
-DriverEvent = shared.Started | shared.LeaveRequest | shared.TimerFired | shared.Stalled
+DriverEvent = (
+    shared.Started
+    | shared.LeaveRequest
+    | shared.TimerFired
+    | shared.Stalled
+    | CompareLogs
+)
 Event = (
     LinkEvent
     | NetworkInput

@@ -297,6 +297,14 @@ class Replication:
         )
         return has_compared and not self._missing(feed, neighbors)
 
+    def has_compared_since(self, since: float) -> bool:
+        """Return whether a neighbor has answered ``CompareLogs`` for the given time."""
+        return any(
+            each.digests.is_answered and each.digests.asked_at >= since
+            for each in self.state.neighbors
+            if not each.is_paused
+        )
+
     def with_current_feed(self, batch: Batch) -> Batch:
         """
         Return a pending batch with its current feed ID.
@@ -569,6 +577,10 @@ class Replication:
                     neighbor.restart_timeouts(now)
             case shared.LeaveRequest():
                 return self._leave(now)
+            case events.CompareLogs(since):
+                for neighbor in self.state.neighbors:
+                    if neighbor.digests.asked_at < since:
+                        neighbor.digests.ask(now)
         return []
 
     def _leave(self, now: float) -> list[Effect]:
@@ -850,7 +862,7 @@ class Replication:
             *pull.next_lacks(self.state, neighbor),
             *pull.next_haves(self.state, neighbor),
         ]
-        if neighbor.digests.is_due:
+        if neighbor.digests.is_ready(is_advertising=bool(neighbor.haves)):
             digest = neighbor.digests.take_digest()
             if self.state.history.is_wanted(now) and not neighbor.was_asked_for_history:
                 neighbor.was_asked_for_history = True

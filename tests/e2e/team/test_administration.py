@@ -236,7 +236,7 @@ def test_removal_by_a_concurrently_removed_admin_is_undone_and_can_be_repeated(
     assert bert.stop() == 0
     assert dave.stop() == 0
     anna.restart()
-    assert "invited erin" in succeed(anna, "remove", "bert")
+    assert "invited erin" in succeed(anna, "remove", "bert", "--out-of-date")
     dave.restart()
 
     lab.wait_for_each([anna, dave], lambda node: node.stream("team")[0]["void_changes"])

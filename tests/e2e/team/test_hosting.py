@@ -3,9 +3,8 @@
 import json
 import re
 import shutil
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -17,41 +16,10 @@ from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone
 from testbed.lab.servers import ServerProcess, add_server, start_server, wait_for_server
 from testbed.team_builder import TeamBuilder
+from tests.e2e.team.phones import open_link
 from tests.unit.frontends.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
-
-
-class Phone:
-    """A browser that has opened a sign-in link."""
-
-    def __init__(self, tab: WebSocketClient, link: str) -> None:
-        self._tab = tab
-        self.token = tab.sign_in(link=urlsplit(link).fragment)["token"]
-        self.nick = tab.receive()["nick"]
-
-    def request(self, do: str, **fields: Any) -> Any:
-        return self._tab.request(do, **fields)
-
-    def stream(self, do: str, **fields: object) -> list[Any]:
-        responses = [self.request(do, **fields)]
-        while "item" in responses[-1]:
-            responses.append(self._tab.receive())
-        return [response["item"] for response in responses[:-1]]
-
-    def texts(self, room: str) -> list[str]:
-        return [message["text"] for message in self.stream("history", room=room)]
-
-    def wait_until_signed_out(self) -> None:
-        while self._tab.receive() is not None:
-            pass
-
-
-@contextmanager
-def open_link(output: str) -> Iterator[Phone]:
-    link = output.splitlines()[-1]
-    with closing(WebSocketClient(urlsplit(link).port or 0)) as tab:
-        yield Phone(tab, link)
 
 
 def run(node: NodeProcess, *words: str) -> str:

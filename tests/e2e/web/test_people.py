@@ -212,7 +212,8 @@ def test_web_ui_reports_overruled_removals_and_people_who_ask_to_leave(
 
     eve.request("leave_team")
     ui.wait_for_text("eve has asked to leave the team.")
-    click(ui, "Review and remove", "Continue", "Confirm and remove")
+    click(ui, "Review and remove", "Continue")
+    click(ui, "Go ahead without catching up", "Confirm and remove")  # Anna is alone.
     ui.wait_for(lambda: not ui.texts(".leave-request"), "the request is handled")
     assert set(roster_of(anna)) == {"anna", dismissed, "finn"}
 
@@ -437,3 +438,21 @@ def test_moved_nick_is_announced_in_rooms_and_confirmed_with_one_click(
 
     ui.wait_for(lambda: not ui.texts(".moved-nick"), "the banner is gone")
     assert anna.run_in_process("say", "@finn", "hi").returncode == 0
+
+
+def test_removal_from_a_computer_that_has_reached_nobody_needs_its_own_consent(
+    lab: Lab, ui: Browser
+) -> None:
+    team = TeamBuilder.of("anna", "bert", "cara")
+    (anna,) = lab.start_team(team, "anna", options=WEB_UI_OPTIONS)
+    ui.sign_in(anna)
+
+    click(ui, "People", "Options for bert", "Remove from team", "Continue")
+    ui.wait_for_text("has reached nobody", ".out-of-date")
+    ui.wait_for_text("cannot reach", ".consequences")
+    ui.assert_accessible_in_all_layouts()
+    click(ui, "Confirm and remove")
+    assert "bert" in roster_of(anna)
+
+    click(ui, "Go ahead without catching up", "Confirm and remove")
+    lab.wait_for(lambda: "bert" not in roster_of(anna), "Bert is removed")

@@ -9,7 +9,11 @@ import click
 from gossipchat.api import schema
 from gossipchat.apps.cli.commands.invites import read_code
 from gossipchat.apps.cli.commands.launch import node_options_argument
-from gossipchat.apps.cli.commands.team import ReviewOptions, confirm_and_remove
+from gossipchat.apps.cli.commands.team import (
+    ReviewOptions,
+    confirm_and_remove,
+    out_of_date_option,
+)
 from gossipchat.apps.cli.completion import NodeOptionsCommand
 from gossipchat.apps.cli.group import SERVER, command
 from gossipchat.apps.cli.output import confirm
@@ -100,15 +104,22 @@ def list_servers(session: NodeSession) -> None:
 @command(SERVER, "remove", example="gossipchat server remove hub")
 @click.argument("name", callback=clean_text)
 @click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@out_of_date_option
 @pass_session
-def remove_server(session: NodeSession, name: str, yes: bool) -> None:
+def remove_server(
+    session: NodeSession, name: str, yes: bool, out_of_date: bool
+) -> None:
     """
     Remove a server from your team.
 
     Every node closes its links to the server, and switches to a new cluster key. To
     replace a server that still works, add the new one first.
+
+    Of the messages that were sent from phones through the server, only those that this
+    node has received stay visible. If this node has reached nobody or is still
+    fetching, you are therefore asked separately.
     """
-    request = schema.RemoveRequest(user=name, server=True)
+    request = schema.RemoveRequest(user=name, server=True, out_of_date=out_of_date)
     confirm_and_remove(session, request, f"the server {name}", ReviewOptions(yes=yes))
 
 

@@ -17,7 +17,7 @@ from gossipchat.apps.cli.group import TEAM, command
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.errors import UsageError
+from gossipchat.base.errors import ConfirmationNeededError, RefusedError, UsageError
 from gossipchat.client.formatting import escape_controls, format_time
 from gossipchat.team.person import Role
 
@@ -48,6 +48,12 @@ RosterRequest = (
 
 nick_argument = click.argument(
     "nick", callback=clean_text, shell_complete=complete_nicks
+)
+
+out_of_date_option = click.option(
+    "--out-of-date",
+    is_flag=True,
+    help="Remove even if this computer has not caught up, which can discard messages.",
 )
 
 
@@ -96,12 +102,14 @@ def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
 @command(TEAM, "show", example="gossipchat team show")
 @click.option("--repeat", metavar="ID", help="Make an undone change again.")
 @click.option("--dismiss", metavar="ID", help="Stop reporting an undone change.")
+@out_of_date_option
 @review_options
 @pass_session
 def show_team(
     session: NodeSession,
     repeat: str | None,
     dismiss: str | None,
+    out_of_date: bool,
     options: ReviewOptions,
 ) -> None:
     """
@@ -114,7 +122,7 @@ def show_team(
     if repeat is not None and dismiss is not None:
         raise click.UsageError("give only one of --repeat and --dismiss")
     if repeat is not None:
-        request = schema.RepeatChangeRequest(change=repeat)
+        request = schema.RepeatChangeRequest(change=repeat, out_of_date=out_of_date)
         _change(session, request, options, "Repeated the change.")
     elif dismiss is not None:
         done = session.client.request(schema.DismissChangeRequest(change=dismiss))
@@ -140,6 +148,7 @@ def show_team(
     is_flag=True,
     help="Do not sign out the phones and browsers that the device signed in.",
 )
+@out_of_date_option
 @recovery_key_option(required=False)
 @review_options
 @pass_session
@@ -148,6 +157,7 @@ def remove(
     nick: str,
     device: str | None,
     keep_sign_ins: bool,
+    out_of_date: bool,
     recovery_key: Path | None,
     options: ReviewOptions,
 ) -> None:
@@ -155,9 +165,12 @@ def remove(
     Remove a person or a lost device from the team.
 
     Every node closes its links to the removed devices and switches to a new cluster
-    key. The messages that this node has received from them stay visible. If a removed
-    device made changes to the team, such as inviting someone, you are asked which of
-    them to keep.
+    key. If a removed device made changes to the team, such as inviting someone, you are
+    asked which of them to keep.
+
+    Only the messages that this node has received from them stay visible, for everyone.
+    If this node has reached nobody or is still fetching, you are therefore asked
+    separately. Without a terminal, or with --yes, the removal then needs --out-of-date.
 
     The phones that a removed device signed in are signed out. Someone who has lost
     their only computer needs --keep-sign-ins to link another from their phone. The
@@ -173,6 +186,7 @@ def remove(
         user=nick,
         device=device,
         keep_sign_ins=keep_sign_ins,
+        out_of_date=out_of_date,
         recovery_key=_read_key(recovery_key) if recovery_key else None,
     )
     what = nick if device is None else f"{nick}'s device {device}"
@@ -196,6 +210,11 @@ def confirm_and_remove(
     if preview.sign_ins:
         _say(preview.sign_ins)
         _say(KEEPING_SIGN_INS if request.keep_sign_ins else ENDING_SIGN_INS)
+    if preview.out_of_date and request.out_of_date:
+        _say(preview.out_of_date)
+    elif preview.out_of_date:
+        _confirm_out_of_date(preview.out_of_date, options)
+        request = replace(request, out_of_date=True)
     unwanted = [each for each in preview.webhooks if _ask_to_revoke(each, options)]
 
     if _can_ask(options):
@@ -260,10 +279,15 @@ def primary_device(
 @command(TEAM, example="gossipchat team owner bert --recovery-key recovery-key.txt")
 @nick_argument
 @recovery_key_option(required=True)
+@out_of_date_option
 @review_options
 @pass_session
 def owner(
-    session: NodeSession, nick: str, recovery_key: Path, options: ReviewOptions
+    session: NodeSession,
+    nick: str,
+    recovery_key: Path,
+    out_of_date: bool,
+    options: ReviewOptions,
 ) -> None:
     """
     Hand over or recover the ownership of the team.
@@ -277,7 +301,9 @@ def owner(
 
     On anyone else's device, this also removes the former owner from the team.
     """
-    request = schema.OwnerRequest(user=nick, recovery_key=_read_key(recovery_key))
+    request = schema.OwnerRequest(
+        user=nick, recovery_key=_read_key(recovery_key), out_of_date=out_of_date
+    )
     outcome = (
         f"{nick} is now the owner. Only they should have the recovery key, so delete"
         " every other copy of it."
@@ -301,7 +327,12 @@ def _change(
 
     If the node needs confirmation first, prompt the user and send the request again.
     """
-    result = session.client.request(request)
+    try:
+        result = session.client.request(request)
+    except ConfirmationNeededError as exc:
+        _confirm_out_of_date(str(exc), options)
+        request = replace(request, out_of_date=True)
+        result = session.client.request(request)
     if not result.is_done and request.keep is None:
         request = replace(request, keep=_review(result, options))
         result = session.client.request(request)
@@ -343,6 +374,16 @@ def _confirm(warning: str, options: ReviewOptions) -> None:
     _say(warning)
     if _can_ask(options):
         confirm("Continue?", abort=True)
+
+
+def _confirm_out_of_date(warning: str, options: ReviewOptions) -> None:
+    if not _can_ask(options):
+        raise RefusedError(
+            f"{warning} Try again when it has caught up, or add --out-of-date if the"
+            " removal cannot wait."
+        )
+    _say(warning)
+    confirm("Go ahead without catching up?", abort=True)
 
 
 def _can_ask(options: ReviewOptions) -> bool:

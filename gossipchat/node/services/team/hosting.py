@@ -270,8 +270,14 @@ class Hosting:
     async def _edit(self, edit: RosterEdit) -> None:
         # None of these edits is about a theft, so every earlier change stays in effect.
         keep = None
-        while (review := await self._admin.edit(edit, keep)) is not None:
-            keep = [change.statement.id.hex() for change in review.changes]
+        try:
+            while (review := await self._admin.edit(edit, keep)) is not None:
+                keep = [change.statement.id.hex() for change in review.changes]
+        except ConfirmationNeededError as exc:
+            raise RefusedError(
+                f"{exc} If this cannot wait, remove the person or the hosted device"
+                " from the team instead (`gossipchat team remove --out-of-date`)."
+            ) from None
 
     def _choose_host(self, server: str | None) -> AuthorKey:
         hosts = _hosts_of(self.hosted_devices(self._people.owner))

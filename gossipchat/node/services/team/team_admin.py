@@ -16,7 +16,13 @@ from twisted.internet.defer import DeferredLock
 
 from gossipchat.base import warnings
 from gossipchat.base.data_files import DISMISSED_FILE
-from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
+from gossipchat.base.errors import (
+    ConfirmationNeededError,
+    GossipChatError,
+    RefusedError,
+    StoreError,
+    short_repr,
+)
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
@@ -32,6 +38,7 @@ from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_ke
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.people.directory import PeopleService
+from gossipchat.node.services.team.out_of_date import catch_up, describe_unreachable
 from gossipchat.node.services.team.removal_text import (
     describe_consequences,
     describe_sign_ins,
@@ -103,6 +110,8 @@ class PendingReview(NamedTuple):
     """What it means to keep or to end a removed device's sign-ins."""
     webhook_devices: frozenset[AuthorKey] = frozenset()
     """The removed devices whose webhooks, if they added any, keep working."""
+    out_of_date: str = ""
+    """What a removal could lose because this node has not caught up, if it has not."""
 
 
 class TeamAdmin:
@@ -252,6 +261,8 @@ class TeamAdmin:
         edit: RosterEdit,
         keep: Collection[str] | None,
         recovery_key: str | None = None,
+        *,
+        out_of_date: bool = False,
     ) -> PendingReview | None:
         """
         Sign and publish a roster edit, or return what the user must confirm first.
@@ -265,14 +276,19 @@ class TeamAdmin:
             edit: The edit.
             keep: The IDs of the reviewed changes to keep, or None before the review.
             recovery_key: The contents of the recovery key's file.
+            out_of_date: Whether to remove devices although other nodes may have
+                messages from them that this node lacks.
 
         Returns:
             None if the edit has taken effect on this node and is on disk.
 
         Raises:
+            ConfirmationNeededError: The edit needs ``out_of_date``.
             UsageError: The edit is invalid or not allowed. Nothing has changed.
         """
         root_key = None if recovery_key is None else self._check(recovery_key)
+        if not out_of_date and (warning := await self._catch_up(edit, keep, root_key)):
+            raise ConfirmationNeededError(warning)
         async with self._lock:
             with self._explaining_refusal(edit):
                 return await self._apply(self._editor(root_key), edit, keep)
@@ -291,6 +307,7 @@ class TeamAdmin:
             UsageError: The removal is not allowed.
         """
         root_key = None if recovery_key is None else self._check(recovery_key)
+        out_of_date = await self._catch_up(removal, keep, root_key)
         editor = self._editor(root_key)
         in_thread = self._member.transport.in_thread
         with self._explaining_refusal(removal):
@@ -312,10 +329,17 @@ class TeamAdmin:
             and person not in leaving
             and may_have_webhooks(roster, person)
         )
+        departing = roster.devices.keys() - devices_after.keys()
+        sentences = (
+            *consequences,
+            *self._founder_warnings(leaving),
+            describe_unreachable(self._member, self._people, departing),
+        )
         return self._describe_review(review)._replace(
             sign_ins=describe_sign_ins(roster, nick, removal, devices_after),
             webhook_devices=webhook_devices,
-            consequences=(*consequences, *self._founder_warnings(leaving)),
+            consequences=tuple(filter(None, sentences)),
+            out_of_date=out_of_date,
         )
 
     def _founder_warnings(self, leaving: Iterable[PersonId]) -> Iterator[str]:
@@ -432,6 +456,28 @@ class TeamAdmin:
             raise RefusedError(self._text().not_permitted(edit, exc.needed)) from None
         except NotPrimaryDeviceError:
             raise RefusedError(self._text().not_primary(self._people.owner)) from None
+
+    async def _catch_up(
+        self,
+        edit: RosterEdit,
+        keep: Collection[str] | None,
+        root_key: Ed25519PrivateKey | None,
+    ) -> str:
+        """Fetch the entries of any devices that an edit removes. See ``catch_up``."""
+        editor = self._editor(root_key)
+        deposed = editor.deposed_owner(edit)
+        if not (edit.is_removal or edit.unlink or deposed):
+            return ""
+        in_thread = self._member.transport.in_thread
+        with self._explaining_refusal(edit):
+            review: list[RosterStatement] = await in_thread(editor.review, edit)
+        discard = set() if keep is None else _unapproved(review, keep)
+        removal = edit
+        if deposed is not None:
+            removal = RosterEdit(person=deposed, is_removal=True)
+        devices_after = await in_thread(editor.devices_after, removal, discard)
+        departing = editor.roster.devices.keys() - devices_after.keys()
+        return await catch_up(self._member, departing)
 
     async def _apply(
         self, editor: RosterEditor, edit: RosterEdit, keep: Collection[str] | None
@@ -550,9 +596,11 @@ class TeamAdmin:
                 continue
             if not self._may_remove_automatically():
                 break
-            # This fails unless we outrank the person.
+            # This fails unless we outrank the person. The request names their last
+            # entries, so there is no need to ask whether this node is out of date.
+            removal = RosterEdit(person=person, is_removal=True)
             with suppress(GossipChatError):
-                await self.edit(RosterEdit(person=person, is_removal=True), keep=None)
+                await self.edit(removal, keep=None, out_of_date=True)
         # Another request may have arrived while a removal was being signed.
         self._is_removing_leavers = is_waiting or self.roster is not roster
         if self._is_removing_leavers:

@@ -11,7 +11,7 @@ from gossipchat.gossip.effects import TimerFired
 from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.gossip.log.feed import Feed, Segment
 from gossipchat.gossip.replication.digests import FULL_REPORT_INTERVAL, MISMATCH_RETRIES
-from gossipchat.gossip.replication.events import LinkOpened
+from gossipchat.gossip.replication.events import CompareLogs, LinkOpened
 from gossipchat.gossip.replication.state import TimerKey
 from gossipchat.gossip.wire.frames import Digest, Frame, Have, Want, encode_frame
 from tests.unit.gossip.replication.builders import (
@@ -221,3 +221,30 @@ def test_entries_queued_for_a_neighbor_are_not_advertised_to_it() -> None:
     node.drain(1)
 
     assert advertised_feeds(node.frames_sent(1)) == {sent.feed}
+
+
+@pytest.mark.parametrize("feed_count", [0, 1, 2000])
+def test_comparison_is_answered_only_after_every_difference_is_known(
+    feed_count: int,
+) -> None:
+    asker = ReplicationHarness()
+    other = node_with_feeds({feed_of(1, epoch): 1 for epoch in range(feed_count)})
+    asker.open_link(1)
+    other.open_link(1)
+    asker.handle(CompareLogs(since=0.0))
+    assert not asker.core.has_compared_since(0.0)
+
+    sender, receiver = asker, other
+    for _ in range(100):
+        frames = sender.frames_sent(1)
+        sender.effects.clear()
+        sender.drain(1)
+        for frame in frames:
+            receiver.receive(1, frame)
+        sender, receiver = receiver, sender
+        if asker.core.has_compared_since(0.0):
+            break
+
+    assert asker.core.has_compared_since(0.0)
+    assert sum(asker.core.behind().values()) == feed_count
+    assert not asker.core.has_compared_since(3600.0)

@@ -1,6 +1,7 @@
 /** Change the roster: removals, roles, primary devices and the ownership. */
 
 import { request } from "../api/client.js";
+import { RequestError } from "../api/connection.js";
 import { deviceName } from "../network/state.js";
 import { isAdmin } from "../state/team.js";
 import { PersonName } from "../ui/avatar.js";
@@ -16,7 +17,7 @@ import { html, useId, useRef, useState } from "../vendor/preact.js";
 
 const HOUR_MS = 3600_000;
 
-/** @typedef {{keep?: string[], recovery_key?: string, preview?: boolean, keep_sign_ins?: boolean}} Answers */
+/** @typedef {{keep?: string[], recovery_key?: string, preview?: boolean, keep_sign_ins?: boolean, out_of_date?: boolean}} Answers */
 
 /**
  * @typedef {object} RosterChange
@@ -120,8 +121,8 @@ export function makeOwner(person) {
     action: "Make owner",
     isDanger: true,
     needsRecoveryKey: true,
-    send: ({ keep, recovery_key = "" }) =>
-      request("owner", { user: person.id, keep, recovery_key }),
+    send: ({ keep, recovery_key = "", out_of_date }) =>
+      request("owner", { user: person.id, keep, recovery_key, out_of_date }),
   });
 }
 
@@ -131,7 +132,8 @@ export function repeatChange(change) {
     title: "Repeat this change?",
     explanation: safeName(change.text),
     action: "Repeat",
-    send: ({ keep }) => request("repeat_change", { change: change.id, keep }),
+    send: ({ keep, out_of_date }) =>
+      request("repeat_change", { change: change.id, keep, out_of_date }),
   });
 }
 
@@ -156,9 +158,11 @@ function RosterChangeDialog(props) {
   const [approved, setApproved] = useState(/** @type {string[]} */ ([]));
   const [keepsSignIns, setKeepsSignIns] = useState(false);
   const [toRevoke, setToRevoke] = useState(/** @type {string[]} */ ([]));
+  const [outOfDate, setOutOfDate] = useState("");
+  const [acceptsLoss, setAcceptsLoss] = useState(false);
   // Counts the user's edits, so that the response to an earlier state of the form is ignored.
   const version = useRef(0);
-  const { onSubmit, error } = useAction();
+  const { onSubmit, error, isBusy } = useAction();
 
   /** @param {Answers} answers */
   async function ask(answers) {
@@ -166,8 +170,10 @@ function RosterChangeDialog(props) {
     const result = await send({
       recovery_key: needsRecoveryKey ? recoveryKey : undefined,
       keep_sign_ins: keepsSignIns,
+      out_of_date: outOfDate !== "" && acceptsLoss,
       ...answers,
-    });
+    }).catch(askAboutLoss);
+    if (!result) return;
     const hiding = author && since && { ...author, since: new Date(since).toISOString() };
     if (result.is_done) {
       onClose();
@@ -178,9 +184,16 @@ function RosterChangeDialog(props) {
     }
     const counted = hiding ? await request("hide_from", { ...hiding, preview: true }) : null;
     if (asked !== version.current) return;
+    if (answers.preview) setOutOfDate(result.out_of_date);
     setReview(result);
     setToHide(counted);
     setApproved(answers.keep ?? result.changes.map(({ id }) => id));
+  }
+
+  /** @param {unknown} failure */
+  function askAboutLoss(failure) {
+    if (!(failure instanceof RequestError) || failure.kind !== "confirmation_needed") throw failure;
+    setOutOfDate(failure.message);
   }
 
   /** @param {string | null} value */
@@ -210,6 +223,8 @@ function RosterChangeDialog(props) {
       ${review && html`<${Review} review=${review} approved=${approved} onApproved=${changeApproved} />`}
       ${review?.sign_ins && html`<${SignIns} text=${review.sign_ins} value=${keepsSignIns} onValue=${setKeepsSignIns} />`}
       ${review && html`<${Webhooks} webhooks=${review.webhooks} value=${toRevoke} onValue=${setToRevoke} />`}
+      ${isBusy && isRemoval && !review && html`<p class="small dim" role="status">Checking that this computer is up to date…</p>`}
+      ${outOfDate && html`<${OutOfDate} text=${outOfDate} value=${acceptsLoss} onValue=${setAcceptsLoss} />`}
       <${ErrorMessage} text=${error} />
       <div class="dialog-actions">
         <${Button} autofocus=${!needsRecoveryKey} onClick=${onClose}>Cancel<//>
@@ -324,6 +339,16 @@ function SignIns({ text, value, onValue }) {
     <p class="small">${safeName(text)}</p>
     <${Checkbox} checked=${value} onChange=${() => onValue(!value)}>Keep the sign-ins<//>
   </fieldset>`;
+}
+
+/** @param {{text: string, value: boolean, onValue: (value: boolean) => void}} props */
+function OutOfDate({ text, value, onValue }) {
+  return html`<div class="stack out-of-date" role="alert">
+    <${Note} icon="warning" isWarning>${safeName(text)}<//>
+    <${Checkbox} required checked=${value} onChange=${() => onValue(!value)}>
+      Go ahead without catching up
+    <//>
+  </div>`;
 }
 
 /** @param {{webhooks: WebhookInfo[], value: string[], onValue: (value: string[]) => void}} props */
