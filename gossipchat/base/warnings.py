@@ -435,6 +435,18 @@ REMOVAL_UNDONE = declare(
         audience=Audience.OWNER,
     )
 )
+DEVICE_ADDED = declare(
+    WarningKind(
+        code="device_added",
+        title="A device was added to your account",
+        meaning="Another of your devices, or an admin, has linked a device to you in"
+        " the last seven days. Only you and whoever runs your node see this.",
+        advice="If you did not expect it, have the device removed at once with"
+        " `gossipchat team remove NICK --device NAME`, and tell the team's owner.",
+        severity=Severity.WARNING,
+        notifies=True,
+    )
+)
 IDENTITY_COPIED = declare(
     WarningKind(
         code="identity_copied",

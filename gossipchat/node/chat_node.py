@@ -51,6 +51,7 @@ from gossipchat.node.services.people.preferences import PreferenceFiles
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.people.shared_preferences import SharedPreferences
 from gossipchat.node.services.push import PushSubscriptions
+from gossipchat.node.services.team.added_devices import AddedDevices
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.host import Host, session_creators
 from gossipchat.node.services.team.host_requests import HostRequests
@@ -270,6 +271,8 @@ class ChatNode:
                 member, member.peer.team, self.people, self._reactor, storage
             )
             member.warnings.add_source(self.team_admin.warnings)
+            added_devices = AddedDevices(member.key, member.peer.team, self.people)
+            member.warnings.add_source(added_devices.problems)
             member.resources.on_close(self.team_admin.stop)
             self.hosting = Hosting(
                 member, self.people, self.servers, self.host_requests, self.team_admin

@@ -33,6 +33,33 @@ class TeamAdminTests(NodeTestCase):
 
         self.assertEqual(order[:2], ["write", "removal"])
 
+    async def test_person_is_told_of_a_device_that_was_added_elsewhere(self) -> None:
+        team = TeamBuilder.of("anna", "bert")
+        team.link("desktop", to="bert")
+        nodes = {}
+        for name in ("anna", "bert", "desktop"):
+            data_dir = self.make_directory()
+            team.install(name, data_dir)
+            nodes[name] = (await self.start_service(name, data_dir=data_dir)).node
+
+        async def devices_reported_on(name: str) -> list[str]:
+            status = await nodes[name].member.status()
+            return [
+                each.text for each in status.warnings if each.code == "device_added"
+            ]
+
+        self.assertEqual(await devices_reported_on("desktop"), [])
+        linking = team.link("tablet", to="bert")
+        for node in nodes.values():
+            await node.member.driver.request(
+                AddStatementsRequest(request_id=object(), statements=(linking,))
+            )
+
+        (text,) = await devices_reported_on("desktop")
+        self.assertIn(team.device("tablet").hex()[:8], text)
+        self.assertEqual(await devices_reported_on("bert"), [])  # It was linked there.
+        self.assertEqual(await devices_reported_on("anna"), [])
+
     async def test_removing_a_stolen_device_restores_what_it_unlinked(self) -> None:
         """A thief with Bert's laptop unlinks his phone, and keeps none of its log."""
         team = TeamBuilder.of("anna", "bert")
