@@ -11,6 +11,7 @@ from gossipchat.gossip.wire.frames import Digest
 from gossipchat.node.services.team.out_of_date import CATCH_UP_TIMEOUT, catch_up
 from tests.unit.gossip.replication.builders import (
     ReplicationHarness,
+    author,
     have,
     key,
     make_batches,
@@ -46,7 +47,7 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
     batches = make_batches(offered_author, 2)
     warnings: list[str] = []
 
-    waiting = Deferred.fromCoroutine(catch_up(member, {key(DEPARTING)}))
+    waiting = Deferred.fromCoroutine(catch_up(member, {author(DEPARTING).feed.author}))
     waiting.addCallback(warnings.append)
     node.receive(NEIGHBOR, have(1, 2, feed=batches[0].feed))
     node.receive(NEIGHBOR, Digest(bytes(16)))
