@@ -9,6 +9,7 @@ instead of using the client library, so that it also works with other versions.
 import json
 import os
 import socket
+from base64 import b64decode, b64encode
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -121,6 +122,20 @@ class NodeConnection:
 
     def _request(self, request_id: int, **fields: object) -> None:
         self._writer.write(_encode_request(request_id, fields))
+
+
+class NodeEventConnection(NodeConnection):
+    """A connection to a gossipchat node that sends and follows user events."""
+
+    def __init__(self, data_dir: Path) -> None:
+        super().__init__(data_dir)
+        self._request(TAIL_REQUEST_ID, do="events", follow=True)
+
+    def send_message(self, number: int, text: str) -> None:
+        """Make the node broadcast a user event with the text as its payload."""
+        payload = b64encode(text.encode()).decode()
+        request_id = FIRST_SEND_REQUEST_ID + number
+        self._request(request_id, do="event", name="say", payload=payload)
 
 
 class SerfConnection:
@@ -287,6 +302,8 @@ def _node_events(response: dict[str, Any]) -> Iterator[Event]:
     match response:
         case {"id": request_id, "item": member} if request_id == MEMBERS_REQUEST_ID:
             yield StatusReported(member["name"], member["status"])
+        case {"item": {"ltime": _, "payload": payload}}:
+            yield MessageDelivered(b64decode(payload).decode())
         case {"item": message}:
             yield MessageDelivered(message["text"])
         case {"id": int(request_id)} if request_id >= FIRST_SEND_REQUEST_ID:

@@ -7,6 +7,7 @@ from bench.harness.connections import (
     Connection,
     KinshipConnection,
     NodeConnection,
+    NodeEventConnection,
     SerfConnection,
 )
 from bench.harness.systems import KINSHIP, SERF, Access, System
@@ -98,6 +99,8 @@ class Member(LabProcess):
                 return SerfConnection(sock, follow_messages=follow)
             if self.system == KINSHIP:
                 return KinshipConnection(self._kinship_socket, follow_messages=follow)
+            if self.system.sends_events:
+                return NodeEventConnection(self.data_dir)
             return NodeConnection(self.data_dir, follow_messages=follow)
         except OSError:
             return None

@@ -27,6 +27,8 @@ class System:
     """The source tree, if this is a version of gossipchat."""
     has_chat: bool = True
     """False for gossipchat nodes that run with ``--no-chat``, and send no messages."""
+    sends_events: bool = False
+    """Whether gossipchat nodes send their messages as user events, as Serf does."""
     access: Access = Access.OPEN
 
     @classmethod
