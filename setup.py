@@ -54,26 +54,28 @@ setup(
             "frontends/web/static/*/*/*",
         ]
     },
+    # Each floor is low enough to fit existing projects, and `make test-lowest` runs the
+    # library's tests on it. A node checks for a safe Pillow before it reads an image.
     install_requires=[
-        "Twisted[tls]>=26.10",
-        "h11>=0.16",
+        "Twisted[tls]>=25.5",
+        "h11>=0.16",  # CVE-2025-43859
         "wsproto>=1.2",
-        "msgpack>=1.2",
-        "msgspec>=0.21",
-        "cryptography>=50",
+        "msgpack>=1.1",  # No Unpacker is reused after an error (CVE-2026-57585).
+        "msgspec>=0.19",
+        "cryptography>=47",  # HPKE
         "PyNaCl>=1.6",
         "click>=8.1",
-        "filelock>=4",
+        "filelock>=3.30; sys_platform == 'win32'",  # lock_descriptor
         "ifaddr>=0.2",
         "platformdirs>=4",
         "markdown-it-py>=4",
-        "linkify-it-py>=2.2",
-        "prometheus_client>=0.26",
+        "linkify-it-py>=2.1.1",  # GHSA-8m2q-wq3r-6hq8
+        "prometheus_client>=0.21",
         "segno>=1.6",
         "http-ece>=1.2.1",
-        "py-vapid>=1.9.6",
+        "py-vapid>=1.9.2",
         "certifi>=2025.1.31",
-        "Pillow>=13",
+        "Pillow>=11",
         "tzlocal>=5.3",
         # Windows and slim containers have no time zone database.
         "tzdata>=2025.1",

@@ -1,7 +1,7 @@
 # The Makefile includes these targets, which CI and releases need.
 
 .PHONY: lint-python lint-web test-exclusive test-trial test-as-macos test-windows test-all
-.PHONY: soak chaos fuzz
+.PHONY: test-lowest soak chaos fuzz
 
 lint-python: .venv/linted
 	$(BIN)/python -m ruff check .
@@ -42,6 +42,13 @@ test-windows: .venv/tested optional-windows
 # Run the unit tests on other versions of Python.
 test-all: .venv/tested
 	tools/test-all $(PYTEST_ARGS)
+
+# Run the library's tests on the lowest versions of the dependencies that setup.py allows.
+test-lowest: .venv/lowest/installed
+	.venv/lowest/bin/python -m pytest -q -p no:cacheprovider \
+		--assert=plain -m "not soak" tests/unit/library \
+		tests/integration/test_cluster.py tests/integration/test_threaded_cluster.py \
+		tests/architecture/test_dependencies.py $(PYTEST_ARGS)
 
 # Run the long versions of the fault tests.
 soak: .venv/with-dask

@@ -39,6 +39,14 @@ endif
 	$(PIP) install -q --no-index -f .venv/wheels -r tools/requirements/test.txt
 	touch $@
 
+# Few of these modules are imported, so they are not byte-compiled.
+.venv/lowest/installed: .venv/tested tools/requirements/lowest.txt
+	$(BIN)/python -m venv --clear --without-pip $(@D)
+	$(PIP) --python $(@D)/bin/python install -q --no-compile --no-deps --use-pep517 \
+		-f .venv/wheels -r tools/requirements/lowest.txt
+	cd $(@D)/lib/python*/site-packages && echo "$(CURDIR)" > checkout.pth
+	touch $@
+
 # Dask is large and only one test imports it, so it is not byte-compiled.
 .venv/with-dask: .venv/tested tools/requirements/dask.txt
 	$(PIP) install -q --no-compile -r tools/requirements/dask.txt

@@ -70,7 +70,7 @@ always offer some, and Twisted fails the handshake unless one of them is accepte
 
 
 @implementer(IProtocolNegotiationFactory)
-class FrontendFactory(Factory[Protocol]):
+class FrontendFactory(Factory):  # type: ignore[type-arg]  # Generic since Twisted 26.
     """
     A factory that browsers can also connect to through an ``ssl:`` endpoint.
 

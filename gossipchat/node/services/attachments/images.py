@@ -22,6 +22,10 @@ from gossipchat.chat.model.attachments import MAX_IMAGE_PIXELS, MAX_THUMBNAIL_BY
 MAX_IMAGE_BYTES = 128 << 20
 """Size of the largest image that fits in the child process's memory."""
 
+MIN_PILLOW_VERSION = 13
+"""Older releases have vulnerabilities in their decoders. The library reads no images,
+so installing gossipchat does not require this release."""
+
 _ENDED_EARLY = "the process that reads it has crashed or timed out"
 
 _MAX_REPORT_BYTES = 1024
@@ -70,6 +74,7 @@ class ImageProcess:
         """Start the child and pass it the image, or raise ``ImageProcessError``."""
         if size > MAX_IMAGE_BYTES:
             raise ImageProcessError(f"it is larger than {MAX_IMAGE_BYTES >> 20} MiB")
+        _check_pillow_version()
         try:
             child = subprocess.Popen(  # noqa: S603
                 self._command,
@@ -116,3 +121,14 @@ class ImageProcess:
     @property
     def _output(self) -> IO[bytes]:
         return cast(IO[bytes], cast(subprocess.Popen[bytes], self._child).stdout)
+
+
+def _check_pillow_version() -> None:
+    # The import is slow, and many nodes never process an image.
+    from importlib.metadata import version
+
+    installed = version("Pillow")
+    if int(installed.partition(".")[0]) < MIN_PILLOW_VERSION:
+        raise ImageProcessError(
+            f"Pillow {installed} cannot read images safely; run `pip install -U Pillow`"
+        )

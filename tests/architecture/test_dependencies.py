@@ -1,0 +1,48 @@
+"""Check the dependencies' floors. ``make test-lowest`` also runs these tests."""
+
+import re
+from importlib import import_module
+from pathlib import Path
+from pkgutil import walk_packages
+
+import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+from packaging.version import Version
+
+import gossipchat
+
+ROOT = Path(__file__).parents[2]
+
+OPTIONAL_MODULES = re.compile(r"\.(__main__|win32|certificates\.authority)$")
+"""Modules that start a program, or need another platform or an extra."""
+
+
+def versions_in(lines: list[str], operator: str) -> dict[str, Version]:
+    requirements = [Requirement(line) for line in lines]
+    return {
+        canonicalize_name(requirement.name): Version(specifier.version)
+        for requirement in requirements
+        for specifier in requirement.specifier
+        if specifier.operator == operator
+    }
+
+
+def test_lowest_requirements_pin_every_floor_in_setup_py() -> None:
+    setup = (ROOT / "setup.py").read_text("utf-8")
+    required = setup.partition("install_requires=[")[2].partition("\n    ]")[0]
+    lines = re.findall(r'^ +"(.+?)",', required, re.MULTILINE)
+    lowest = (ROOT / "tools" / "requirements" / "lowest.txt").read_text("utf-8")
+
+    floors = versions_in(lines, ">=")
+    pins = versions_in(re.findall(r"^\w.*", lowest, re.MULTILINE), "==")
+
+    assert len(floors) == len(lines) > 10
+    assert {name: pins.get(name) for name in floors} == floors
+
+
+@pytest.mark.full
+def test_every_module_can_be_imported() -> None:
+    for module in walk_packages(gossipchat.__path__, "gossipchat."):
+        if not OPTIONAL_MODULES.search(module.name):
+            import_module(module.name)
