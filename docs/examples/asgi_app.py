@@ -1,7 +1,8 @@
 """
 An ASGI application whose workers share jobs by consistent hashing.
 
-    SEEDS=127.0.0.1:7946 uvicorn --workers 2 asgi_app:app
+    export SEEDS=127.0.0.1:7946,127.0.0.1:7947
+    uvicorn --workers 2 asgi_app:app
 
 The member runs for the lifespan of each worker. In Starlette or FastAPI, put the same
 ``async with`` block in the application's ``lifespan`` function.
@@ -25,22 +26,26 @@ cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
 
 
 async def lifespan(receive: Receive, send: Send) -> None:
-    """Join before the first request, and leave when the server shuts down."""
+    """Start the member without waiting for a seed, and leave on shutdown."""
     await receive()
     async with cluster:
-        await cluster.joined()
         await send({"type": "lifespan.startup.complete"})
         await receive()
     await send({"type": "lifespan.shutdown.complete"})
 
 
 async def app(scope: Message, receive: Receive, send: Send) -> None:
-    """Respond to every request with the owner of each job."""
+    """Respond to every request with this worker's jobs, and the owner of each job."""
     if scope["type"] == "lifespan":
         await lifespan(receive, send)
         return
-    owners = {job: cluster.owner(job, WORKER) for job in JOBS}
-    body = json.dumps({"worker": cluster.name, "pid": os.getpid(), "owners": owners})
+    report = {
+        "worker": cluster.name,
+        "pid": os.getpid(),
+        "jobs": [job for job in JOBS if cluster.owns(job, WORKER)],
+        "owners": {job: cluster.owner(job, WORKER) for job in JOBS},
+    }
+    body = json.dumps(report)
     headers = [(b"content-type", b"application/json")]
     await send({"type": "http.response.start", "status": 200, "headers": headers})
     await send({"type": "http.response.body", "body": body.encode()})

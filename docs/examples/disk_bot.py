@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from gossipchat.api import schema
-from gossipchat.client.connection import connect
+from gossipchat.client import connect
 
 data_dir = Path(sys.argv[1])
 position_file = Path(sys.argv[2])

@@ -1,7 +1,8 @@
 """
 A Django project in one file, whose workers share jobs by consistent hashing.
 
-    SEEDS=127.0.0.1:7946 gunicorn --workers 2 django_app:application
+    export SEEDS=127.0.0.1:7946,127.0.0.1:7947
+    gunicorn --workers 2 django_app:application
 
 In a real project, create the member in a module that the views import, and start it in
 ``wsgi.py``. ``AppConfig.ready`` is the wrong place, because every management command
@@ -25,14 +26,18 @@ cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
 
 
 def jobs(request: HttpRequest) -> JsonResponse:
-    """Report the owner of every job, as the worker that got this request sees it."""
-    owners = {job: cluster.owner(job, WORKER) for job in JOBS}
-    return JsonResponse({"worker": cluster.name, "pid": os.getpid(), "owners": owners})
+    """Report this worker's jobs, and the owner of every job as this worker sees it."""
+    report = {
+        "worker": cluster.name,
+        "pid": os.getpid(),
+        "jobs": [job for job in JOBS if cluster.owns(job, WORKER)],
+        "owners": {job: cluster.owner(job, WORKER) for job in JOBS},
+    }
+    return JsonResponse(report)
 
 
 urlpatterns = [path("jobs", jobs)]
 
 # These lines belong in wsgi.py.
 application = get_wsgi_application()
-cluster.start()
-cluster.joined(timeout=20)
+cluster.start()  # This does not wait for a seed.

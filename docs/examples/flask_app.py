@@ -1,8 +1,8 @@
 """
 A Flask application whose workers share jobs by consistent hashing.
 
-    gossipchat node --no-chat    # any running member can be the seed
-    SEEDS=127.0.0.1:7946 gunicorn -c gunicorn_hooks.py --workers 5 flask_app:app
+    export SEEDS=127.0.0.1:7946,127.0.0.1:7947
+    gunicorn -c gunicorn_hooks.py --workers 5 flask_app:app
 
 The member is created here, but started in each worker by ``gunicorn_hooks.py``. That
 works with and without ``--preload``.
@@ -23,7 +23,11 @@ cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
 
 @app.get("/jobs")
 def jobs() -> dict[str, object]:
-    """Report the owner of every job, as the worker that got this request sees it."""
-    # The tag excludes the seed and any other members that do not run jobs.
-    owners = {job: cluster.owner(job, WORKER) for job in JOBS}
-    return {"worker": cluster.name, "pid": os.getpid(), "owners": owners}
+    """Report this worker's jobs, and the owner of every job as this worker sees it."""
+    # The tag excludes the seeds and any other members that do not run jobs.
+    return {
+        "worker": cluster.name,
+        "pid": os.getpid(),
+        "jobs": [job for job in JOBS if cluster.owns(job, WORKER)],
+        "owners": {job: cluster.owner(job, WORKER) for job in JOBS},
+    }

@@ -5,7 +5,5 @@ def post_worker_init(worker: object) -> None:
     """Start the member after the fork. It leaves when the worker exits."""
     from flask_app import cluster
 
+    # Do not wait for joined(). If that failed, gunicorn would stop all of its workers.
     cluster.start()
-    # Until it has joined, the worker would claim every job. Keep this timeout below
-    # gunicorn's own, which is 30 seconds.
-    cluster.joined(timeout=20)

@@ -1,8 +1,9 @@
 """
 Distribute jobs among workers, so that each job is owned by one live worker.
 
-    python workers.py worker-1 127.0.0.1:7951
-    python workers.py worker-2 127.0.0.1:7952 127.0.0.1:7951
+    SEEDS="127.0.0.1:7951 127.0.0.1:7952"
+    python workers.py worker-1 127.0.0.1:7951 $SEEDS
+    python workers.py worker-2 127.0.0.1:7952 $SEEDS
 
 When a worker fails, the others take over its jobs as soon as they detect the failure.
 No other job moves. Two workers can own the same job until they learn of each other, so
@@ -21,8 +22,6 @@ async def work(name: str, listen: str, *seeds: str) -> None:
     """Print this worker's jobs at startup and after every membership change."""
     async with Cluster(listen, seeds, name) as cluster:
         changes = cluster.changes()
-        # Until it has joined, the worker would claim every job.
-        await cluster.joined(timeout=None)
         while True:
             our_jobs = [job for job in JOBS if cluster.owns(job)]
             print(*our_jobs, flush=True)

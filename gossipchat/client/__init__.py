@@ -1,5 +1,11 @@
 """
 The Python client for a node's API, used by bots and by ``gossipchat.apps``.
 
-Start reading at ``connection``.
+The names below are public, and the modules of this package are internal. Start reading
+at ``connection``.
 """
+
+from gossipchat.base.system.platforms import default_data_dir
+from gossipchat.client.connection import ApiResponse, Client, connect
+
+__all__ = ["ApiResponse", "Client", "connect", "default_data_dir"]

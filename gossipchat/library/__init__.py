@@ -3,8 +3,8 @@ The library API, which makes a Python program a member of a cluster.
 
 ``TwistedCluster`` runs a member on the program's own reactor. ``Cluster`` runs one on a
 private thread, for synchronous and asyncio programs. ``base`` defines the operations of
-both. Unless asked to, the library installs no signal handler and stops no loop. It
-logs through ``twisted.logger``. See docs/reference/library.md.
+both. Unless asked to, the library installs no signal handler and stops no loop.
+See docs/reference/library.md.
 """
 
 from gossipchat.base.status import NodeStatus

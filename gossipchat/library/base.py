@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -23,7 +23,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, split_host_port
-from gossipchat.base.warnings import SUBSCRIPTION_ENDED
+from gossipchat.base.warnings import NOT_JOINED, SUBSCRIPTION_ENDED, Problem
 from gossipchat.gossip.membership.events import (
     DeclaredDead,
     KeysResult,
@@ -56,6 +56,10 @@ T = TypeVar("T")
 
 JOIN_TIMEOUT = 30.0
 """Default number of seconds that ``joined`` waits."""
+
+SEND_GRACE = 5.0
+"""Seconds after the start for which events and queries wait for the member to join.
+Later ones fail at once, so that a seed's outage does not block a web worker."""
 
 
 class BaseCluster(ABC):
@@ -151,6 +155,7 @@ class BaseCluster(ABC):
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
         self._is_started = False
+        self._started_at = 0.0
         self._is_open = False
         """Whether ``_member`` is fully initialized. Other threads and log observers can
         use this object while it is not."""
@@ -162,6 +167,8 @@ class BaseCluster(ABC):
         self._live_tags: dict[NodeName, Mapping[str, str]] = {}
         """The tags of each alive or suspect member. ``Cluster`` reads this from other
         threads."""
+        self._held_changes: list[Change] = []
+        """Changes to other members that are reported once this member has joined."""
         self._gone: Signal[str | None] = Signal()
         self._changes: Watchers[Change] = Watchers()
         self._events: Watchers[UserEvent] = Watchers()
@@ -184,7 +191,9 @@ class BaseCluster(ABC):
         """
         Wait until this member has joined, so that ``members`` lists the other members.
 
-        A member that has no seed other than itself has joined once it has started.
+        A member that has no seed other than itself has joined once it has started. One
+        that is among its own seeds starts the cluster if no other seed has answered
+        after ten seconds.
 
         Args:
             timeout: Seconds to wait, or None for no limit.
@@ -204,10 +213,7 @@ class BaseCluster(ABC):
         try:
             await joined
         except defer.TimeoutError:
-            problems = self._running().joining.seeds.problems() or [
-                "no other member is alive"
-            ]
-            message = f"not joined after {timeout:g} s: {'; '.join(problems)}"
+            message = f"not joined after {timeout:g} s: {self._join_problems()}"
             raise JoinTimeoutError(message) from None
 
     @operation
@@ -288,6 +294,8 @@ class BaseCluster(ABC):
         Return the name of the live member that owns a key, by consistent hashing.
 
         A suspected member keeps its keys, because it may still be working on them.
+        Until this member has joined, it knows no other candidate, so decide what to
+        work on with ``owns``.
 
         Args:
             key: What to assign, such as the ID of a job.
@@ -311,10 +319,11 @@ class BaseCluster(ABC):
         """
         Return whether this member is the ``owner`` of a key.
 
-        A member owns nothing if it lacks the tags, or once it has begun to shut down.
+        A member owns nothing until it has joined, if it lacks the tags, or once it has
+        begun to shut down.
         """
         self._check_process()
-        if self._is_stopping:
+        if self._is_stopping or (self._is_started and not self._joined.has_fired):
             return False
         try:
             return self.owner(key, tags) == self.name
@@ -416,9 +425,10 @@ class BaseCluster(ABC):
     # --- User events and queries ------------------------------------------------------
 
     @operation
-    def event(
+    @deferred
+    async def event(
         self, name: str, payload: bytes = b"", coalesce: bool = True
-    ) -> Deferred[UserEvent]:
+    ) -> UserEvent:
         """
         Gossip a Serf user event to the members that are online, including Serf agents.
 
@@ -430,8 +440,12 @@ class BaseCluster(ABC):
         Returns:
             The event, once it has been accepted. In a burst, that waits until the
             cluster has spread the earlier events. Events arrive in no particular order.
+
+        Raises:
+            RefusedError: This member cannot join, or too many events are waiting.
         """
-        return self._running().event(name, payload, coalesce)
+        await self._wait_to_send("event")
+        return await self._running().event(name, payload, coalesce)
 
     @public_api
     def subscribe_events(self, callback: Callable[[UserEvent], None]) -> Unsubscribe:
@@ -449,15 +463,16 @@ class BaseCluster(ABC):
         return self._events
 
     @operation
-    def query(
+    @deferred
+    async def query(
         self,
         name: str,
         payload: bytes = b"",
-        timeout: float | None = None,
+        timeout: float | None = None,  # noqa: ASYNC109 (this is not asyncio)
         *,
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
-    ) -> Deferred[list[QueryReply]]:
+    ) -> list[QueryReply]:
         """
         Send a Serf query to all members, and collect their acks and responses.
 
@@ -469,12 +484,14 @@ class BaseCluster(ABC):
                 query returns as soon as all of them have responded.
             tags: If given, only members whose tags match all of these regular
                 expressions (in Go's syntax) are queried.
+
+        Raises:
+            RefusedError: This member cannot join, or has too many queries in progress.
         """
+        await self._wait_to_send("query")
         replies: list[QueryReply] = []
-        finished = self._running().query(
-            name, payload, timeout, replies.append, names, tags
-        )
-        return finished.addCallback(lambda _: replies)
+        await self._running().query(name, payload, timeout, replies.append, names, tags)
+        return replies
 
     @public_api
     def answer(self, name: str, handler: QueryHandler) -> Unsubscribe:
@@ -493,6 +510,24 @@ class BaseCluster(ABC):
             UsageError: The name already has a handler, or is reserved by Serf.
         """
         return self._queries.register(name, self._adapt_handler(handler))
+
+    async def _wait_to_send(self, what: str) -> None:
+        """Wait until this member has joined, because nobody would hear it before."""
+        self._running()
+        if self._joined.has_fired:
+            return
+        grace = max(0.0, self._started_at + SEND_GRACE - self._reactor.seconds())
+        try:
+            await self._joined.wait().addTimeout(grace, self._reactor)
+        except defer.TimeoutError:
+            raise RefusedError(
+                f"the {what} was not sent, because this member has not joined:"
+                f" {self._join_problems()}"
+            ) from None
+
+    def _join_problems(self) -> str:
+        problems = self._running().joining.seeds.problems()
+        return "; ".join(problems) or "no other member is alive"
 
     # --- Broadcasts -------------------------------------------------------------------
 
@@ -656,8 +691,10 @@ class BaseCluster(ABC):
         self._member.open(listen, advertise)
         if self._log is not None:
             self._log.connect(self._member)
+        self._started_at = self._reactor.seconds()
         self._is_open = True
-        self._member.joined.wait().addCallback(self._joined.fire)
+        self._member.warnings.add_source(self._joining_warnings)
+        self._member.joined.wait().addCallback(lambda _: self._handle_joined())
         self._member.start()
 
     def _shut_down(self, *, graceful: bool) -> Deferred[None]:
@@ -739,7 +776,30 @@ class BaseCluster(ABC):
             self._live_tags[member.name] = dict(member.tags)
         else:
             self._live_tags.pop(member.name, None)
-        self._changes.notify(change)
+        if self._joined.has_fired or member.name == self.name:
+            self._changes.notify(change)
+        else:
+            # A subscriber that checked ``owns`` now would not be told to check again.
+            self._held_changes.append(change)
+
+    def _joining_warnings(self) -> Iterator[Problem]:
+        """Replace the node's warning with one that says what it means for a program."""
+        if not self._joined.has_fired and not self._is_stopping:
+            detail = f"this member owns nothing until it joins: {self._join_problems()}"
+            yield NOT_JOINED.problem(detail)
+
+    def _handle_joined(self) -> None:
+        if self._is_stopping:
+            return
+        is_late = self._started.has_fired
+        self._joined.fire(None)
+        held = self._held_changes
+        self._held_changes = []
+        for change in held:
+            self._changes.notify(change)
+        if is_late and not held:
+            # This member has started the cluster, and now owns every key.
+            self._report_own_change(self._running(), ChangeKind.JOINED)
 
     def _report_own_change(self, local: RunningMember, kind: ChangeKind) -> None:
         member = local.member_named(local.name)

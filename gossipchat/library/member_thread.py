@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from threading import Event, RLock, Thread, current_thread
+from threading import Event, RLock, Thread, current_thread, main_thread
+from threading import enumerate as all_threads
 from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
@@ -86,6 +87,7 @@ class MemberThread:
             self._pid = os.getpid()
             self._is_running = True
             _registry.threads.add(self)
+            _registry.watch_worker_exit()
 
     def finish(self) -> None:
         """End the thread after the current reactor turn. Call this on the thread."""
@@ -220,6 +222,11 @@ class MemberThread:
         future.when_done(forward_cancellation)
 
 
+def is_member_thread() -> bool:
+    """Return whether the caller is running on a member's thread."""
+    return isinstance(current_thread(), _ReactorThread)
+
+
 def check_may_block() -> None:
     """
     Raise ``UsageError`` if the caller is running on a member's thread.
@@ -227,7 +234,7 @@ def check_may_block() -> None:
     A member that waited for itself would hang forever. So could two members that waited
     for each other, because a log observer runs on the thread of whichever member logs.
     """
-    if isinstance(current_thread(), _ReactorThread):
+    if is_member_thread():
         raise UsageError(
             "cannot wait for a Cluster on a member's own thread, for example in a log"
             " observer, because that would deadlock: make the call from another thread"
@@ -328,6 +335,7 @@ class _Registry:
         self.lock = RLock()
         self.threads: set[MemberThread] = set()
         self._fork_done = Event()
+        self._exit_watcher: Thread | None = None
 
     def before_fork(self) -> None:
         # In the middle of a turn, a thread could have a socket that is not yet known.
@@ -344,6 +352,7 @@ class _Registry:
         inherited = self.threads
         self.threads = set()
         self.lock = RLock()
+        self._exit_watcher = None
         for thread in inherited:
             with suppress(OSError):
                 thread.release_inherited_files()
@@ -351,6 +360,34 @@ class _Registry:
     def leave_all(self) -> None:
         for thread in request_leave_of_all():
             thread.join(EXIT_TIMEOUT)
+
+    def watch_worker_exit(self) -> None:
+        """
+        In a ``multiprocessing`` worker, make the members leave when the worker ends.
+
+        A forked worker skips the ``atexit`` handlers, but it waits for its threads.
+        """
+        multiprocessing = sys.modules.get("multiprocessing")
+        is_worker = multiprocessing and multiprocessing.parent_process() is not None
+        if is_worker and self._exit_watcher is None:
+            self._exit_watcher = Thread(
+                target=self._leave_after_other_threads,
+                name="gossipchat-exit",
+                daemon=False,
+            )
+            self._exit_watcher.start()
+
+    def _leave_after_other_threads(self) -> None:
+        main_thread().join()
+        while others := [
+            thread
+            for thread in all_threads()
+            if thread.is_alive()
+            and not thread.daemon
+            and thread is not current_thread()
+        ]:
+            others[0].join()
+        self.leave_all()
 
 
 _registry = _Registry()

@@ -20,6 +20,7 @@ from gossipchat.library.futures import (
     wait_for_result,
 )
 from gossipchat.library.member_thread import MemberThread, check_may_block
+from gossipchat.library.python_logging import forward_to_python_logging
 from gossipchat.library.queries import HandlerRunner, QueryHandler
 from gossipchat.library.subscriptions import CallbackQueue, PagedSource, Subscription
 from gossipchat.node.async_utils import Unsubscribe, Watchers
@@ -44,7 +45,8 @@ class Cluster(BaseCluster):
     process that started it, and using it in the child raises ``ForkedError``.
 
     Callbacks and query handlers run on the asyncio event loop from which they were
-    registered, or else on a separate thread. ``BaseCluster`` describes the arguments.
+    registered, or else on a separate thread. The member logs to the ``gossipchat``
+    logger of Python's ``logging``.
     """
 
     def start(self) -> Self:
@@ -93,6 +95,7 @@ class Cluster(BaseCluster):
     # --- Crossing threads -------------------------------------------------------------
 
     def _set_up(self) -> None:
+        forward_to_python_logging()
         self._thread = MemberThread(self._leave, self._open_files)
         self._gone.wait().addCallback(lambda _: self._thread.finish())
 

@@ -21,7 +21,7 @@ class TwistedCluster(BaseCluster):
     """
     A cluster member that runs on the program's Twisted reactor.
 
-    It has the same arguments and operations as ``Cluster`` (see ``BaseCluster``). Its
+    It has the same arguments and operations as ``Cluster``. Its
     methods must be called in the reactor thread, and return Deferreds. Callbacks and
     query handlers run there too. Used as an async context manager, the member starts on
     entry and leaves on exit. It also leaves when the reactor stops, as it does on

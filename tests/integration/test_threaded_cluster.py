@@ -1,12 +1,14 @@
 """Tests for ``Cluster`` in synchronous and asyncio programs, and after forks."""
 
 import asyncio
+import logging
 import os
 import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Callable, Sequence
+from logging.handlers import QueueHandler
 from pathlib import Path
 from queue import Queue
 from typing import Any
@@ -18,6 +20,7 @@ from twisted.logger import LogEvent, globalLogPublisher
 from gossipchat import Change, ChangeKind, Cluster, IncomingQuery
 from gossipchat.base.errors import JoinTimeoutError, RefusedError, UsageError
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
+from twisted import version as twisted_version
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 
@@ -131,6 +134,25 @@ os.wait()
 if os.fork() == 0:
     print(address, flush=True)
 sys.stdin.read()
+"""
+
+PROGRAM_WITH_A_FORKED_WORKER = """
+import multiprocessing, sys, threading
+from gossipchat import Cluster
+
+def finish(cluster):
+    threading.main_thread().join()
+    cluster.set_tags({"done": "yes"})
+
+def work():
+    cluster = Cluster(seeds=[sys.argv[1]], name="worker").start()
+    cluster.joined()
+    threading.Thread(target=finish, args=[cluster]).start()
+
+worker = multiprocessing.get_context("fork").Process(target=work)
+worker.start()
+worker.join()
+sys.exit(worker.exitcode)
 """
 
 PROGRAM_THAT_IS_INTERRUPTED = """
@@ -323,6 +345,8 @@ class BlockingTests(ThreadedTestCase):
 
         cluster.leave()
 
+        with self.raises(RefusedError, "has stopped"):
+            cluster.joined()
         with self.raises(UsageError, "only once"):
             cluster.start()
 
@@ -396,6 +420,20 @@ class BlockingTests(ThreadedTestCase):
         self.assertIs(next_change(changes, "bob"), ChangeKind.LEFT)
 
     @pytest.mark.full
+    @skipUnless(hasattr(os, "fork"), "this platform cannot fork")
+    def test_forked_worker_leaves_after_its_last_thread_has_ended(self) -> None:
+        alice = self.start("alice")
+        changes = watch(alice)
+
+        result = run_python("-c", PROGRAM_WITH_A_FORKED_WORKER, str(alice.address))
+
+        self.assertEqual((result.returncode, result.stderr), (0, ""))
+        kind = ChangeKind.JOINED
+        while kind in (ChangeKind.JOINED, ChangeKind.UPDATED):
+            kind = next_change(changes, "worker")
+        self.assertIs(kind, ChangeKind.LEFT)
+
+    @pytest.mark.full
     def test_signal_handler_can_stop_the_member_at_any_point_of_a_call(self) -> None:
         """The member's thread must never need a lock that the caller is holding."""
         result = run_python("-c", PROGRAM_THAT_IS_INTERRUPTED)
@@ -436,6 +474,71 @@ class BlockingTests(ThreadedTestCase):
             self.start("parent", listen=f"{host}:{port}", data=data)
 
 
+class JoiningTests(ThreadedTestCase):
+    def capture_warnings(self) -> "Queue[logging.LogRecord]":
+        records: Queue[logging.LogRecord] = Queue()
+        handler = QueueHandler(records)
+        handler.setLevel(logging.WARNING)
+        logging.getLogger("gossipchat").addHandler(handler)
+        self.addCleanup(logging.getLogger("gossipchat").removeHandler, handler)
+        return records
+
+    def test_member_without_other_seeds_owns_every_key_once_started(self) -> None:
+        address = f"127.0.0.1:{unused_port()}"
+        for seeds in ([], [address]):
+            with Cluster(address, seeds) as cluster:
+                self.assertTrue(cluster.owns("job"))
+
+    @pytest.mark.full
+    def test_member_owns_nothing_and_says_so_until_its_seed_is_up(self) -> None:
+        records = self.capture_warnings()
+        seed = f"127.0.0.1:{unused_port()}"
+        tags = {"role": "worker"}
+        with Cluster(seeds=[seed], tags=tags) as worker:
+            owned_at_change: Queue[bool] = Queue()
+            worker.subscribe(lambda _: owned_at_change.put(worker.owns("job", tags)))
+
+            self.assertFalse(worker.owns("job", tags))
+            with self.raises(RefusedError, f"event was not sent.*{seed}"):
+                worker.event("deploy")
+            with self.raises(RefusedError, "query was not sent"):
+                worker.query("load")
+            while "owns nothing" not in records.get(timeout=WAIT_TIMEOUT).getMessage():
+                pass
+            self.assertFalse(worker.status().result().healthy)
+
+            self.start("seed", listen=seed)
+            self.assertTrue(owned_at_change.get(timeout=WAIT_TIMEOUT))
+
+    @pytest.mark.full
+    def test_seed_starts_the_cluster_if_the_other_seed_is_down_but_not_if_refused(
+        self,
+    ) -> None:
+        stranger = self.start("stranger", keyring=["AAECAwQFBgcICQoLDA0ODw=="])
+        first = f"127.0.0.1:{unused_port()}"
+        second = f"127.0.0.1:{unused_port()}"
+        with (
+            Cluster(first, [first, str(stranger.address)]) as refused,
+            Cluster(second, [second, f"127.0.0.1:{unused_port()}"]) as alone,
+        ):
+            changes = watch(alone)
+
+            self.assertIs(next_change(changes, alone.name), ChangeKind.JOINED)
+
+            self.assertTrue(alone.owns("job"))
+            self.assertFalse(refused.owns("job"))
+
+    def test_event_that_is_sent_right_after_the_start_reaches_the_cluster(self) -> None:
+        alice = self.start("alice")
+        names: Queue[str] = Queue()
+        alice.subscribe_events(lambda event: names.put(event.name))
+
+        with Cluster(seeds=[str(alice.address)]) as bob:
+            bob.event("deploy")
+
+        self.assertEqual(names.get(timeout=WAIT_TIMEOUT), "deploy")
+
+
 class AsyncioTests(ThreadedTestCase):
     def test_canceling_a_wait_loses_no_events_and_does_not_stop_the_member(
         self,
@@ -452,23 +555,28 @@ class AsyncioTests(ThreadedTestCase):
                     with self.assertRaises(TimeoutError):
                         await asyncio.wait_for(waiting, 0.01)
 
+                self.addCleanup(Cluster(seed).start().stop)
+                await alice.joined()
                 await alice.event("deploy")
                 self.assertEqual((await anext(events)).name, "deploy")
                 self.assertIs(await threads.get(), threading.current_thread())
 
                 asyncio.ensure_future(alice.leave()).cancel()
                 self.assertIsNone(await alice.gone())
-                with self.raises(RefusedError, "has stopped"):
-                    await alice.joined()
+                with self.raises(UsageError, "has stopped"):
+                    await alice.event("deploy")
 
         port = unused_port()
         asyncio.run(asyncio.wait_for(cancel_and_continue(), WAIT_TIMEOUT))
 
     @pytest.mark.full
     def test_library_works_in_two_successive_event_loops_without_warnings(self) -> None:
-        result = run_python(
-            "-W", "default", "-W", IGNORE_SPARE_DESCRIPTOR, "-c", WELL_BEHAVED_PROGRAM
-        )
+        options = ["-W", "default", "-W", IGNORE_SPARE_DESCRIPTOR]
+        if (twisted_version.major, twisted_version.minor) < (26, 10):
+            # These releases do not close the socket of a port that is in use.
+            options += ["-W", "ignore:unclosed <socket.socket"]
+
+        result = run_python(*options, "-c", WELL_BEHAVED_PROGRAM)
 
         one_run = "[b'ABC']\nstill running\nport in use True\nbob joined\nbob left\n"
         self.assertEqual(result.stderr, "")

@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from twisted.internet.task import deferLater
+
 from gossipchat.base.data_files import CONTACTS_FILE
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.types import Address, NodeName, split_host_port
@@ -31,6 +33,13 @@ from gossipchat.node.peer import Peer
 if TYPE_CHECKING:
     from gossipchat.node.member.team_device import TeamDevice
 
+MEMBER_LIST_WAIT = 1.0
+"""Maximum seconds that a member with a live peer waits for a seed's member list. The
+seed's host may be down, which takes much longer to find out."""
+
+FOUNDING_DELAY = 10.0
+"""Seconds after which a seed that cannot reach the other seeds starts the cluster.
+Seeds that are started together find each other sooner."""
 
 LOOPBACK_WARNING = (
     "this member listens only on loopback, so members on other hosts cannot reach it"
@@ -81,6 +90,8 @@ class Joining:
         self._joined = joined
         self._other_seeds = set(settings.seeds)
         self._departed: set[Address] = set()
+        self._rejected_by: set[Address] = set()
+        """The addresses at which a node answered the latest join, but refused it."""
         self.discovery: Discovery | None = None
         self.seeds = Seeds(
             reactor=self._reactor,
@@ -98,6 +109,7 @@ class Joining:
         """Keep trying the seeds, and the members that earlier runs have known."""
         for host, port in self._settings.seeds:
             self._resources.add_job(self.seeds.keep_trying, host, port)
+        self._resources.add_job(self._found_cluster_if_alone)
         self._departed = {member.address for member in known if member.left}
         remembered: dict[Address, NodeName] = {}
         for member in known:
@@ -206,6 +218,10 @@ class Joining:
                 self.seeds.join_finished(address, None)
                 self.check_joined(has_member_list=True)
             case events.JoinFailed(address, reason):
+                if _is_unanswered(event):
+                    self._rejected_by.discard(address)
+                else:
+                    self._rejected_by.add(address)
                 self.seeds.join_finished(address, reason)
                 self.check_joined()
 
@@ -217,10 +233,13 @@ class Joining:
         """
         if self._joined.has_fired:
             return
-        is_complete = has_member_list or not self.seeds.is_joining
-        if not self._other_seeds or (self.has_live_peers() and is_complete):
+        if not self._other_seeds:
+            self._joined.fire(None)
+        elif self.has_live_peers():
+            is_complete = has_member_list or not self.seeds.is_joining
             # Let the owner receive the remaining events of this turn first.
-            self._transport.call_later(0, self._joined.fire, None)
+            delay = 0 if is_complete else MEMBER_LIST_WAIT
+            self._transport.call_later(delay, self._joined.fire, None)
 
     def is_expected_failure(self, event: object) -> bool:
         """
@@ -230,8 +249,7 @@ class Joining:
         """
         if not isinstance(event, events.JoinFailed):
             return False
-        is_unanswered = any(phrase in event.reason for phrase in NO_ANSWER_PHRASES)
-        if not is_unanswered or self.seeds.is_seed(event.address):
+        if not _is_unanswered(event) or self.seeds.is_seed(event.address):
             return False
         members = self._peer.membership.state.members
         statuses = {each.status for each in members if each.address == event.address}
@@ -243,6 +261,18 @@ class Joining:
     def has_live_peers(self) -> bool:
         """Return whether any other member is alive or suspect."""
         return self._peer.membership.state.members.live_count > 1
+
+    async def _found_cluster_if_alone(self) -> None:
+        """
+        Count as joined if this node is one of the seeds, and the others are down.
+
+        Otherwise a cluster whose members all have the same list could not restart
+        without its other seeds. A seed that refuses this node is not down.
+        """
+        while not self._joined.has_fired:
+            await deferLater(self._reactor, FOUNDING_DELAY)
+            if self.seeds.includes_own_address and not self._rejected_by:
+                self._joined.fire(None)
 
     def _warn_if_unreachable_from(self, member: Address) -> None:
         """Warn if this node advertises loopback to a member on another host."""
@@ -279,3 +309,7 @@ class Joining:
     def _respond_to_beacon(self, team: TeamDevice, address: Address) -> None:
         self._advertised.before_join(address.host)
         team.handle_beacon(address)
+
+
+def _is_unanswered(failure: events.JoinFailed) -> bool:
+    return any(phrase in failure.reason for phrase in NO_ANSWER_PHRASES)

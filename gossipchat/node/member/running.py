@@ -100,6 +100,7 @@ class RunningMember:
         keyring: The keys in use, or None if the cluster is not encrypted.
         joined: Fires when the member first knows another live member and has merged
             the member lists of the seeds that responded, or has no seed but itself.
+            It also fires if the member is a seed, and the other seeds are down.
         left: Fires when the leave has been announced, or the member has stopped.
         is_leaving: Whether ``leave`` has been called.
         observers: Called with every event, after it has been logged. This includes each

@@ -86,6 +86,13 @@ class Seeds(Struct):
         """Whether a join is in progress."""
         return bool(self._pending)
 
+    @property
+    def includes_own_address(self) -> bool:
+        """Whether this node is one of its own seeds."""
+        return any(
+            any(map(self.is_own_address, each)) for each in self._resolved.values()
+        )
+
     def is_seed(self, address: Address) -> bool:
         """Return whether a configured seed has resolved to an address."""
         return any(address in each for each in self._resolved.values())

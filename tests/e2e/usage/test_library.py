@@ -1,10 +1,12 @@
 """Tests that run the example programs from the library documentation."""
 
 import re
+import runpy
 import signal
 import subprocess
 import sys
 from collections import Counter
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -144,6 +146,68 @@ def test_each_job_ends_up_with_exactly_one_owner_after_a_worker_is_killed(
     lab.wait_for(each_job_has_one_owner, "each job has one owner")
     workers.pop("worker-0").kill()
     lab.wait_for(each_job_has_one_owner, "the jobs of worker-0 are reassigned")
+
+
+def test_audit_log_recorders_get_every_line_once_despite_a_kill(lab: Lab) -> None:
+    """Follow the how-to guide, which shows the same program."""
+    example = EXAMPLES / "audit_log.py"
+    guide = EXAMPLES.parent / "how-to" / "send-durable-broadcasts.md"
+    assert example.read_text("utf-8") in guide.read_text("utf-8")
+    seed = f"{lab.host}:7951"
+
+    def record(name: str, port: int) -> subprocess.Popen[bytes]:
+        command = (sys.executable, str(example), "record", name)
+        with (lab.home / f"{name}.log").open("ab") as output:
+            return lab.spawn(*command, f"{lab.host}:{port}", seed, output=output)
+
+    def send(first: int, last: int) -> None:
+        command = f"{sys.executable} {example} send sender {lab.host}:7953 {seed}"
+        assert lab.run("sh", "-ec", f"seq {first} {last} | {command}").returncode == 0
+
+    def wait_for_lines(name: str, last: int) -> None:
+        log = lab.home / f"{name}.log"
+        expected = [str(number) for number in range(1, last + 1)]
+        lab.wait_for(
+            lambda: re.findall(r"(?m)^\d+$", log.read_text()) == expected,
+            f"{name} has recorded lines 1 to {last}",
+        )
+
+    record("a", 7951)
+    second = record("b", 7952)
+    send(1, 3)
+    wait_for_lines("b", 3)
+    second.kill()
+    second.wait()
+    send(4, 6)
+    record("b", 7952)
+
+    wait_for_lines("a", 6)
+    wait_for_lines("b", 6)
+
+
+def test_recycled_web_worker_takes_over_a_free_slot_with_its_broadcasts(
+    lab: Lab,
+) -> None:
+    start = runpy.run_path(str(EXAMPLES / "worker_slots.py"))["start_in_free_slot"]
+    slots = (lab.home, lab.host, range(7950, 7953))
+    with ExitStack() as workers:
+        first = start(*slots)
+        workers.callback(first.stop)
+        second = start(*slots, seeds=[str(first.address)])
+        workers.callback(second.stop)
+        address = second.address
+        key = second.key
+        second.joined()
+        second.leave()
+        first.broadcast(b"missed")
+
+        third = start(*slots, seeds=[str(first.address)])
+        workers.callback(third.stop)
+        payloads: list[bytes] = []
+        third.subscribe_broadcasts(lambda each: payloads.append(each.payload), since=0)
+
+        assert (third.address, third.key) == (address, key)
+        lab.wait_for(lambda: payloads == [b"missed"], "the broadcast arrives")
 
 
 def current_jobs(log: Path) -> list[str]:

@@ -21,6 +21,8 @@ pytestmark = pytest.mark.processes
 
 EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"
 HTTP_PORT = 8000
+SPARE_SEED_PORT = 7947
+"""The port of the second seed, which is down unless a test starts it."""
 TIMEOUT = 120.0
 """Seconds to wait for a server. Several workers start at once on a busy host."""
 
@@ -69,7 +71,7 @@ class Site:
 
     def serve(self, *command: str) -> None:
         with (self.lab.home / "server.log").open("wb") as output:
-            seeds = f"SEEDS={self.seed.address}"
+            seeds = f"SEEDS={self.seed.address},{self.lab.host}:{SPARE_SEED_PORT}"
             self.server_pid = self.lab.spawn("env", seeds, *command, output=output).pid
 
     def get(self, *paths: str) -> list[Any]:
@@ -120,6 +122,9 @@ class Site:
             expected = {job: owner_of(job, workers) for job in jobs}
             if any(reports.get(name, {}).get("owners") != expected for name in workers):
                 return None
+            claimed = [job for name in workers for job in reports[name]["jobs"]]
+            if sorted(claimed) != sorted(expected):
+                return None
             return {name: reports[name]["pid"] for name in workers}
 
         return self.lab.wait_for(agreed_workers, "the workers agree", TIMEOUT)
@@ -146,6 +151,14 @@ def site(lab: Lab) -> Iterator[Site]:
             # The lab would kill only the master, and not its workers.
             with suppress(ProcessLookupError):
                 os.killpg(site.server_pid, signal.SIGKILL)
+
+
+def is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except ProcessLookupError:
+        return False
+    return True
 
 
 @contextmanager
@@ -195,22 +208,50 @@ def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
     assert site.names(ChangeKind.FAILED) == [victim]
 
 
-def test_uvicorn_workers_share_jobs_and_leave_on_shutdown(lab: Lab, site: Site) -> None:
-    site.serve(
-        *("uvicorn", "--workers", "2", "--timeout-worker-healthcheck", "120"),
-        *("--host", lab.host, "--port", str(HTTP_PORT), "asgi_app:app"),
-    )
+@pytest.mark.parametrize(
+    "command",
+    [
+        "gunicorn -c gunicorn_hooks.py -t 120 -b {host}:{port} flask_app:app",
+        "gunicorn -t 120 -b {host}:{port} django_app:application",
+        "uvicorn --timeout-worker-healthcheck 120"
+        " --host {host} --port {port} asgi_app:app",
+    ],
+    ids=["flask", "django", "asgi"],
+)
+def test_recipe_keeps_serving_while_its_seeds_are_down_and_workers_are_recycled(
+    lab: Lab, site: Site, command: str
+) -> None:
+    """Only one of the two seeds is up at the start, and only the other at the end."""
+    site.serve(*command.format(host=lab.host, port=HTTP_PORT).split(), "--workers", "2")
+    first, second = site.wait_for_agreement(2).values()
 
-    site.shut_down(site.wait_for_agreement(2))
+    def wait_for_job_counts(counts: list[int], without: int) -> None:
+        jobs: dict[int, int] = {}
 
+        def has_counts() -> bool:
+            for report in site.get("/jobs", "/jobs"):
+                jobs[report["pid"]] = len(report["jobs"])
+            jobs.pop(without, None)
+            return sorted(jobs.values()) == counts
 
-def test_django_workers_share_jobs_and_leave_on_shutdown(lab: Lab, site: Site) -> None:
-    site.serve(
-        *("gunicorn", "--workers", "2", "--timeout", "120"),
-        *("--bind", f"{lab.host}:{HTTP_PORT}", "django_app:application"),
-    )
+        lab.wait_for(has_counts, f"the workers have {counts} jobs", TIMEOUT)
 
-    site.shut_down(site.wait_for_agreement(2))
+    def recycle(pid: int) -> None:
+        os.kill(pid, signal.SIGTERM)
+        lab.wait_for(lambda: not is_running(pid), "the worker exits", TIMEOUT)
+
+    site.seed.stop()
+    recycle(first)
+    wait_for_job_counts([0, 100], without=first)
+    recycle(second)
+    wait_for_job_counts([0, 0], without=second)
+    log = lab.home / "server.log"
+    lab.wait_for(lambda: "owns nothing" in log.read_text(), "a warning", TIMEOUT)
+
+    with Cluster(f"{lab.host}:{SPARE_SEED_PORT}", name="spare") as spare:
+        site.seed = spare
+        spare.subscribe(site.changes.append)
+        site.shut_down(site.wait_for_agreement(2))
 
 
 def test_frozen_program_is_told_that_it_was_declared_dead(lab: Lab) -> None:

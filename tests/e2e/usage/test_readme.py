@@ -1,6 +1,7 @@
-"""Run the README's example as a reader would paste it."""
+"""Run the README's examples as a reader would paste it."""
 
 import re
+import sys
 from pathlib import Path
 
 import pytest
@@ -37,3 +38,17 @@ def test_three_nodes_keep_chatting_after_their_seed_is_killed(lab: Lab) -> None:
     wait_for_output(members, "node1 +dead")
     wait_for_output(history, "still here")
     paste(stop)
+
+
+def test_python_example_owns_its_job_and_receives_its_broadcast(lab: Lab) -> None:
+    """The node must get no job, whatever the names that are hashed."""
+    node = lab.start("anna")
+    (example,) = re.findall(
+        r"```python\n(.*?)```", README.read_text("utf-8"), re.DOTALL
+    )
+    program = example.replace("127.0.0.1:7946", node.address)
+    program += "print(all(cluster.owns(str(job), WORKER) for job in range(100)))"
+
+    result = lab.run(sys.executable, "-c", program)
+
+    assert (result.stdout, result.stderr) == ("the report is ready\nTrue\n", "")

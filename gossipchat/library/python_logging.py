@@ -1,0 +1,45 @@
+"""
+Pass the log of a ``Cluster`` on to the ``gossipchat`` logger of Python's ``logging``.
+
+gossipchat logs through ``twisted.logger``, which a program without Twisted need not
+know about. Adding an observer leaves Twisted's logging for the program to set up.
+"""
+
+import logging
+from functools import cache
+from typing import Any
+
+from twisted.logger import LogEvent, LogLevel, formatEvent, globalLogPublisher
+
+from gossipchat.library.member_thread import is_member_thread
+
+LOGGER_NAME = "gossipchat"
+
+LEVELS = {
+    LogLevel.debug: logging.DEBUG,
+    LogLevel.info: logging.INFO,
+    LogLevel.warn: logging.WARNING,
+    LogLevel.error: logging.ERROR,
+    LogLevel.critical: logging.CRITICAL,
+}
+
+
+@cache
+def forward_to_python_logging() -> None:
+    """Start forwarding gossipchat's log events. Further calls have no effect."""
+    observer: Any = _forward
+    globalLogPublisher.addObserver(observer)
+
+
+def _forward(event: LogEvent) -> None:
+    level = LEVELS.get(event.get("log_level"), logging.INFO)
+    package = event.get("log_namespace", "").partition(".")[0]
+    # Twisted reports an unhandled error in a member's reactor under its own name.
+    is_ours = package == LOGGER_NAME or (level >= logging.ERROR and is_member_thread())
+    logger = logging.getLogger(LOGGER_NAME)
+    if is_ours and logger.isEnabledFor(level):
+        failure = event.get("log_failure")
+        exc_info = None
+        if failure is not None:
+            exc_info = (failure.type, failure.value, failure.getTracebackObject())
+        logger.log(level, "%s", formatEvent(event), exc_info=exc_info)
