@@ -458,6 +458,11 @@ def _make_common_frontends(api: LocalApi) -> Iterator[IService]:
     member = api.member
     settings = member.settings
     reactor = member.reactor
+    for endpoint in (settings.web, settings.irc, settings.metrics):
+        if endpoint is not None and endpoint.startswith("ssl:"):
+            from gossipchat.frontends.tls import watch_endpoint_certificate
+
+            watch_endpoint_certificate(member.warnings, endpoint)
     if IS_WINDOWS:
         yield LoopbackFrontend(api, settings.socket, reactor)
     else:

@@ -9,21 +9,20 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 
-def self_signed_pem(host: str) -> bytes:
+def self_signed_pem(host: str, days_left: int = 3650) -> bytes:
     """Return a private key and a certificate for a server at an IP address."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name.from_rfc4514_string("CN=test server")
     address = x509.IPAddress(ipaddress.ip_address(host))
     # The period is long enough for nodes whose clocks are wrong.
-    margin = timedelta(days=3650)
     certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(datetime.now(UTC) - margin)
-        .not_valid_after(datetime.now(UTC) + margin)
+        .not_valid_before(datetime.now(UTC) - timedelta(days=3650))
+        .not_valid_after(datetime.now(UTC) + timedelta(days=days_left))
         .add_extension(x509.SubjectAlternativeName([address]), critical=False)
         .sign(key, hashes.SHA256())
     )

@@ -239,6 +239,31 @@ WEBHOOK_HOST_UNREACHABLE = declare(
         is_room_only=True,
     )
 )
+WEBHOOK_MISSING = declare(
+    WarningKind(
+        code="webhook_missing",
+        title="A webhook has been lost",
+        meaning="This node has announced a webhook that it no longer has, usually"
+        " because it was restored from an older backup. Its alerts are refused.",
+        advice="An admin should add a new webhook, give its URL to the sender, and"
+        " clear the old one with `gossipchat webhook remove ID`.",
+        severity=Severity.CRITICAL,
+        delay=RESTART_SECONDS,
+        hidden_by=(DEVICE_REMOVED,),
+        is_forwarded=True,
+    )
+)
+WEB_UI_FAILED = declare(
+    WarningKind(
+        code="web_ui_failed",
+        title="The web UI cannot be loaded",
+        meaning="The code that serves browsers and webhooks failed to load, usually"
+        " because the installation has changed. Their connections are closed.",
+        advice="Restart the node. If that does not help, reinstall gossipchat.",
+        severity=Severity.CRITICAL,
+        is_forwarded=True,
+    )
+)
 NOT_JOINED = declare(
     WarningKind(
         code="not_joined",
@@ -369,10 +394,34 @@ CERTIFICATE = declare(
     WarningKind(
         code="certificate",
         title="Certificate problem",
-        meaning="The web UI's certificate is missing, has expired or cannot be"
-        " renewed.",
+        meaning="A TLS certificate is missing, cannot be renewed, has expired or is"
+        " about to expire.",
         advice="Fix the cause that the warning gives, before phones and the senders of"
         " alerts refuse to connect.",
+        severity=Severity.WARNING,
+        audience=Audience.OWNER,
+        is_forwarded=True,
+    )
+)
+PASSWORD_EXPOSED = declare(
+    WarningKind(
+        code="password_exposed",
+        title="An IRC password was revoked",
+        meaning="A client on another host sent it without TLS, so others could have"
+        " read it. Only the password's owner is told, for up to a week.",
+        advice="Turn on TLS in the client, and generate a new password with"
+        " `gossipchat irc --new-password` or under IRC settings in the web UI.",
+        severity=Severity.WARNING,
+    )
+)
+INSTALLATION_CHANGED = declare(
+    WarningKind(
+        code="installation_changed",
+        title="The installation has changed",
+        meaning="gossipchat was upgraded, moved or removed after the node started. The"
+        " node still runs the old code, and may fail to load parts of it.",
+        advice="Run `gossipchat stop` and start the node again, or restart its"
+        " service.",
         severity=Severity.WARNING,
         audience=Audience.OWNER,
         is_forwarded=True,

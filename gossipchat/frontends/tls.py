@@ -1,6 +1,9 @@
 """Load the TLS certificate of a frontend, creating a self-signed one if necessary."""
 
-from datetime import UTC, datetime
+import re
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import Any, cast
 
 from cryptography import x509
@@ -11,8 +14,14 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.ssl import CertificateOptions
 
 from gossipchat.base.data_files import DataFile
+from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.frontends.preauth_limits import APPLICATION_PROTOCOLS
 from gossipchat.node.datadir.state_files import StateFiles
+from gossipchat.node.monitoring.warning_list import WarningList
+from gossipchat.node.net.connections import wall_ms
+
+EXPIRY_NOTICE = timedelta(days=14)
+"""How long before a certificate expires its node's owner is warned."""
 
 
 def load_tls_options(files: StateFiles, file: DataFile) -> CertificateOptions:
@@ -56,6 +65,42 @@ def parse_tls_options(pem: bytes) -> CertificateOptions:
 def certificate_of(options: CertificateOptions) -> x509.Certificate:
     """Return the server's own certificate from a result of ``parse_tls_options``."""
     return cast(x509.Certificate, options.certificate)
+
+
+def expiry_problems(
+    certificate: x509.Certificate, source: str, now_ms: int
+) -> list[Problem]:
+    """
+    Return a warning if a certificate has expired, or soon will.
+
+    Args:
+        certificate: A certificate that the node serves.
+        source: The name of its file.
+        now_ms: The wall-clock time in milliseconds since the Unix epoch.
+    """
+    end = certificate.not_valid_after_utc
+    remaining = end - datetime.fromtimestamp(now_ms / 1000, UTC)
+    # Tools renew a certificate when a third of its lifetime is left, or earlier.
+    lifetime = end - certificate.not_valid_before_utc
+    if remaining > min(EXPIRY_NOTICE, lifetime / 4):
+        return []
+    verb = "expires" if remaining > timedelta(0) else "expired"
+    detail = (
+        f"the certificate in {source} {verb} on {end:%Y-%m-%d %H:%M} UTC; replace it,"
+        " and restart the node"
+    )
+    return [CERTIFICATE.problem(detail, subject=source)]
+
+
+def watch_endpoint_certificate(warnings: WarningList, endpoint: str) -> None:
+    """Warn before the certificate of an ``ssl:`` endpoint expires."""
+    # Twisted's parser for endpoints is private. These are its rules and its default.
+    arguments = dict(re.findall(r":(\w+)=((?:\\.|[^:\\])*)", endpoint))
+    escaped = arguments.get("certKey") or arguments.get("privateKey", "server.pem")
+    path = re.sub(r"\\(.)", r"\1", escaped)
+    with suppress(OSError, ValueError):  # Listening reports an unusable file.
+        certificate, *_ = x509.load_pem_x509_certificates(Path(path).read_bytes())
+        warnings.add_source(lambda: expiry_problems(certificate, path, wall_ms()))
 
 
 def fingerprint_of(options: CertificateOptions) -> str:

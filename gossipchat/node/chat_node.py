@@ -234,6 +234,7 @@ class ChatNode:
             revocations=self.revocations,
             wall_ms=wall_ms,
         )
+        member.warnings.add_source(self.accounts.warnings)
         self.push = PushSubscriptions(
             member,
             accounts=self.accounts,

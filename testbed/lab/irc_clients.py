@@ -120,6 +120,17 @@ class Weechat(FifoClient):
     def text(self) -> str:
         return self._read("irc.*.weechatlog")
 
+    def record_highlights(self) -> None:
+        """Start collecting ``highlights``."""
+        command = "/print -core ${tg_signal_data}"
+        self.type(f'/trigger add log signal weechat_highlight "" "" "{command}"')
+        self.node.lab.wait_for(lambda: 'Trigger "log"' in self.highlights, "a trigger")
+
+    @property
+    def highlights(self) -> str:
+        """Text that includes the highlighted messages, and no other messages."""
+        return self._read("core.*.weechatlog")
+
 
 II_COMMANDS = {"/join": "/j", "/msg": "/j", "/nick": "/n"}
 """The ii equivalents of common commands. ii sends uppercase commands as raw IRC."""
@@ -196,6 +207,16 @@ class Irssi(IrcClientProcess):
     @property
     def text(self) -> str:
         return self._tmux("capture-pane", "-p")
+
+    def record_highlights(self) -> None:
+        """Start collecting ``highlights``."""
+        self.type(f"/log open {self.home}/highlights HILIGHTS")
+        self.node.lab.wait_for(lambda: self.highlights, "the log is open")
+
+    @property
+    def highlights(self) -> str:
+        """Text that includes the highlighted messages, and no other messages."""
+        return self._read("highlights")
 
     def close(self) -> None:
         self._tmux("kill-server")

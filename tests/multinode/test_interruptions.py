@@ -7,7 +7,7 @@ from gossipchat.base.types import Address
 from gossipchat.base.warnings import RESTART_SECONDS
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.webhooks import AddWebhook, Destination
-from gossipchat.team.identity.statements import MAX_WEBHOOK_ROOMS, ServerProfile
+from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 from tests.multinode.test_notifications import Phone
@@ -140,7 +140,7 @@ def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see
 
 def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) -> None:
     client = team["anna"].api
-    for number in [*range(MAX_WEBHOOK_ROOMS), 0]:
+    for number in range(MAX_WEBHOOKS_PER_BOT):
         client.call("add_webhook", room=f"#r{number}", nick="ci")
 
     assert "different nick" in client.error("add_webhook", room="#more", nick="ci")

@@ -22,6 +22,7 @@ from gossipchat.chat.model.conversation import PrivateRoom, Room, is_group
 from gossipchat.chat.model.room_view import RoomMember
 from gossipchat.node.async_utils import poll_until
 from gossipchat.node.services.webhooks import (
+    IS_MISSING,
     URL_PATH,
     AddWebhook,
     Destination,
@@ -117,7 +118,7 @@ async def _remove_webhook(
         return schema.Done()
     lists, warnings = await _ask_all(caller)
     for host, listed in lists.items():
-        if any(webhook.id == request.webhook for webhook in listed.webhooks):
+        if any(each.id == request.webhook for each in _describe(caller, host, listed)):
             await ask(host.key, removal)
             return schema.Done()
     # An earlier attempt may have removed the webhook without saving that.
@@ -137,7 +138,7 @@ async def webhooks_added_from(
         added = tuple(
             each for each in listed.webhooks if each.creator_device in devices
         )
-        webhooks += _describe(caller, host, replace(listed, webhooks=added))
+        webhooks += _describe(caller, host, replace(listed, webhooks=added, missing=()))
     return schema.WebhookListing(webhooks=tuple(webhooks), warnings=tuple(warnings))
 
 
@@ -179,7 +180,17 @@ def _describe(
     caller: Caller, host: _Host, listed: WebhookList
 ) -> list[schema.WebhookInfo]:
     people = caller.node.people
-    return [
+    missing = [
+        schema.WebhookInfo(
+            id=webhook.id,
+            room=webhook.room or None,
+            nick=people.table.get(webhook.bot).nick,
+            node=host.name,
+            problem=IS_MISSING,
+        )
+        for webhook in listed.missing
+    ]
+    return missing + [
         schema.WebhookInfo(
             id=webhook.id,
             room=_name_of(caller, webhook.destination),

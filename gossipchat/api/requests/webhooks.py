@@ -20,8 +20,9 @@ class WebhookInfo(Result, frozen=True, kw_only=True):
     """The bot that it posts as."""
     node: str
     """The name of the node or server that receives its requests."""
-    created: IsoTime
-    created_by: str
+    created: IsoTime | None = None
+    """None if its node has lost the webhook, and knows only that it existed."""
+    created_by: str = ""
     """The nick of the person who added it."""
     refused: int = 0
     """The number of alerts that it has refused since it was added."""

@@ -127,10 +127,20 @@ class IrcFrontend(Service):
             log.warn("could not load the IRC certificate: {error}", error=str(exc))
 
     def _get_tls_options(self) -> CertificateOptions:
-        from gossipchat.frontends.tls import load_tls_options
+        from gossipchat.frontends.tls import (
+            certificate_of,
+            expiry_problems,
+            load_tls_options,
+        )
 
         if self._tls_options is None:
             self._tls_options = load_tls_options(
                 self._node.member.files, IRC_CERTIFICATE_FILE
+            )
+            certificate = certificate_of(self._tls_options)
+            self._node.member.warnings.add_source(
+                lambda: expiry_problems(
+                    certificate, IRC_CERTIFICATE_FILE.name, wall_ms()
+                )
             )
         return self._tls_options

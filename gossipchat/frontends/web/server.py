@@ -33,7 +33,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.base.errors import RefusedError, StoreError
-from gossipchat.base.warnings import PORT_CHANGED, Problem
+from gossipchat.base.warnings import PORT_CHANGED, WEB_UI_FAILED, Problem
 from gossipchat.frontends.listening import (
     describe_fallback,
     has_fixed_port,
@@ -49,6 +49,7 @@ from gossipchat.node.async_utils import call_if_overdue, deferred
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import DOCUMENTATION_ADDRESSES, source_address_for
+from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.listening import listening_reactor
 
 if TYPE_CHECKING:
@@ -249,10 +250,21 @@ class WebFrontend(Service):
         self._warnings[kind] = text
 
     def _problems(self) -> list[Problem]:
-        return [
+        problems = [
             PORT_CHANGED.problem(text, subject=kind)
             for kind, text in self._warnings.items()
         ]
+        if self.factory.load_error:
+            problems.append(WEB_UI_FAILED.problem(self.factory.load_error))
+        # The service that obtains an authority's certificate also warns about it.
+        if self.factory.tls is not None and self.is_open and not self._is_certified:
+            from gossipchat.frontends.tls import certificate_of, expiry_problems
+
+            certificate = certificate_of(self.factory.tls)
+            problems += expiry_problems(
+                certificate, WEB_CERTIFICATE_FILE.name, wall_ms()
+            )
+        return problems
 
     def _warn_if_moved(self) -> None:
         """Warn during this run if people may rely on the previous run's address."""
@@ -387,6 +399,7 @@ class BrowserFactory(FrontendFactory):
 
     Attributes:
         tls: The certificate for connections that start a TLS handshake, if any.
+        load_error: Why the latest attempt to load the site failed, if it did.
     """
 
     def __init__(
@@ -400,6 +413,7 @@ class BrowserFactory(FrontendFactory):
         self.tls: CertificateOptions | None = None
         self.connections: set[BrowserConnection] = set()
         self._site: WebSite | None = None
+        self.load_error = ""
         self._is_loading = False
         self._is_stopping = False
         self._all_closed: Deferred[None] | None = None
@@ -452,11 +466,13 @@ class BrowserFactory(FrontendFactory):
 
     def _handle_loaded(self, site: WebSite) -> None:
         self._site = site
+        self.load_error = ""
         for connection in list(self.connections):
             connection.start(site)
 
     def _handle_load_failure(self, failure: Failure) -> None:
         log.failure("could not load the web UI", failure=failure)
+        self.load_error = "browsers and webhooks are refused; the log has the reason"
         self._is_loading = False
         self.abort_all()
 

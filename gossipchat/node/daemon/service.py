@@ -49,6 +49,7 @@ from gossipchat.node.datadir.data_switch import finish_switch
 from gossipchat.node.member.changes import Change, ChangeKind
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.member.saved_state import MemberFileStorage, MemberStorage
+from gossipchat.node.monitoring.installation import Installation
 from gossipchat.node.monitoring.log_events import LogOutput, log_details
 from gossipchat.node.net.addresses import resolve_local_addresses
 from gossipchat.node.net.config import ProxyConfig
@@ -374,6 +375,7 @@ class MemberService(Service):
         if idle_timeout is not None:
             idle = wait_until_idle(self._reactor, self._is_in_use, idle_timeout)
             idle.addCallback(lambda _: self._exit())
+        member.warnings.add_source(Installation().warnings)
         self._start_services()
         endpoints = (
             f"api={member.settings.socket} irc={member.frontends['irc']}"

@@ -9,6 +9,9 @@ A webhook outlasts the browser session that created it, because alerts must not 
 when someone signs out. It works only while its creator and the device that they used
 are in the team and, for a private room, while the creator is in that room, because
 whoever added the webhook knows the secret.
+
+A node announces its webhooks in its bots' name statements, which other members return
+after a restore. That is how it notices a *missing* webhook, whose secret it has lost.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from gossipchat.base.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.types import AuthorKey, room_name
-from gossipchat.base.warnings import WEBHOOK_REFUSING, Problem
+from gossipchat.base.warnings import WEBHOOK_MISSING, WEBHOOK_REFUSING, Problem
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
@@ -37,8 +40,13 @@ from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.revocations import Revocations
-from gossipchat.node.services.team.host_requests import Asker, HostRequest, HostRequests
-from gossipchat.team.identity.statements import MAX_WEBHOOK_ROOMS
+from gossipchat.node.services.team.host_requests import (
+    Asker,
+    Done,
+    HostRequest,
+    HostRequests,
+)
+from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, AnnouncedWebhook
 from gossipchat.team.person import PersonId, PersonKind
 
 URL_PATH = "hooks/"
@@ -52,6 +60,8 @@ REFUSAL_WARNING_DURATION = 24 * 3600.0
 
 REFUSAL_NOTICE_INTERVAL = 60.0
 """Minimum seconds between a webhook's notices about refused alerts."""
+
+IS_MISSING = "refuses alerts, because its node has lost it; replace it with a new one"
 
 REFUSAL_NOTICE_START = "⚠️ This webhook refused"
 
@@ -76,6 +86,15 @@ class Webhook(Struct, frozen=True, kw_only=True):
     creator_device: AuthorKey | None = None
 
 
+class MissingWebhook(Struct, frozen=True, kw_only=True):
+    """A webhook that this node has announced, but does not have."""
+
+    id: str
+    room: str
+    """The name of its room, or an empty string if that is private."""
+    bot: PersonId
+
+
 class WebhookAdded(Struct, frozen=True, kw_only=True):
     """A new webhook, with the only copy of its secret."""
 
@@ -93,6 +112,7 @@ class WebhookList(Struct, frozen=True, kw_only=True):
     """Why a webhook refuses alerts or has recently refused one, by its ID."""
     refused: dict[str, int] = {}
     """The number of alerts that a webhook has refused, by its ID."""
+    missing: tuple[MissingWebhook, ...] = ()
     unsaved: str = ""
     """If a removed webhook could return after a restart, the reason."""
 
@@ -110,9 +130,7 @@ class ListWebhooks(HostRequest[WebhookList], frozen=True, kw_only=True, tag="web
     """List a node's webhooks."""
 
 
-class RemoveWebhook(
-    HostRequest[Webhook], frozen=True, kw_only=True, tag="remove_webhook"
-):
+class RemoveWebhook(HostRequest[Done], frozen=True, kw_only=True, tag="remove_webhook"):
     """Revoke a webhook, and make its bot leave the room if that is private."""
 
     id: str
@@ -169,6 +187,8 @@ class Webhooks:
         self._refusals = {
             each.webhook.id: each.refusals for each in stored if each.refusals
         }
+        self._withdrawn: set[str] = set()
+        """The IDs of the webhooks that have been removed since the node started."""
         self._report_timer = CoalescedCall(member.reactor, self._report_refusals)
         self._is_reporting = False
         """Whether the next report of refusals is under way, or waits for its turn."""
@@ -235,7 +255,16 @@ class Webhooks:
         # These leave out the count and the latest reason, because a server publishes
         # each change of a warning.
         problems = self._problems(with_reason=False)
-        return [
+        missing = [
+            WEBHOOK_MISSING.problem(
+                f"the webhook {each.id} for {each.room or 'a private room'}"
+                f" {IS_MISSING}",
+                subject=each.id,
+                rooms=(each.room,) if each.room else (),
+            )
+            for each in self._missing()
+        ]
+        return missing + [
             WEBHOOK_REFUSING.problem(
                 f"the webhook {each.id} for {each.destination.name or 'a private room'}"
                 f" {problems[each.id]}",
@@ -337,7 +366,9 @@ class Webhooks:
             except RefusedError as exc:
                 problems[webhook.id] = f"refuses alerts, because {exc}"
                 continue
-            if refusals := self._recent_refusals(webhook):
+            if not self._local_url():
+                problems[webhook.id] = "refuses alerts, because the web UI is off"
+            elif refusals := self._recent_refusals(webhook):
                 reason = f": {refusals.reason}" if with_reason else ""
                 problems[webhook.id] = f"refused an alert in the last day{reason}"
         return problems
@@ -358,7 +389,7 @@ class Webhooks:
             raise RefusedError(
                 f"a node can have at most {MAX_WEBHOOKS} webhooks; remove one first"
             )
-        local_url = self._member.frontends.get("web")
+        local_url = self._local_url()
         if local_url is None:
             raise RefusedError(
                 f"{self._member.name} cannot receive alerts, because its web UI is off;"
@@ -370,10 +401,10 @@ class Webhooks:
                 f"a webhook cannot post as {bot.nick}, who is a person; choose a"
                 " different nick"
             )
-        if len(self._public_rooms(bot.id, destination.name)) > MAX_WEBHOOK_ROOMS:
+        if len(self._announcements().get(bot.id, ())) >= MAX_WEBHOOKS_PER_BOT:
             raise RefusedError(
-                f"{bot.nick} already has webhooks in {MAX_WEBHOOK_ROOMS} public rooms,"
-                " which is the limit; choose a different nick"
+                f"{bot.nick} already has {MAX_WEBHOOKS_PER_BOT} webhooks, which is the"
+                " limit; choose a different nick"
             )
         webhook = Webhook(
             id=secrets.token_hex(6),
@@ -405,20 +436,21 @@ class Webhooks:
             webhooks=webhooks,
             problems=self._problems(with_reason=True),
             refused={id: each.count for id, each in self._refusals.items()},
+            missing=tuple(self._missing()),
             unsaved=unsaved,
         )
 
-    async def _remove(self, asker: Asker, request: RemoveWebhook) -> Webhook:
+    async def _remove(self, asker: Asker, request: RemoveWebhook) -> Done:
         self._require_owner_or_admin(asker, "remove webhooks")
         matches = [each for each in self._by_hash.values() if each.id == request.id]
-        if not matches:
+        if request.id not in self.credentials():
             # An earlier attempt may have removed the webhook without saving that.
             await self._revocations.flush()
             raise no_such_webhook(request.id)
-        (webhook,) = matches
-        await self._revocations.revoke([webhook.id])
-        await self._leave_unless_needed(webhook)
-        return webhook
+        await self._revocations.revoke([request.id])
+        for webhook in matches:
+            await self._leave_unless_needed(webhook)
+        return Done()
 
     async def _leave_unless_needed(self, removed: Webhook) -> None:
         room = self._private_room(removed)
@@ -437,15 +469,31 @@ class Webhooks:
 
     def _announce(self) -> None:
         """Tell the other nodes which alerts stop if this node becomes unreachable."""
-        bots = {webhook.bot for webhook in self._by_hash.values()}
-        rooms = {bot: self._public_rooms(bot) for bot in bots}
         if not self._people.table.devices.is_local_device_removed:
-            self._people.announce_webhooks(rooms)
+            self._people.announce_webhooks(self._announcements())
 
-    def _public_rooms(self, bot: PersonId, new_room: str = "") -> tuple[str, ...]:
-        webhooks = self._by_hash.values()
-        names = {each.destination.name for each in webhooks if each.bot == bot}
-        return tuple(sorted({*names, new_room} - {""}))
+    def _announcements(self) -> dict[PersonId, list[AnnouncedWebhook]]:
+        # A missing webhook stays announced, so that its warning outlasts a restart.
+        rows = [(w.id, w.destination.name, w.bot) for w in self._by_hash.values()]
+        rows += [(w.id, w.room, w.bot) for w in self._missing()]
+        by_bot: dict[PersonId, list[AnnouncedWebhook]] = {}
+        for id, room, bot in rows:
+            by_bot.setdefault(bot, []).append(AnnouncedWebhook(id=id, room=room))
+        # Adding webhooks before a restored node has caught up can exceed the limit.
+        return {bot: each[:MAX_WEBHOOKS_PER_BOT] for bot, each in by_bot.items()}
+
+    def _missing(self) -> list[MissingWebhook]:
+        known = {webhook.id for webhook in self._by_hash.values()} | self._withdrawn
+        return [
+            MissingWebhook(id=each.id, room=each.room, bot=bot)
+            for bot, announced in self._people.table.local.announced_webhooks().items()
+            for each in announced
+            if each.id not in known
+        ]
+
+    def _local_url(self) -> str | None:
+        url = self._member.frontends["web"]
+        return None if url == "none" else url
 
     def _require_owner_or_admin(self, asker: Asker, action: str) -> None:
         if asker.device != self._member.key:
@@ -455,10 +503,12 @@ class Webhooks:
 
     def credentials(self) -> dict[str, str | None]:
         """Return the IDs of the webhooks, none of which ends with a session."""
-        return {webhook.id: None for webhook in self._by_hash.values()}
+        ids = [webhook.id for webhook in self._by_hash.values()]
+        return dict.fromkeys(ids + [webhook.id for webhook in self._missing()])
 
     def discard(self, ids: Set[str]) -> None:
         """Forget some webhooks."""
+        self._withdrawn |= ids
         self._by_hash = {
             key: each for key, each in self._by_hash.items() if each.id not in ids
         }

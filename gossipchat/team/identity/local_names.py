@@ -1,6 +1,6 @@
 """Name and rename the people on this node, and queue their names to be published."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 
 from msgspec.structs import replace
 
@@ -17,6 +17,7 @@ from gossipchat.team.identity.nick_directory import NickDirectory
 from gossipchat.team.identity.person_records import PersonRecords
 from gossipchat.team.identity.statements import (
     MAX_STATEMENT_NUMBER,
+    AnnouncedWebhook,
     NameStatement,
     PersonRecord,
     ServerProfile,
@@ -166,13 +167,24 @@ class LocalNames:
         statement = self._local_statement(self._owner)
         self._revise(self._owner, statement, replace(statement, server=profile))
 
-    def announce_webhooks(self, rooms: dict[PersonId, tuple[str, ...]]) -> None:
-        """Publish which local bots have webhooks, and for which public rooms."""
+    def announced_webhooks(self) -> dict[PersonId, tuple[AnnouncedWebhook, ...]]:
+        """Return the webhooks in the latest statement of each local bot."""
+        records = (self._records.by_id[id] for id in self._records.local_accounts)
+        return {
+            record.id: record.statement.webhooks
+            for record in records
+            if not record.statement.is_removed
+        }
+
+    def announce_webhooks(
+        self, webhooks: Mapping[PersonId, Iterable[AnnouncedWebhook]]
+    ) -> None:
+        """Publish the webhooks of all local bots."""
         for record in self.records_to_publish():
             previous = record.statement
             if previous.kind is PersonKind.BOT and not previous.is_removed:
-                statement = replace(previous, webhook_rooms=rooms.get(record.id))
-                self._revise(record.id, previous, statement)
+                current = tuple(webhooks.get(record.id, ()))
+                self._revise(record.id, previous, replace(previous, webhooks=current))
 
     def remove(self, id: PersonId) -> None:
         """

@@ -30,10 +30,9 @@ numbers are reserved for the real person to override it."""
 MAX_SERVER_WARNINGS = 8
 MAX_SERVER_TEXT_CHARACTERS = 500
 MAX_FAILING_PUSH = 32
-MAX_WEBHOOK_ROOMS = 32
+MAX_WEBHOOKS_PER_BOT = 32
 
 _RoomName = Annotated[str, Meta(max_length=MAX_ROOM_CHARACTERS + 1)]
-_WebhookRooms = Annotated[tuple[_RoomName, ...], Meta(max_length=MAX_WEBHOOK_ROOMS)]
 _ServerText = Annotated[str, Meta(max_length=MAX_SERVER_TEXT_CHARACTERS)]
 
 
@@ -52,6 +51,14 @@ class ServerProfile(Struct, frozen=True, kw_only=True, omit_defaults=True):
         tuple[CheckedPersonId, ...], Meta(max_length=MAX_FAILING_PUSH)
     ] = ()
     """The people whose phones it cannot notify, so that their computers can say so."""
+
+
+class AnnouncedWebhook(Struct, frozen=True, kw_only=True, array_like=True):
+    """What other nodes know about a webhook. The texts have not been validated."""
+
+    id: Annotated[str, Meta(max_length=16)]
+    room: _RoomName
+    """Empty for a private room, whose members see the bot among them."""
 
 
 class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -77,9 +84,17 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """How often an admin has been given a way to sign in as this hosted person."""
     server: ServerProfile | None = None
     """For the kind ``SERVER``, which has a profile instead of a name."""
-    webhook_rooms: _WebhookRooms | None = None
-    """For a bot with webhooks, their public rooms. The names have not been validated. A
-    private room is not named, because its members see the bot among them."""
+    webhooks: Annotated[
+        tuple[AnnouncedWebhook, ...], Meta(max_length=MAX_WEBHOOKS_PER_BOT)
+    ] = ()
+    """The webhooks that post as this bot."""
+
+    @property
+    def webhook_rooms(self) -> tuple[str, ...] | None:
+        """The public rooms of the webhooks, or None if there are no webhooks."""
+        if not self.webhooks:
+            return None
+        return tuple(each.room for each in self.webhooks if each.room)
 
     def encode(self) -> bytes:
         """Return the statement as the body of an entry."""

@@ -3,12 +3,14 @@
 import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 
 import pytest
 
-from testbed.lab.irc_clients import CLIENTS, IrcClientProcess
+from testbed.lab.irc_clients import CLIENTS, IrcClientProcess, Irssi, Weechat
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.output import Row
+from testbed.lab.webhooks import add_webhook, post
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 
@@ -188,3 +190,34 @@ def test_real_clients_show_every_message_once_and_in_order(
 
     conversation.write(clients, "goodbye")
     conversation.check()
+
+
+@pytest.mark.parametrize("kind", [Weechat, Irssi])
+def test_every_kind_of_mention_is_highlighted_with_the_printed_setup(
+    wired: NamespaceLab, kind: type[Weechat | Irssi]
+) -> None:
+    if not kind.is_installed():
+        pytest.skip(f"not installed: {kind.required_programs}")
+    node = wired.start("ines", *OPEN, "--irc", "tcp:6667", "--web", "tcp:0")
+    url = add_webhook(node, "#alerts")
+    node.request("say", room="#elsewhere", nick="milo", text="hello")
+    with closing(kind(node)) as client:
+        wait_until_shown([client], MOTD)
+        client.record_highlights()
+        node.request("nick", nick="inez")  # The setup must outlast a rename.
+        question = node.say("anyone?", "#alerts")
+
+        as_milo = partial(node.request, nick="milo", room="#alerts")
+        post(node, url, {"text": "routine backup"})
+        post(node, url, {"attachments": [{"text": "<!here> case-here"}]})
+        post(node, url, {"text": "<@inez> case-alert"})
+        as_milo("say", text="ask @inez case-middle")
+        as_milo("say", text="@inez: case-addressed")
+        as_milo("say", text="case-reply", reply_to=question)
+        as_milo("me", text="pokes @inez case-action")
+        as_milo("notice", text="case-notice", room="@inez")
+        as_milo("say", text="@inez case-elsewhere", room="#elsewhere")
+
+        cases = "here alert middle addressed reply action notice elsewhere".split()
+        wired.wait_for_each(cases, lambda case: f"case-{case}" in client.highlights)
+        assert "routine" not in client.highlights

@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import click
 
+from gossipchat import __version__
 from gossipchat.api import schema
 from gossipchat.apps.cli.completion import complete_members
 from gossipchat.apps.cli.group import CLUSTER, Section, command
@@ -15,6 +16,7 @@ from gossipchat.apps.cli.parameters import follow_option, parse_pairs
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import escape_invisible
+from gossipchat.base.warnings import INSTALLATION_CHANGED
 from gossipchat.client.formatting import (
     escape_controls,
     format_health_problems,
@@ -41,6 +43,7 @@ def status(session: NodeSession, check: bool) -> None:
     The exit status is 1 if no node is running.
     """
     result = session.client.request(schema.StatusRequest())
+    _warn_of_other_version(session, result)
     if not check:
         text = None if session.as_json else "\n".join(format_status(result))
         session.print_result(result, text)
@@ -204,3 +207,15 @@ def _compile_filter(option: str, pattern: str | None) -> re.Pattern[str]:
         return re.compile(".*" if pattern is None else pattern, re.DOTALL)
     except re.error as exc:
         raise click.UsageError(f"{option} {pattern}: {exc}") from None
+
+
+def _warn_of_other_version(session: NodeSession, status: schema.NodeStatus) -> None:
+    """Report an upgrade into another directory, which the node cannot notice."""
+    running = session.client.hello.gossipchat
+    codes = [warning.code for warning in status.warnings]
+    if running != __version__ and INSTALLATION_CHANGED.code not in codes:
+        click.echo(
+            f"The node runs gossipchat {escape_controls(running)}, but this command is"
+            f" from {__version__}. If you have upgraded, restart the node.",
+            err=True,
+        )

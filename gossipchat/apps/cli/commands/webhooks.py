@@ -91,7 +91,7 @@ def _table(listing: schema.WebhookListing) -> list[str]:
             each.room or "(private)",
             each.nick,
             each.node,
-            f"{format_time(each.created)} by {each.created_by}",
+            f"{format_time(each.created)} by {each.created_by}" if each.created else "",
             str(each.refused),
             each.problem or "ok",
         )

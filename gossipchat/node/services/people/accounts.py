@@ -30,6 +30,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.warnings import PASSWORD_EXPOSED, Problem
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.datadir.state_files import StateFiles, read_file
 from gossipchat.node.services.people.directory import PeopleService
@@ -123,7 +124,7 @@ class SignInLink(NamedTuple):
     """Whether the link, like an invite, ends with its creator only until it is used."""
 
 
-class ExposedPassword(Struct, frozen=True, kw_only=True):
+class _ExposedPassword(Struct, frozen=True, kw_only=True):
     """An IRC password that was revoked because a client had sent it in clear text."""
 
     person: PersonId
@@ -140,7 +141,7 @@ class _StoredSession(Struct, frozen=True, kw_only=True):
 class _Credentials(Struct, kw_only=True):
     version: Literal[1]
     sessions: list[_StoredSession] = []
-    exposed: list[ExposedPassword] = []
+    exposed: list[_ExposedPassword] = []
 
 
 class Accounts:
@@ -374,18 +375,29 @@ class Accounts:
 
     def revoke_exposed(self, login: Login, source: str) -> None:
         """Revoke an IRC password that came from another host without encryption."""
-        self._exposed[login.person] = ExposedPassword(
+        self._exposed[login.person] = _ExposedPassword(
             person=login.person, source=source, revoked_ms=self._wall_ms()
         )
         self._try_to_save(revoking=[login.session])
 
-    def exposed_passwords(self) -> list[ExposedPassword]:
-        """Return the recent results of ``revoke_exposed`` that await a new password."""
-        return [
-            each
-            for each in self._exposed.values()
-            if abs(self._wall_ms() - each.revoked_ms) < EXPOSURE_WARNING_MS
-        ]
+    def warnings(self) -> list[Problem]:
+        """Tell people of ``revoke_exposed``, until they generate another password."""
+        problems = []
+        for each in self._exposed.values():
+            if abs(self._wall_ms() - each.revoked_ms) >= EXPOSURE_WARNING_MS:
+                continue
+            person = self._people.table.get(each.person)
+            # Only the node's owner can replace a bot's password.
+            is_bot = person.kind is PersonKind.BOT
+            problem = PASSWORD_EXPOSED.problem(
+                f"a client at {each.source} sent the password of {person.nick} without"
+                " TLS",
+                subject=each.person,
+                person=self._people.owner if is_bot else each.person,
+                since_ms=each.revoked_ms,
+            )
+            problems.append(problem)
+        return problems
 
     @deferred
     async def sign_out(self, person: PersonId) -> None:
@@ -434,7 +446,7 @@ class Accounts:
                 _StoredSession(session=self._sessions[session_id], token_hash=key)
                 for key, session_id in self._tokens.items()
             ],
-            exposed=self.exposed_passwords(),
+            exposed=list(self._exposed.values()),
         )
         return self._files.write(CREDENTIALS_FILE, credentials)
 

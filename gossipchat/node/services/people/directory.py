@@ -18,7 +18,7 @@ from gossipchat.chat.model.presence_types import (
     SessionState,
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers
-from gossipchat.team.identity.statements import ServerProfile
+from gossipchat.team.identity.statements import AnnouncedWebhook, ServerProfile
 from gossipchat.team.person import (
     OWNER,
     AccountId,
@@ -216,9 +216,11 @@ class PeopleService:
         if self.table.has_changes:
             self._feed(PeopleEdited())
 
-    def announce_webhooks(self, rooms: dict[PersonId, tuple[str, ...]]) -> None:
-        """Publish which local bots have webhooks, and for which public rooms."""
-        self.table.local.announce_webhooks(rooms)
+    def announce_webhooks(
+        self, webhooks: dict[PersonId, list[AnnouncedWebhook]]
+    ) -> None:
+        """Publish the webhooks of all local bots."""
+        self.table.local.announce_webhooks(webhooks)
         if self.table.has_changes:
             self._feed(PeopleEdited())
 

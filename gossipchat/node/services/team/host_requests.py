@@ -138,6 +138,11 @@ class HostRequests:
             return response
         name = self._name_of(host)
         answer = await self._exchange(host, msgpack.encode(request))
+        if answer is None and self._is_online(host):
+            raise RefusedError(
+                f"{name} is online, but did not answer; try again, and check that TCP"
+                " to its port is not blocked (see `gossipchat status`)"
+            )
         if answer is None:
             raise RefusedError(f"{name} cannot be reached; try again when it is online")
         if answer.error:
@@ -196,6 +201,11 @@ class HostRequests:
         if sealed is None:
             raise RefusedError(f"{self._name_of(host)} is not in the team")
         return PREFIX + sealed
+
+    def _is_online(self, host: AuthorKey) -> bool:
+        name = self._member.peer.name_of(host)
+        member = None if name is None else self._member.member_named(name)
+        return member is not None and member.is_live
 
     def _name_of(self, host: AuthorKey) -> str:
         return self._people.devices.name_of(host) or f"the node {host.hex()[:8]}"

@@ -88,10 +88,11 @@ def test_password_from_another_host_without_tls_is_revoked_and_its_owner_is_told
     assert FakeClient(server).sign_in(password).is_closed
     assert not FakeClient(server).sign_in(other).is_closed
     server.node.restart()
-    (exposed,) = server.node.accounts.exposed_passwords()
-    assert (exposed.person, exposed.source) == (server.node.owner.id, "192.0.2.1")
+    assert "192.0.2.1 sent the password of alice" in str(
+        FakeClient(server).sign_in(other).welcome
+    )
     server.new_password()
-    assert server.node.accounts.exposed_passwords() == []
+    assert server.node.accounts.warnings() == []
 
 
 def test_password_that_is_revoked_during_registration_does_not_sign_in(

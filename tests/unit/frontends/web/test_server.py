@@ -17,17 +17,21 @@ import pytest
 import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
+from twisted.internet.endpoints import quoteStringArgument
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.frontends.irc.server import IrcFrontend
+from gossipchat.frontends.tls import watch_endpoint_certificate
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.frontends.web.site import INVALID_ORIGIN, load_static_files
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
 from gossipchat.node.net.addresses import source_address_for
 from gossipchat.team.person import PersonId
+from testbed.tls import self_signed_pem
 from tests.fakes import FakeNode
 from tests.unit.frontends.web.clients import WebSocketClient, fetch, with_websocket
 
@@ -407,6 +411,38 @@ async def test_web_ui_cannot_disable_network_access_that_the_web_option_enabled(
     assert web.node.web_access is not None
     with pytest.raises(RefusedError, match="because --web"):
         await web.node.web_access.close()
+
+
+@pytest.mark.parametrize(
+    ("days_left", "verb"), [(15, None), (13, "expires on"), (-1, "expired on")]
+)
+async def test_own_certificate_causes_a_warning_before_it_expires(
+    web: WebServer, days_left: int, verb: str | None
+) -> None:
+    """The web UI, the IRC gateway and an ``ssl:`` endpoint each have their own."""
+    member = web.node.member
+    names = ("web.pem", "irc.pem", "end:point.pem")
+    for name in names:
+        path = member.settings.data / name
+        path.write_bytes(self_signed_pem("127.0.0.1", days_left))
+    everywhere = "tcp:0:interface=0.0.0.0"
+    frontends = (
+        web.make_frontend(everywhere),
+        IrcFrontend(web.node, everywhere, reactor),
+    )
+    for frontend in frontends:
+        frontend.startService()
+    endpoint = f"ssl:0:privateKey={quoteStringArgument(str(path))}"
+    watch_endpoint_certificate(member.warnings, endpoint)
+
+    texts = str([each for each in member.warnings.list() if each.code == "certificate"])
+    for frontend in frontends:
+        await frontend.stopService()
+
+    if verb is None:
+        assert texts == "[]"
+    else:
+        assert all(f"{name} {verb}" in texts for name in names)
 
 
 async def test_invalid_certificate_is_reported_at_startup(web: WebServer) -> None:

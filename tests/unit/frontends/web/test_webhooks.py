@@ -20,13 +20,14 @@ from twisted.logger import capturedLogs
 
 from gossipchat.base.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import NotPersistedError, UsageError
+from gossipchat.base.warnings import WEBHOOK_MISSING
 from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.frontends.http import MAX_HEAD_BYTES
 from gossipchat.frontends.web.webhooks import MAX_POST_BYTES
-from gossipchat.node.services.webhooks import REFUSAL_WARNING_DURATION
+from gossipchat.node.services.webhooks import IS_MISSING, REFUSAL_WARNING_DURATION
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient, stall_requests
@@ -248,6 +249,45 @@ async def test_alert_that_is_lost_to_a_bug_is_counted(hooks: Hooks) -> None:
     assert response.status == 500
     (listed,) = hooks.api.call("webhooks")["webhooks"]
     assert listed["refused"] == 1 and "internal error" in listed["problem"]
+
+
+@pytest.mark.promise("durability")
+async def test_announced_webhook_that_the_node_has_lost_is_reported_until_it_is_removed(
+    hooks: Hooks,
+) -> None:
+    """The lost webhook has the same bot and room as one that remains."""
+    node = hooks.node
+    file = node.member.settings.data / WEBHOOKS_FILE
+    backup = file.read_bytes()
+    lost = hooks.add("#ops")
+    removed = hooks.add("#dev")
+    hooks.api.call("remove_webhook", webhook=removed["id"])
+    node.clock.advance(0)
+    assert node.webhooks.warnings() == []
+
+    for _ in range(2):
+        node.stop()
+        file.write_bytes(backup)
+        node.restart()
+        (problem,) = node.webhooks.warnings()
+        assert (problem.kind, problem.rooms) == (WEBHOOK_MISSING, ("#ops",))
+    api = InMemoryClient(node)
+    listed = {each["id"]: each["problem"] for each in api.call("webhooks")["webhooks"]}
+    assert listed == {hooks.added["id"]: "", lost["id"]: IS_MISSING}
+
+    api.call("remove_webhook", webhook=lost["id"])
+    node.restart()
+    assert node.webhooks.warnings() == []
+
+
+async def test_webhook_is_reported_and_none_is_added_while_the_web_ui_is_off(
+    hooks: Hooks,
+) -> None:
+    hooks.node.member.frontends["web"] = "none"
+
+    (problem,) = hooks.node.webhooks.warnings()
+    assert "the web UI is off" in problem.detail
+    assert "web UI is off" in hooks.api.error("add_webhook", room="#ops", nick="ci")
 
 
 async def test_wrong_secret_is_refused_before_the_body_is_sent(hooks: Hooks) -> None:

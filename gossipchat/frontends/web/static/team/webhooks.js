@@ -39,7 +39,7 @@ export function RoomWebhooks({ room, isPrivate }) {
   const row = (/** @type {WebhookInfo} */ webhook) => html`<li key=${webhook.id}>
     <span class="grow">
       <bdi>${safeName(webhook.nick)}</bdi>
-      <small>On <bdi>${safeName(webhook.node)}</bdi>, added ${formatTime(webhook.created)}${webhook.refused > 0 && `, ${formatCount(webhook.refused, "alert")} refused`}</small>
+      <small>On <bdi>${safeName(webhook.node)}</bdi>${webhook.created && `, added ${formatTime(webhook.created)}`}${webhook.refused > 0 && `, ${formatCount(webhook.refused, "alert")} refused`}</small>
       ${webhook.problem && html`<small class="error">This webhook ${safeText(webhook.problem)}</small>`}
     </span>
     <${Button} aria-label="Remove the webhook ${safeName(webhook.nick)}" onClick=${() => run(() => remove(webhook))}>Remove<//>
