@@ -213,11 +213,13 @@ def test_every_kind_of_mention_is_highlighted_with_the_printed_setup(
         post(node, url, {"text": "<@inez> case-alert"})
         as_milo("say", text="ask @inez case-middle")
         as_milo("say", text="@inez: case-addressed")
-        as_milo("say", text="case-reply", reply_to=question)
+        node.request("reply", nick="milo", target=question, text="case-reply")
         as_milo("me", text="pokes @inez case-action")
         as_milo("notice", text="case-notice", room="@inez")
         as_milo("say", text="@inez case-elsewhere", room="#elsewhere")
 
-        cases = "here alert middle addressed reply action notice elsewhere".split()
-        wired.wait_for_each(cases, lambda case: f"case-{case}" in client.highlights)
+        wired.wait_for(
+            lambda: len(set(re.findall(r"case-\w+", client.highlights))) == 8,
+            "each case is highlighted",
+        )
         assert "routine" not in client.highlights
