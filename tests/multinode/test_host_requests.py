@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from gossipchat.base.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.base.types import AuthorKey
+from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.team import host_requests
 from gossipchat.node.services.team.host_requests import Asker, HostRequest, HostRequests
 from testbed.team_builder import TeamBuilder
@@ -129,6 +130,24 @@ def test_host_cannot_ask_with_the_key_of_an_admin_whom_it_hosts(scene: Scene) ->
 
     with pytest.raises(RefusedError, match="cannot be reached"):
         scene.result(forger.ask(scene.host.key, Echo(text="x")))
+
+
+def test_live_host_that_does_not_answer_is_not_called_offline(scene: Scene) -> None:
+    bert = scene.team["bert"]
+    bert.update_member(bert.make_member("cleo", Status.ALIVE))
+    with_membership: Any = SimpleNamespace(
+        key=bert.key,
+        transport=bert.member.transport,
+        peer=SimpleNamespace(chat=bert.peer.chat, name_of=lambda key: "cleo"),
+        member_named=bert.member.member_named,
+        reactor=bert.member.reactor,
+    )
+    requests = HostRequests(with_membership)
+    requests.deliver = partial(scene.team.deliver, "bert")
+    scene.team.disconnect("cleo")
+
+    with pytest.raises(RefusedError, match="is online, but did not answer"):
+        scene.result(requests.ask(scene.host.key, Echo(text="x")))
 
 
 def test_removed_device_and_altered_request_get_no_answer(scene: Scene) -> None:

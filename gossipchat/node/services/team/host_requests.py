@@ -27,6 +27,7 @@ from gossipchat.base.errors import DecodeError, GossipChatError, RefusedError
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.chat.model.entries import Bytes32, try_decode
 from gossipchat.gossip.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.wire.frames import Key
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member.running import RunningMember
@@ -205,7 +206,7 @@ class HostRequests:
     def _is_online(self, host: AuthorKey) -> bool:
         name = self._member.peer.name_of(host)
         member = None if name is None else self._member.member_named(name)
-        return member is not None and member.is_live
+        return member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
 
     def _name_of(self, host: AuthorKey) -> str:
         return self._people.devices.name_of(host) or f"the node {host.hex()[:8]}"
