@@ -55,7 +55,7 @@ def main() -> None:
     target = TARGETS[names[0]]
     corpus = Path("build/fuzz", names[0])
     corpus.mkdir(parents=True, exist_ok=True)
-    for number, seed in enumerate(target.inputs()):
+    for number, seed in enumerate(target.inputs() + target.long_lists()):
         (corpus / f"seed-{number}").write_bytes(seed)
     options = [
         f"-max_total_time={seconds}",

@@ -5,6 +5,7 @@ A target is a ``costs.Parser``, and may raise nothing.
 It suppresses only the errors that the real caller handles.
 """
 
+import re
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
@@ -50,6 +51,8 @@ from tests.fuzz.costs import Parser, Shape
 from tests.unit.api.builders import InMemoryClient
 from tests.unit.frontends.irc.builders import Server
 
+_LIST_ITEM = re.compile(rb"(?<=[\[, &])[^\s\[,&]{1,6}[, &]")
+
 _CLOCK = Clock()
 _KEYRING = KeyRing([bytes(32)])
 _IDENTITY = Ed25519PrivateKey.from_private_bytes(bytes(32))
@@ -73,6 +76,15 @@ class Target(NamedTuple):
         """Return each seed as one read, and in fragments."""
         shapes = (Shape(), Shape(fragment_bytes=1))
         return [shape.encode(seed) for seed in self.seeds for shape in shapes]
+
+    def long_lists(self) -> list[bytes]:
+        """Return the seeds with each short item of a list repeated many times."""
+        # Stretching any other part usually just makes the input invalid.
+        return [
+            Shape(start=item.start(), length=len(item[0]), repeats=20_000).encode(seed)
+            for seed in self.seeds
+            for item in _LIST_ITEM.finditer(seed)
+        ]
 
 
 def http(reads: Iterable[bytes]) -> bytes:
