@@ -157,6 +157,8 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     """Everything that is wrong, the most important first."""
     frontends: dict[str, str] = field(default_factory=dict)
     """The addresses of ``socket``, ``irc``, ``web`` and ``metrics``, where enabled."""
+    started_ms: int = 0
+    """When the node started, in Unix milliseconds."""
     uptime_s: float
     counts: dict[str, int] = field(default_factory=dict)
     """Counters since the node started, such as ``batches.accepted``."""
@@ -174,6 +176,7 @@ class WarningNotices:
 
     def __init__(self) -> None:
         self._shown: dict[str, StatusWarning] = {}
+        self._started_ms = 0
 
     def update(
         self, status: NodeStatus, shown: Iterable[StatusWarning] | None = None
@@ -187,13 +190,16 @@ class WarningNotices:
         """
         if status.is_leaving:
             return []  # The node no longer looks, which does not mean that all is well.
-        previous = self._shown
+        # A node that has restarted needs time to find its problems again.
+        has_restarted = status.started_ms != self._started_ms
+        self._started_ms = status.started_ms
+        previous = {} if has_restarted else self._shown
         listed = status.warnings if shown is None else shown
         self._shown = {each.id: each for each in listed}
         new = [
             each.line
             for id, each in self._shown.items()
-            if id not in previous or previous[id].text != each.text
+            if id not in previous or _has_spread(previous[id], each)
         ]
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
@@ -208,6 +214,7 @@ class WarningNotices:
         ]
         return new + resolved
 
-    def reset(self) -> None:
-        """Start over after losing the node, which needs time to find problems again."""
-        self._shown = {}
+
+def _has_spread(before: StatusWarning, after: StatusWarning) -> bool:
+    """Return whether a warning has come to concern further members or rooms."""
+    return not {*after.members, *after.rooms} <= {*before.members, *before.rooms}

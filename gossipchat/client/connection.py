@@ -23,6 +23,7 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -66,6 +67,10 @@ disk can be very slow."""
 
 RECONNECT_TIMEOUT = 300.0
 """Seconds to wait for a node that has stopped to restart."""
+
+PING_INTERVAL = 3.0
+"""Seconds between pings. A node that sends nothing for a whole interval after a ping is
+reported as not responding."""
 
 RECONNECT_INTERVAL = 0.2
 """Seconds between attempts to reconnect to a node that has stopped."""
@@ -159,6 +164,7 @@ class Client:
         self._result_types: dict[int, Any] = {}
         """The result type of each request that has not had its last response."""
         self._is_greeted = False
+        self._is_awaiting_pong = False
         self._responses: deque[JsonObject] = deque()
         self._partial_line: list[bytes] = []
         self._content_id: int | None = None
@@ -207,7 +213,7 @@ class Client:
     def stream(
         self,
         request: schema.StreamRequest[ResultT],
-        on_status: Callable[[schema.NodeStatus], None] | None = None,
+        on_status: Callable[[schema.NodeStatus | None], None] | None = None,
     ) -> Generator[ResultT, None, None]:
         """
         Send a request and yield its items as they arrive.
@@ -218,17 +224,22 @@ class Client:
             request: The request.
             on_status: Called with the node's status and each change to it, for as long
                 as the stream lasts. It tells a quiet room from a node that is cut off.
+                If the node hangs, it gets None, and the status again afterward.
 
         Raises:
             GossipChatError: The node ended the stream with an error.
         """
         request_id = self.send(request)
         status_id = self.send(schema.WatchStatusRequest()) if on_status else None
+        status = None
         try:
             while True:
+                if on_status and self._wait_for_response(partial(on_status, None)):
+                    on_status(status)
                 response = self.next_response()
                 if on_status and response.request_id == status_id and response.result:
-                    on_status(response.result)
+                    status = response.result
+                    on_status(status)
                 if response.request_id != request_id:
                     continue
                 item = response.unwrap()
@@ -241,6 +252,35 @@ class Client:
         finally:
             if status_id is not None:
                 self._stop_stream(status_id)
+
+    def _wait_for_response(self, on_hang: Callable[[], None]) -> bool:
+        """Wait until a response has arrived. Return whether the node hung meanwhile."""
+        has_hung = False
+        while not self._responses:
+            readable, _ = wait_for_io(
+                [self.fileno()], [], PING_INTERVAL, self.output_fd
+            )
+            if readable:
+                self._read()
+            elif not self.ping() and not has_hung:
+                has_hung = True
+                on_hang()
+        return has_hung
+
+    def ping(self) -> bool:
+        """
+        Ping the node, unless it has sent nothing since the previous ping.
+
+        Call this every ``PING_INTERVAL`` to notice a node that hangs or is paused.
+
+        Returns:
+            Whether the node is responding.
+        """
+        if self._is_awaiting_pong:
+            return False
+        self.send(schema.VersionRequest())
+        self._is_awaiting_pong = True
+        return True
 
     def _stop_stream(self, request_id: int) -> None:
         if self._socket.fileno() >= 0:
@@ -350,6 +390,7 @@ class Client:
         self.closing_error = None
         self._result_types.clear()
         self._is_greeted = False
+        self._is_awaiting_pong = False
         self._socket = _open_socket(self._data_dir)
         self.check_peer_user()
         self.read_greeting()
@@ -489,6 +530,7 @@ class Client:
             chunk = b""
         if not chunk:
             raise self._disconnect_error()
+        self._is_awaiting_pong = False
         position = 0
         while position < len(chunk):
             if self._content_bytes:

@@ -47,6 +47,9 @@ neighboring rows, or spill it into further columns."""
 STATUS_LABELS = {"suspect": "not responding"}
 """Labels for the member statuses whose names in the API are protocol jargon."""
 
+NOT_RESPONDING = "Warning: Your node is not responding, so no messages arrive."
+RESPONDING_AGAIN = "Your node is responding again."
+
 LOCK = "🔒"
 """The symbol that marks a private room."""
 

@@ -138,6 +138,39 @@ def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see
     assert shown(bert) == [("webhook_host_unreachable", ["&board"])]
 
 
+@pytest.mark.parametrize(
+    ("died_at", "has_crashed", "is_partition"),
+    [
+        pytest.param((100, 103), False, True, id="together"),
+        pytest.param((100, 500), False, False, id="one-after-the-other"),
+        pytest.param((100, 100), True, False, id="processes-have-exited"),
+        pytest.param((-5, -5), False, False, id="before-this-node-started"),
+    ],
+)
+def test_only_members_that_fall_silent_together_count_as_a_partition(
+    team: InlineTeam, died_at: tuple[int, int], has_crashed: bool, is_partition: bool
+) -> None:
+    anna, bert, _, monitor = team.nodes.values()
+
+    for other, time in zip((anna, monitor), died_at, strict=True):
+        dead = replace(bert.make_member(other.name, Status.DEAD), key=other.key)
+        bert.update_member(replace(dead, changed_at=time, crash_confirmed=has_crashed))
+
+    assert shown(bert) == ([("partition", ["#ops"])] if is_partition else [])
+
+
+def test_server_with_lost_alerts_is_listed_before_one_with_only_phones(
+    team: InlineTeam,
+) -> None:
+    _, bert, hub, monitor = team.nodes.values()
+    team.host("wren", on="hub")
+
+    report(bert, Status.DEAD, hub, monitor)
+    bert.clock.pump([1] * 20)
+
+    assert [rooms for _, rooms in shown(bert)] == [["#ops"], []]
+
+
 def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) -> None:
     client = team["anna"].api
     for number in range(MAX_WEBHOOKS_PER_BOT):

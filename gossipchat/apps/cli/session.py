@@ -52,8 +52,7 @@ class NodeSession(Struct, frozen=True):
             request: The request.
             format_item: Converts an item to text, or returns None to hide it.
             include: Selects the items to print. The default is all of them.
-            on_status: Called with the node's status and each change to it, and with
-                None when the node stops.
+            on_status: Called with the node's status. See ``Client.stream``.
         """
         while True:
             if isinstance(request, schema.TailRequest) and request.follow:
@@ -71,8 +70,6 @@ class NodeSession(Struct, frozen=True):
                 if not _is_following(request):
                     raise
                 print_note(str(exc))
-                if on_status is not None:
-                    on_status(None)
                 self.client.wait_for_node()
 
     def print_table(

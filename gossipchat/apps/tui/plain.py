@@ -34,7 +34,12 @@ from gossipchat.base.system.platforms import (
     single_key_input,
     wait_for_io,
 )
-from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
+from gossipchat.client.connection import (
+    PING_INTERVAL,
+    RECONNECT_INTERVAL,
+    RECONNECT_TIMEOUT,
+    Client,
+)
 from gossipchat.client.formatting import TAB_WIDTH, display_width, escape_controls
 from gossipchat.client.terminal import (
     fit_to_terminal,
@@ -131,6 +136,7 @@ class PlainApp:
         self._partial_line = b""
         self._at_eof = False
         self._retry_at: float | None = None
+        self._ping_at = time.monotonic() + PING_INTERVAL
         terminal.prompt = self._session.prompt
 
     def abandon(self) -> list[str]:
@@ -205,13 +211,14 @@ class PlainApp:
             timeout = min(timeout or COMMAND_TIMEOUT, COMMAND_TIMEOUT)
         elif self._session.transfers.is_active:
             timeout = TRANSFER_POLL_INTERVAL
-        readable = self._poll(timeout)
+        readable = self._poll(PING_INTERVAL if timeout is None else timeout)
         self._session.poll_transfers()
         if not readable and self._session.typeahead:
             self._session.stop_waiting()
         if self._client.fileno() in readable:
             self._read_responses()
         self._read_input(readable)
+        self._ping_if_due()
         self._retry_if_due()
         self._handle_queued_lines()
         self._refresh()
@@ -264,6 +271,11 @@ class PlainApp:
         self._input_queue.clear()
         return [notice(f"Unsent: {line}") for line in lines]
 
+    def _ping_if_due(self) -> None:
+        if time.monotonic() >= self._ping_at:
+            self._ping_at = time.monotonic() + PING_INTERVAL
+            self._session.set_responding(self._client.ping())
+
     def _retry_if_due(self) -> None:
         if self._retry_at is None:
             if self._session.outbox.retry_after is not None:
@@ -285,6 +297,7 @@ class PlainApp:
 
     def _read_responses(self) -> None:
         for response in self._client.receive():
+            self._session.set_responding(True)
             self._session.handle_response(response)
 
     def _read_input(self, readable: set[int]) -> None:

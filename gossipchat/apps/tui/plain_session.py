@@ -11,6 +11,8 @@ from gossipchat.apps.tui.session import ChatSession
 from gossipchat.base.status import WarningNotices
 from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.formatting import (
+    NOT_RESPONDING,
+    RESPONDING_AGAIN,
     escape_controls,
     format_message,
     format_moment,
@@ -60,11 +62,19 @@ class PlainSession(ChatSession):
 
         For example, ``#lobby 7/9> `` means that 7 of 9 members have the message.
         """
-        return self._format_prompt(self.deliveries.last_sent_count)
+        return self._format_prompt(
+            self.deliveries.last_sent_count if self.is_current else "offline"
+        )
 
     def show(self, line: str) -> None:
         """Add a line to the output."""
         self._output.append(line)
+
+    def set_responding(self, is_responding: bool) -> None:
+        """Record whether the node responds, and say so if that has changed."""
+        if is_responding != self.is_responding:
+            self.is_responding = is_responding
+            self.show(notice(RESPONDING_AGAIN if is_responding else NOT_RESPONDING))
 
     def take_output(self) -> list[str]:
         """Return the lines that have not been displayed yet."""
@@ -88,7 +98,6 @@ class PlainSession(ChatSession):
     def _show_new_problems(self) -> None:
         """Say which warnings have begun or ended."""
         if self.node_status is None:
-            self._warning_notices.reset()
             return
         changes = self._warning_notices.update(self.node_status, self.warnings)
         self._show_all(map(notice, changes))

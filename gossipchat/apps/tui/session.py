@@ -118,6 +118,7 @@ class ChatSession(ABC):
         self._drafts: dict[tuple[ConversationId, str | None], Draft] = {}
         self._has_command_failed = False
         self.is_connected = True
+        self.is_responding = True
         self._last_message_number = since
         self._message_subscription: PendingRequest | None = None
 
@@ -184,7 +185,6 @@ class ChatSession(ABC):
     def handle_disconnect(self) -> None:
         """Tell the user that the node has stopped, and let them keep typing."""
         self.is_connected = False
-        self.node_status = None
         self.stop_waiting()
         if self._has_command_failed:
             # The node would have refused the next message because a command failed, but
@@ -195,6 +195,8 @@ class ChatSession(ABC):
     def resume(self, greeting: schema.Greeting) -> None:
         """Restore the session after a reconnect, without missing any messages."""
         self.is_connected = True
+        self.is_responding = True
+        self.node_status = None
         self.show(notice(RECONNECTED))
         warning = greeting.resume_warning(self._last_message_number)
         if warning and not self.sorts_messages:
@@ -223,7 +225,6 @@ class ChatSession(ABC):
         self._load_current()
         self._subscribe_to_messages()
         self.requests.subscribe(schema.PeopleRequest(follow=True), self.handle_person)
-        self._show_all(self.people.rename_requests())
 
     def _subscribe_to_messages(self) -> None:
         request = schema.TailRequest(
@@ -252,6 +253,11 @@ class ChatSession(ABC):
                 },
             )
         return self._network
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the node is answering. If not, what it last said may be outdated."""
+        return self.is_connected and self.is_responding
 
     @property
     def is_removed(self) -> bool:
@@ -321,7 +327,6 @@ class ChatSession(ABC):
         """Record a person's details, and show a notice about what has changed."""
         self._network = None
         self._show_all(self.people.handle_update(person, self.current))
-        self._show_all(self.people.rename_requests())
 
     def handle_member(self, member: schema.MemberInfo) -> None:
         """Record a member's current state."""

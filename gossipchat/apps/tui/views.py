@@ -19,7 +19,6 @@ from gossipchat.api.private_room_text import (
 from gossipchat.apps.tui.notices import (
     CAME_ONLINE,
     JOINED,
-    ErrorNotice,
     PresenceNotice,
     notice,
 )
@@ -52,8 +51,6 @@ class PeopleView:
         self.by_id: dict[PersonId, schema.PersonInfo] = {}
         self.me: schema.PersonInfo | None = None
         self.own_away_message: str | None = None
-        self._contested_nick: str | None = None
-        """The user's nick when they were last asked to rename."""
 
     @property
     def others(self) -> list[schema.PersonInfo]:
@@ -88,23 +85,6 @@ class PeopleView:
         now = datetime.now(UTC).isoformat()
         names = (escape_invisible(person.nick),)
         return [PresenceNotice(time=now, names=names, action=action, person=person.id)]
-
-    def rename_requests(self) -> list[str]:
-        """
-        Return a notice that asks the user to choose another nick, if theirs is taken.
-
-        The notice is returned only once for each conflict.
-        """
-        me = self.me
-        already_asked = self._contested_nick
-        self._contested_nick = me.nick if me and me.nick != me.handle else None
-        if me is None or self._contested_nick in (None, already_asked):
-            return []
-        text = (
-            f"Someone else also uses the name {me.handle}, so you appear as {me.nick}."
-            " Choose another name with /nick NICK."
-        )
-        return [ErrorNotice(notice(text))]
 
 
 class PrivateRoomsView:

@@ -82,9 +82,15 @@ is its WebSocket. A connection that only fetches a file remains anonymous."""
 SERVER_WEB_LIMITS = SlotLimits(anonymous=128, authenticated=512, deadline=30.0)
 """The limits on a team's server, which may host everyone's phone."""
 
-KEEPALIVE_OPTIONS = {"TCP_KEEPIDLE": 120, "TCP_KEEPINTVL": 15}
-"""Seconds of silence before the first TCP keepalive probe, and between further probes.
-A system that lacks one of these options uses its own default."""
+KEEPALIVE_OPTIONS = {
+    "TCP_KEEPIDLE": 30,
+    "TCP_KEEPINTVL": 5,
+    "TCP_KEEPCNT": 3,
+    "TCP_USER_TIMEOUT": 45_000,
+}
+"""With these, a connection ends 45 seconds after its browser has vanished, whether it
+is idle or has unacknowledged data. The last one is in milliseconds. A system that lacks
+one of these options uses its own default."""
 
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""
@@ -541,14 +547,14 @@ def _enable_keepalive(tcp: socket.socket) -> None:
     """
     Make the system close a connection whose browser has vanished.
 
-    A phone that changes networks closes nothing. While the node has nothing to send,
-    such connections would use up their person's tabs.
+    A phone that loses its network closes nothing. Such connections would keep their
+    person online, and use up their tabs.
     """
     with suppress(OSError):  # On macOS, this fails if the browser has disconnected.
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, seconds in KEEPALIVE_OPTIONS.items():
+        for name, value in KEEPALIVE_OPTIONS.items():
             if hasattr(socket, name):
-                tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), seconds)
+                tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _address_for_others(listen_host: str) -> str:

@@ -188,6 +188,7 @@ class Health:
             files=stored.files,
             memory={usage.name: MemoryStatus.of(usage) for usage in memory},
             frontends=dict(member.frontends),
+            started_ms=self._started_ms,
             uptime_s=round(self._reactor.seconds() - self._opened_at, 3),
             counts=dict(sorted({**member.driver.counts, **stored.counts}.items())),
             team=None if team is None else _team_status(team),
@@ -203,7 +204,6 @@ class Health:
         state = self._peer.membership.state
         metrics = NodeMetrics(
             status=status,
-            started_ms=self._started_ms,
             health_score=state.health_score,
             traffic=self._transport.counters,
             probe_durations=state.probing.durations,
@@ -284,7 +284,9 @@ class Health:
                 " and whether the other nodes are running"
             )
         if dead and self._peer.team is None:
-            yield warnings.MEMBERS_DEAD.problem(f"cannot reach {list_names(dead)}")
+            yield warnings.MEMBERS_DEAD.problem(
+                f"cannot reach {list_names(dead)}", members=tuple(dead)
+            )
 
     async def _wait_for_first_contact(self) -> None:
         """Right after a join, wait to find out whether members can reach this node."""

@@ -29,8 +29,6 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
     """A snapshot of a node's measurements, usable as a Prometheus collector."""
 
     status: NodeStatus
-    started_ms: int
-    """The wall-clock time at which the node started."""
     health_score: int
     traffic: Counter[str]
     """The transport's counters."""
@@ -53,7 +51,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield _single(
             "start_time_seconds",
             "Unix time at which the node started.",
-            self.started_ms / 1000,
+            self.status.started_ms / 1000,
         )
         yield from self._membership_metrics()
         yield from self._network_metrics()

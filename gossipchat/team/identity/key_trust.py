@@ -223,10 +223,10 @@ def _warn_of_changed_key(person: Person) -> str:
 def _describe_clash(person: Person) -> str:
     return (
         f"someone else also uses the nick {person.handle}, so it is shown as"
-        f" {person.nick}; choose another (`gossipchat nick`). If you have reinstalled"
-        f" this node, type `/verify {person.handle} accept` here (in a shell,"
-        f" `gossipchat verify {person.handle} --accept`), and ask your contacts to do"
-        " the same"
+        f" {person.nick}; choose another with /nick (`gossipchat nick`). If you have"
+        f" reinstalled this node, type `/verify {person.handle} accept` here (in a"
+        f" shell, `gossipchat verify {person.handle} --accept`), and ask your contacts"
+        " to do the same"
     )
 
 

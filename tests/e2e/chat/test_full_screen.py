@@ -105,8 +105,8 @@ def test_people_with_the_same_nick_are_asked_to_rename_and_can_then_talk(
         closing(Tmux(lab, desk, (80, 24))) as screen,
         closing(Tmux(lab, laptop, (80, 24))) as other_screen,
     ):
-        other_screen.wait_for("so you appear as pi~")
-        screen.wait_for("so you appear as pi~")
+        other_screen.wait_for("also uses the nick pi")
+        screen.wait_for("also uses the nick pi")
         other_screen.type("/nick paula")
         screen.wait_for("-- paula ")
 

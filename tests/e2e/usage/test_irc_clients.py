@@ -168,7 +168,7 @@ def test_real_clients_show_every_message_once_and_in_order(
     wired.partition(*([client.node.name for client in side] for side in sides))
     for side in sides:
         conversation.write(side, "apart")
-    wait_until_shown(clients, "Cannot reach")
+    wait_until_shown(clients, "Warning: ")
     wired.heal()
     conversation.check()
 

@@ -81,7 +81,7 @@ def test_message_from_a_slow_clock_is_flagged_and_a_banner_names_the_device(
     lab.command_prefixes["ben"] = skewed_clock_prefix(lab.home / "off", -2 * 86_400)
     anna, ben = lab.start_team(TeamBuilder.of("anna", "ben"), options=WEB_UI_OPTIONS)
     with open_browsers(anna) as (ui,):
-        ui.wait_for_text("ben: its clock is 2 days behind", ".clock-banner")
+        ui.wait_for_text("(ben): its clock is 2 days behind", ".clocks-disagree-banner")
         ui.say("what time is it?")
         lab.wait_for(ben.texts, "ben has the question")
         ui.wait_for_text("ben", ".sidebar .nav-item")

@@ -60,9 +60,9 @@ def test_partition_shows_one_banner_but_a_closed_laptop_is_only_shown_as_offline
 
         wired.partition(["anna", "desk"], ["bert", "cleo"])
         ui.wait_for_text("2 unreachable", ".status-pill")
-        ui.wait_for_text("Lost contact with bert and cleo at ", ".banner")
+        ui.wait_for_text("Lost contact with bert, cleo.", ".banner")
         (banner,) = ui.texts(".banner")
-        assert banner.startswith("Lost contact with bert and cleo at ")
+        assert banner.startswith("Lost contact with bert, cleo.")
         ui.say("during")
         ui.wait_for_text("2 of 4", ".delivery")
         ui.open()
@@ -119,8 +119,10 @@ def test_banner_names_the_person_whose_messages_are_paused(lab: Lab) -> None:
         for _ in range(3):
             bert.say("x" * 20_000)
 
-        ui.wait_for(lambda: ui.texts(".refusal-banner"), "the banner")
-        assert "messages from bert are paused" in ui.texts(".refusal-banner")[0]
+        ui.wait_for(lambda: ui.texts(".messages-refused-banner"), "the banner")
+        assert (
+            "messages from bert are paused" in ui.texts(".messages-refused-banner")[0]
+        )
         assert not ui.console_errors()
 
 

@@ -108,7 +108,7 @@ def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
     ui.wait_for_text("This device was removed from Lab")
     ui.assert_accessible_in_all_layouts()
     click(ui, "Read earlier messages")
-    ui.wait_for_text("It can’t send or receive messages.", ".removed-banner")
+    ui.wait_for_text("can't send or receive messages", ".device-removed-banner")
 
 
 def test_device_that_starts_after_the_page_has_loaded_is_shown_by_name(

@@ -28,7 +28,7 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         click(ui, "Add server")
         ui.wait_for_text("Added the server hub")
 
-        ui.wait_for_text("hub needs attention: port 443 is in use", ".server-banner")
+        ui.wait_for_text("hub reports: port 443 is in use", ".server-warning-banner")
         activate(ui, "Connected 2 of 2 devices")
         ui.wait_for_text("server", ".device-table .owner + .dim")
         click(ui, "Lab", "Servers")
@@ -43,7 +43,7 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         assert ui.texts(".status-pill.warning") == ["Server unreachable"]
         assert len(ui.texts(".banner")) == 1
         ui.click(".next-banner")
-        ui.wait_for_text("hub needs attention", ".banner")
+        ui.wait_for_text("hub reports", ".banner")
         click(ui, "Lab", "Servers")
         ui.wait_for_text("Address of a new server", "dialog")
         ui.assert_accessible()

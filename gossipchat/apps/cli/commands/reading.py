@@ -23,6 +23,8 @@ from gossipchat.base.local_time import local_zone_name
 from gossipchat.base.status import WarningNotices
 from gossipchat.base.types import EntryId
 from gossipchat.client.formatting import (
+    NOT_RESPONDING,
+    RESPONDING_AGAIN,
     as_shown_in_thread,
     escape_controls,
     format_message,
@@ -73,21 +75,28 @@ def tail(
         since = session.client.latest_message_number()
     format_item = partial(format_message, show_room=room is None)
     request = schema.TailRequest(room=room, since=since, follow=follow)
-    on_status = partial(_print_notices, WarningNotices(), room) if follow else None
+    on_status = _WarningPrinter(room).update if follow else None
     session.print_stream(request, format_item, on_status=on_status)
 
 
-def _print_notices(
-    notices: WarningNotices, room: str | None, status: schema.NodeStatus | None
-) -> None:
-    if status is None:
-        notices.reset()
-        return
-    if room is not None and not room.startswith(("#", "&", "@")):
-        room = f"#{room}"
-    shown = [each for each in status.warnings if each.is_shown_in(room)]
-    for text in notices.update(status, shown):
-        print_note(text)
+class _WarningPrinter:
+    """Print the warnings for one room, or for all of them, on standard error."""
+
+    def __init__(self, room: str | None) -> None:
+        is_bare = room is not None and not room.startswith(("#", "&", "@"))
+        self._room = f"#{room}" if is_bare else room
+        self._notices = WarningNotices()
+        self._is_responding = True
+
+    def update(self, status: schema.NodeStatus | None) -> None:
+        if self._is_responding != (status is not None):
+            self._is_responding = status is not None
+            print_note(RESPONDING_AGAIN if self._is_responding else NOT_RESPONDING)
+        if status is None:
+            return
+        shown = [each for each in status.warnings if each.is_shown_in(self._room)]
+        for text in self._notices.update(status, shown):
+            print_note(text)
 
 
 def _require_room_or_thread(

@@ -19,7 +19,7 @@ from typing import Any
 import urwid
 from urwid.display.raw import Screen
 
-from gossipchat.api import schema
+from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft
 from gossipchat.apps.tui.full_screen.completion import completions, suggest
 from gossipchat.apps.tui.full_screen.controls import Controls
@@ -44,7 +44,12 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.platforms import single_key_input, wait_for_io
 from gossipchat.base.wording import pluralize
-from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
+from gossipchat.client.connection import (
+    PING_INTERVAL,
+    RECONNECT_INTERVAL,
+    RECONNECT_TIMEOUT,
+    Client,
+)
 from gossipchat.client.formatting import escape_controls, wrap_text
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 
@@ -86,9 +91,6 @@ WHEEL_SCROLL_ROWS = 3
 ESCAPE_PREFIX_TIMEOUT = 1.0
 """Seconds after Esc during which the next key is treated as if Alt were held."""
 
-PING_INTERVAL = 3.0
-"""Seconds between pings. A node that sends nothing for a whole interval after a ping is
-reported as not responding."""
 
 RECEIPT_POLL_INTERVAL = 20.0
 """Seconds between checks on a message that has not reached every member."""
@@ -127,8 +129,6 @@ class FullScreenApp:
         self._socket_watch: object = None
         self._receipt_alarm: object = None
         self._reconnect_deadline = 0.0
-        self._is_awaiting_pong = False
-        self._is_unresponsive = False
         self._is_retry_scheduled = False
         self._is_polling_transfers = False
         self._is_quitting = False
@@ -234,8 +234,7 @@ class FullScreenApp:
             is_readable: Whether the socket is known to be readable. If not, only the
                 responses that the client has already buffered are handled.
         """
-        self._is_awaiting_pong = False
-        self._is_unresponsive = False
+        self.session.is_responding = True
         connected_before = self.session.network.connected_count
         try:
             while is_readable or self._client.has_buffered_responses:
@@ -295,12 +294,10 @@ class FullScreenApp:
 
         This timer also triggers a redraw, which clears expired typing indicators.
         """
-        self._is_unresponsive = self._is_awaiting_pong
-        self._is_awaiting_pong = True
-        if self.session.is_connected and not self._is_unresponsive:
+        if self.session.is_connected:
             # If the node has stopped, ``read_responses`` will handle that.
             with suppress(NodeStoppedError):
-                self._client.send(schema.VersionRequest())
+                self.session.is_responding = self._client.ping()
         self.loop.set_alarm_in(PING_INTERVAL, self._ping)
 
     def _poll_receipts(self, waited: float) -> None:
@@ -458,7 +455,7 @@ class FullScreenApp:
     def _status(self, columns: int) -> Row:
         if not self.session.is_connected:
             return [("bar error", " Reconnecting… ")]
-        if self._is_unresponsive:
+        if not self.session.is_responding:
             return [("bar error", " Node not responding ")]
         status = self.session.status(columns)
         rows_below = self._viewport.rows_below
@@ -468,11 +465,13 @@ class FullScreenApp:
         return [("bar unread", f" ↓{rows_below} {hint}  "), *status]
 
     def _draw_body(self, columns: int, height: int) -> list[Row]:
-        if self.session.panel is not None:
-            self._body_height = height
-            self.session.panel_columns = columns
-            return self._draw_panel(self.session.panel, height)
         banner = banner_rows(self.session.banners, columns)[: height // 3]
+        if self.session.panel is not None:
+            if self.session.panel.lists_warnings and self.session.is_current:
+                banner = []
+            self._body_height = height - len(banner)
+            self.session.panel_columns = columns
+            return banner + self._draw_panel(self.session.panel, self._body_height)
         for text in self.session.reading_bars[: height // 4]:
             banner += [
                 [("bar unread", f" {line}{' ' * columns}")]
@@ -487,7 +486,11 @@ class FullScreenApp:
     def _draw_timeline(self, columns: int, height: int) -> list[Row]:
         self._body_height = height
         timeline = self.session.timeline
-        self._viewport = Viewport(timeline, self.session.deliveries, columns, height)
+        # Counts that cannot be updated would look like messages that are stuck.
+        deliveries = (
+            self.session.deliveries if self.session.is_current else Deliveries()
+        )
+        self._viewport = Viewport(timeline, deliveries, columns, height)
         rows = self._viewport.visible_rows()
         if timeline.is_at_end:
             rows += self.session.pending_rows(columns)

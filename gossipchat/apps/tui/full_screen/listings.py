@@ -16,11 +16,12 @@ from gossipchat.base.wording import pluralize
 from gossipchat.client.formatting import (
     escape_controls,
     format_advice,
-    format_availability,
     format_thread,
     people_table,
     wrap_text,
 )
+
+OUTDATED_ROW = PanelRow([("", " You'll see who is online once your node responds.")])
 
 
 class ListingPanels:
@@ -45,9 +46,9 @@ class ListingPanels:
                 unread = self._session.unread_count(each)
                 note = f"{unread} unread" if unread else ""
                 entries.append((each.name, note, partial(self._navigation.go_to, each)))
-        for person in map(self._session.as_displayed, self._session.people.others):
+        for person in self._session.people.others:
             go = partial(self._navigation.go_to_person, person)
-            entries.append((f"@{person.nick}", format_availability(person), go))
+            entries.append((f"@{person.nick}", self._session.availability(person), go))
         return [
             PanelRow([("", escape_controls(f" {name}  {note}"))], go)
             for name, note, go in entries
@@ -70,6 +71,8 @@ class ListingPanels:
         )
 
     def _people_rows(self, filter_text: str) -> list[PanelRow]:
+        if not self._session.is_current:
+            return [OUTDATED_ROW]
         people = [
             person
             for person in self._session.list_people()
@@ -168,6 +171,8 @@ class ListingPanels:
             delivered_to = receipt.have
 
         def get_rows(filter_text: str) -> list[PanelRow]:
+            if not self._session.is_current:
+                return [OUTDATED_ROW]
             members = [
                 member
                 for member in self._session.network.members
@@ -194,10 +199,11 @@ class ListingPanels:
         )
         if last_sent is not None:
             self._session.request_receipt(last_sent.id, on_receipt)
+        title = member_table_title(
+            self._session.network.members, self._session.node_status
+        )
         self._session.panel = Panel(
-            title=member_table_title(
-                self._session.network.members, self._session.node_status
-            ),
+            title=title if self._session.is_current else "Members",
             prompt="Filter members> ",
             get_rows=get_rows,
             selected_index=1,  # Skip the header.
@@ -220,6 +226,7 @@ class ListingPanels:
             title="Warnings · Enter to hide one from the banner, Esc to close",
             prompt="Filter warnings> ",
             get_rows=self._warning_rows,
+            lists_warnings=True,
         )
 
     def _warning_rows(self, filter_text: str) -> list[PanelRow]:

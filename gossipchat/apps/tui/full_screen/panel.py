@@ -30,6 +30,8 @@ class Panel(Struct, eq=False, kw_only=True):
     on_filter_changed: Callable[[str], None] = lambda text: None
     filter_text: str = ""
     selected_index: int = 0
+    lists_warnings: bool = False
+    """Whether the panel has the warnings, which then need no banner above it."""
 
 
 def matching_rows(rows: Iterable[PanelRow], filter_text: str) -> list[PanelRow]:

@@ -28,6 +28,7 @@ from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import PARTITION, SERVER_UNREACHABLE
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.formatting import (
+    NOT_RESPONDING,
     escape_controls,
     format_availability,
     format_partition,
@@ -130,7 +131,7 @@ class FullScreenSession(ChatSession):
             return [("bar current", f" Thread in {name} "), ("bar", " Esc to close")]
         room = self._private_rooms.by_name.get(self.current.id)
         person = self.people.by_id.get(self.current.person or PersonId(""))
-        note = format_availability(self.as_displayed(person)) if person else ""
+        note = self.availability(person) if person else ""
         if person is not None and person.host is not None:
             hosting = f"{person.host} can read this"
             note = f"{note}; {hosting}" if note else hosting
@@ -152,6 +153,8 @@ class FullScreenSession(ChatSession):
     @property
     def banners(self) -> list[str]:
         """The warnings to show below the title bar, most important first."""
+        if not self.is_current:
+            return [NOT_RESPONDING]
         return [
             each.line
             for each in self.warnings
@@ -187,6 +190,10 @@ class FullScreenSession(ChatSession):
             return [("bar error", " Not delivering ")]
         missing_count = count_missing_entries(self.node_status)
         return cluster_status(self.network, missing_count, columns)
+
+    def availability(self, person: schema.PersonInfo) -> str:
+        """Explain why a person may not respond, if that is known."""
+        return format_availability(self.as_displayed(person)) if self.is_current else ""
 
     def typing_hint(self, now: float) -> str:
         """Describe who is typing in the current conversation."""

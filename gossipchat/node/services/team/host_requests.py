@@ -145,7 +145,10 @@ class HostRequests:
                 " to its port is not blocked (see `gossipchat status`)"
             )
         if answer is None:
-            raise RefusedError(f"{name} cannot be reached; try again when it is online")
+            raise RefusedError(
+                f"{name} cannot be reached: it is offline, or something blocks TCP to"
+                " it; check `gossipchat status`, and try again"
+            )
         if answer.error:
             raise RefusedError(escape_invisible(answer.error))
         (kind,) = get_args(vars(type(request))["__orig_bases__"][0])

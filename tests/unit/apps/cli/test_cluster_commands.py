@@ -28,6 +28,7 @@ async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
     fields = (
         "name refused_name id members healthy unreachable links linked"
         " entries behind store memory warnings frontends uptime_s counts"
+        " started_ms"
         " relayed relays relay_clients proxy team files backfill is_leaving"
     )
     assert set(status) == set(fields.split())

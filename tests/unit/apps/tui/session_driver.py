@@ -63,6 +63,9 @@ class FakeClient:
         self._responses += self._connection.request(request_id, **fields)
         return request_id
 
+    def ping(self) -> bool:
+        return not self.is_down
+
     def receive(self) -> list[ApiResponse]:
         self._check_connected()
         responses = self._responses + self._connection.receive()

@@ -112,6 +112,18 @@ def test_warning_that_gives_way_to_another_is_not_called_resolved() -> None:
     assert line.startswith("-- Warning: This node is cut off")
 
 
+def test_screen_without_its_node_says_so_and_shows_nobody_as_online() -> None:
+    ui = ui_with_colleagues("bob")
+    ui.press("meta p")
+    assert "online" in ui.body[1]
+
+    ui.session.handle_disconnect()
+    ui.refresh()
+
+    assert "Your node is not responding" in ui.body[0]
+    assert not any("bob" in row for row in ui.body)
+
+
 def test_plain_mode_prints_each_warning_once() -> None:
     chat = SessionDriver()
 

@@ -10,8 +10,6 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.apps.tui.plain_session import (
     BACKLOG_SIZE,
-    PARTITION_BEGAN,
-    PARTITION_ENDED,
 )
 from gossipchat.base.errors import RateLimitError, RefusedError
 from gossipchat.gossip.membership.events import Status
@@ -255,20 +253,21 @@ def test_receipt_also_marks_earlier_messages_as_delivered_except_in_private_room
 # --- Presence -------------------------------------------------------------------------
 
 
-def test_only_the_start_and_end_of_a_partition_are_announced(
+def test_partition_is_announced_when_it_starts_spreads_and_ends(
     chat: SessionDriver,
 ) -> None:
     for name, status, expected in [
         ("desk", Status.ALIVE, []),
         ("desk", Status.DEAD, []),
-        ("laptop", Status.DEAD, [f"-- {PARTITION_BEGAN}"]),
-        ("phone", Status.DEAD, []),
+        ("laptop", Status.DEAD, ["-- Warning: Lost contact with desk, laptop"]),
+        ("phone", Status.DEAD, ["-- Warning: Lost contact with desk, laptop, phone"]),
         ("phone", Status.ALIVE, []),
-        ("laptop", Status.ALIVE, [f"-- {PARTITION_ENDED}"]),
+        ("laptop", Status.ALIVE, ["-- Resolved: Lost contact with desk, laptop"]),
         ("desk", Status.ALIVE, []),
     ]:
-        chat.node.update_member(chat.node.make_member(name, status))
-        assert chat.refresh() == expected
+        member = chat.node.make_member(name, status)
+        chat.node.update_member(replace(member, changed_at=1))
+        assert [line.partition(".")[0] for line in chat.refresh()] == expected
 
 
 def test_people_and_mentions_commands_print_their_results(chat: SessionDriver) -> None:
@@ -304,9 +303,10 @@ def test_person_whose_nick_is_also_used_elsewhere_is_asked_once_to_change_it(
     chat: SessionDriver,
 ) -> None:
     chat.node.remote("alice", "elsewhere")
+    chat.node.warn()
 
     (request,) = chat.refresh()
-    assert "you appear as alice~" in request and "/nick" in request
+    assert "shown as alice~" in request and "/nick" in request
     assert SessionDriver(chat.node).first_output == [request]
     assert chat.type("/away lunch") == ["-- You are now away."]
     assert chat.type("/nick alicia") == ["-- You are now known as alicia."]

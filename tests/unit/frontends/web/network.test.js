@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { listDevices, listUnreachableHosted } from "./network/devices.js";
+import { listDevices } from "./network/devices.js";
 import { suggestNick } from "./team/names.js";
 
 const isoTime = (seconds) => new Date(seconds * 1000).toISOString();
@@ -19,27 +19,13 @@ function person(nick, deviceNames, kind = "owner") {
   return { nick, kind, devices: deviceNames.map((name) => ({ id: name, name })) };
 }
 
-function statesOf(members) {
-  const devices = listDevices({ members, people: [], localId: "a", isTeam: false });
-  return devices.map(({ state }) => state);
-}
+test("only the devices that the node reports as partitioned are unreachable", () => {
+  const members = [alive("a"), dead("b", 100), dead("c", 103), dead("d", 500)];
+  const cluster = { members, people: [], localId: "a", isTeam: false, partitioned: ["b", "c"] };
 
-test("devices that stop responding at about the same time are partitioned", () => {
-  const states = statesOf([alive("a"), dead("b", 100), dead("c", 103), dead("d", 500)]);
+  const states = listDevices(cluster).map(({ state }) => state);
 
   assert.deepEqual(states, ["online", "unreachable", "unreachable", "offline"]);
-});
-
-test("devices whose processes have exited are offline, even at the same time", () => {
-  const states = statesOf([alive("a"), dead("b", 100, "crashed"), dead("c", 100, "crashed")]);
-
-  assert.deepEqual(states, ["online", "offline", "offline"]);
-});
-
-test("devices that were last seen before this node started are offline", () => {
-  const states = statesOf([alive("a", 200), dead("b", 100), dead("c", 100)]);
-
-  assert.deepEqual(states, ["online", "offline", "offline"]);
 });
 
 test("a server is listed after the people's devices, even if it has not been seen", () => {
@@ -55,22 +41,6 @@ test("a server is listed after the people's devices, even if it has not been see
     devices.map(({ name, isServer, state }) => `${name} ${Boolean(isServer)} ${state}`),
     ["laptop false online", "hub true online", "spare true offline"],
   );
-});
-
-test("a hosted person is unreachable with their host, unless another device is online", () => {
-  const people = [person("zoe", ["laptop"]), person("bert", ["desk"]), person("wren", [])];
-  for (const { nick, devices } of people) devices.push({ id: `${nick}'s phone`, host: "hub" });
-  const devices = listDevices({
-    members: [alive("laptop"), dead("desk", 100), dead("hub", 100)],
-    people,
-    servers: [{ name: "hub", device: "hub" }],
-    localId: "laptop",
-    isTeam: true,
-  });
-
-  const hosted = listUnreachableHosted(people, new Map(devices.map((each) => [each.key, each])));
-
-  assert.deepEqual(hosted, people.slice(1));
 });
 
 test("a team lists exactly its roster's devices, each under the person who runs it", () => {

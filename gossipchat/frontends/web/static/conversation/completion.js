@@ -103,8 +103,8 @@ function suggestPeople(query, conversationId) {
 /** @param {PersonInfo} person */
 function availability(person) {
   const presence = presenceOf(person);
-  const isReachable = presence === "online" || presence === "away";
-  return PRESENCE_LABELS[presence] + (isReachable ? "" : " · will see it later");
+  const isAbsent = presence === "offline" || presence === "unreachable";
+  return PRESENCE_LABELS[presence] + (isAbsent ? " · will see it later" : "");
 }
 
 /**

@@ -20,7 +20,7 @@ import {
   receiptOf,
   useReceiptPolling,
 } from "./receipts.js";
-import { connectedCount, devices, hasMembers, nodeStatus, warnings } from "./state.js";
+import { connectedCount, devices, hasMembers, isCurrent, nodeStatus, warnings } from "./state.js";
 
 /** @import { Message, StatusWarning } from "../api/schema.js" */
 
@@ -35,7 +35,7 @@ const MIN_SHOWN_BACKFILL = 1000;
 export function StatusPill() {
   const { label, detail, isWarning } = summarize();
   const isOpen = isNetworkPanelOpen.value;
-  const connected = connectionState.value === "open" ? connectedCount.value : 0;
+  const connected = isCurrent.value ? connectedCount.value : 0;
   return html`<button
     type="button"
     class="status-pill ${isWarning ? "warning" : ""}"
@@ -80,6 +80,8 @@ export function DeliveryStatus({ message, isLatest, isLastOfFeed }) {
   const isDelivered = isComplete(receipt, message);
   const isUnderway = receipt.members > 1 && !isDelivered;
   if (!isLatest && !isInspected && !isUnderway) return null;
+  // "Delivered" stays true, but a count that cannot be updated would look like a stuck message.
+  if (!isDelivered && !isCurrent.value) return null;
 
   const count = receipt.have.length;
   let title = `Delivered to ${count} of ${formatCount(receipt.of, "device")}`;

@@ -11,7 +11,14 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/pr
 import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
 import { receiptOf, recipientsOf, useReceiptPolling } from "./receipts.js";
 import { DeviceCircle, DeviceLabel, Ring, routeLabel } from "./ring.js";
-import { connectedCount, devices, nodeStatus, partition, refreshMembers } from "./state.js";
+import {
+  connectedCount,
+  devices,
+  isCurrent,
+  nodeStatus,
+  partition,
+  refreshMembers,
+} from "./state.js";
 import { WarningList } from "./warnings.js";
 
 /** @import { MemberInfo, Message, ReceiptInfo } from "../api/schema.js" */
@@ -30,7 +37,8 @@ const MAX_PREVIEW_LENGTH = 200;
 /** Tags that gossipchat sets for its own use. */
 const INTERNAL_TAGS = ["gc", "gc-route"];
 
-export function NetworkPanel() {
+/** @param {{banner: unknown}} props */
+export function NetworkPanel({ banner }) {
   const heading = useRef(/** @type {HTMLElement | null} */ (null));
   const message = inspectedMessage.value;
   useReceiptPolling(message);
@@ -67,13 +75,15 @@ export function NetworkPanel() {
   >
     <div class="sheet-header">
       <h2 ref=${heading} tabindex="-1" aria-level=${isPhone.value ? 1 : 2}>Network</h2>
-      <span class="grow dim truncate">${connectedCount.value} of ${total} connected</span>
+      <span class="grow dim truncate">${isCurrent.value && `${connectedCount.value} of ${total} connected`}</span>
       <${IconButton} icon="close" label="Close" onClick=${closeNetworkPanel} />
     </div>
+    ${banner}
     <div class="network-body">
       <${WarningList} />
       ${message && html`<${MessagePreview} message=${message} />`}
-      ${devices.value.length > 0 && html`<${Overview} message=${message} />`}
+      ${isCurrent.value && devices.value.length > 0 && html`<${Overview} message=${message} />`}
+      ${!isCurrent.value && html`<p class="dim">You’ll see who is online once you’re connected again.</p>`}
       <${Backfill} />
     </div>
   </section>`;

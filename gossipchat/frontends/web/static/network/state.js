@@ -1,6 +1,6 @@
 /** The node's view of the network, and what follows from it for devices and people. */
 
-import { follow, greeting, list, onConnect } from "../api/client.js";
+import { connectionState, follow, greeting, list, onConnect } from "../api/client.js";
 import { LiveMap } from "../state/live-map.js";
 import { people } from "../state/people.js";
 import { isTeam, team } from "../state/team.js";
@@ -20,7 +20,12 @@ export const hasMembers = computed(() => members.size > 0);
 
 const versions = signal(/** @type {Map<string, string | null>} */ (new Map()));
 
-export const nodeStatus = signal(/** @type {NodeStatus | null} */ (null));
+/** Whether the node is answering. If not, what it last said about others may no longer be true. */
+export const isCurrent = computed(() => connectionState.value === "open");
+
+const lastStatus = signal(/** @type {NodeStatus | null} */ (null));
+
+export const nodeStatus = computed(() => (isCurrent.value ? lastStatus.value : null));
 
 /** Everything that the node knows to be wrong, the most important first. */
 export const warnings = computed(() => nodeStatus.value?.warnings ?? []);
@@ -50,6 +55,7 @@ export const connectedCount = computed(() => devices.value.filter(isConnected).l
  * @returns {Presence}
  */
 export function presenceOf(person) {
+  if (!isCurrent.value) return "unknown";
   if (person.online && person.reachable) return person.away ? "away" : "online";
   if (!partition.value) return "offline";
   const states = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id)?.state);
@@ -86,6 +92,7 @@ export function deviceName({ id, name }) {
  * @param {DeviceInfo} info
  */
 export function describeReadiness({ id, host, version }) {
+  if (!isCurrent.value) return "";
   const device = devicesById.value.get(host ?? id);
   let state = "Not seen yet";
   if (device && isConnected(device)) state = DEVICE_STATE_LABELS[device.state];
@@ -122,6 +129,6 @@ onConnect(() => {
   if (members.size > 0) refreshMembers();
   follow("members", { follow: true }, (member) => members.set(member.name, member));
   follow("watch_status", {}, (status) => {
-    nodeStatus.value = status;
+    lastStatus.value = status;
   });
 });

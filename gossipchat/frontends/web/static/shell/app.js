@@ -4,12 +4,14 @@ import { connectionState, greeting, refusal } from "../api/client.js";
 import { DropTarget } from "../conversation/files/sending.js";
 import { offerComposer } from "../conversation/focus.js";
 import { NetworkPanel, openPeople } from "../lazy.js";
+import { isCurrent } from "../network/state.js";
 import {
   currentConversation,
   currentScreen,
   currentThread,
   isConversationSelected,
   isNetworkPanelOpen,
+  isPhone,
   openNetworkPanel,
   showConversationList,
   showMentions,
@@ -22,6 +24,7 @@ import { safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { ToastHost } from "../ui/toast.js";
 import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
+import { ProblemBanners } from "./banners.js";
 import { ConversationView, ThreadPanel } from "./conversation-view.js";
 import { MentionsView } from "./mentions.js";
 import { PartitionView } from "./partition.js";
@@ -37,7 +40,7 @@ export function App() {
   if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
   if (!greeting.value && connectionState.value === "lost") return html`<${Unreachable} />`;
   return html`<${FirstRunGate}>${currentConversation.value && html`<${Chat} />`}<//>
-    <${DialogHost} onFocusLost=${offerComposer} /><${ToastHost} />`;
+    <${DialogHost} banner=${isPhone.value && html`<${ProblemBanners} />`} onFocusLost=${offerComposer} /><${ToastHost} />`;
 }
 
 function Chat() {
@@ -61,7 +64,7 @@ function Chat() {
     <main class="sheet grow" ...${beside && selectOnUse(null)}>
       ${currentScreen.value === "mentions" && html`<${MentionsView} />`}
       ${currentScreen.value === "threads" && html`<${ThreadsView} />`}
-      ${currentScreen.value === "partition" && html`<${PartitionView} />`}
+      ${currentScreen.value === "partition" && html`<${PartitionView} banner=${html`<${ProblemBanners} />`} />`}
       ${isConversationSelected.value && html`<${ConversationView} key=${timelineKey(conversation?.id ?? "", thread)} conversation=${conversation} thread=${thread} />`}
     </main>
     ${
@@ -70,7 +73,7 @@ function Chat() {
       <${ThreadPanel} key=${conversation?.id} conversation=${conversation} thread=${beside} />
     </aside>`
     }
-    ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
+    ${isNetworkPanelOpen.value && html`<${NetworkPanel} banner=${isPhone.value && !isCurrent.value && html`<${ProblemBanners} />`} />`}
     <${TabBar} screen=${screen} />
     <${DropTarget} />
   </div>`;

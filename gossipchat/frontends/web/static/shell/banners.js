@@ -27,12 +27,37 @@ const CONNECTION_PROBLEMS = {
 };
 
 /**
- * The most important banner, with a button that steps through any others.
+ * The banner below the header of a conversation or a list of messages.
  *
  * @param {{conversation?: ConversationInfo}} props
  */
 export function Banners({ conversation }) {
-  const banners = listBanners(conversation).filter(Boolean);
+  return html`<${BannerSlot} candidates=${listBanners(conversation)} />`;
+}
+
+/**
+ * The banner for any other screen, which leaves out hints and offers.
+ *
+ * @param {{otherwise?: unknown}} props `otherwise` is a banner that ranks below all problems.
+ */
+export function ProblemBanners({ otherwise }) {
+  const { critical, others } = warningBanners(undefined);
+  const problems = blockingBanners(critical) ?? [
+    ...critical,
+    ...teamBanners(),
+    ...others,
+    otherwise,
+  ];
+  return html`<${BannerSlot} candidates=${problems} />`;
+}
+
+/**
+ * The most important banner, with a button that steps through any others.
+ *
+ * @param {{candidates: unknown[]}} props
+ */
+function BannerSlot({ candidates }) {
+  const banners = candidates.filter(Boolean);
   const count = banners.length;
   const [choice, setChoice] = useState({ index: 0, count });
   // When a banner comes or goes, the most important one is shown again.
@@ -54,6 +79,29 @@ export function Banners({ conversation }) {
  * @param {ConversationInfo | undefined} conversation
  */
 function listBanners(conversation) {
+  const { critical, others } = warningBanners(conversation?.name);
+  return (
+    blockingBanners(critical) ?? [
+      ...critical,
+      ...(conversation ? decisionBanners(conversation) : []),
+      ...teamBanners(conversation),
+      PartitionNotice(),
+      ...accountBanners(),
+      ...others,
+      BackfillBanner(),
+      ...(conversation ? conversationHints(conversation) : []),
+      NotificationOffer(),
+      ...setupBanners(),
+    ]
+  );
+}
+
+/**
+ * Return the only banners that matter while this device can do nothing, or else null.
+ *
+ * @param {unknown[]} critical The banners of the critical warnings.
+ */
+function blockingBanners(critical) {
   const problem = CONNECTION_PROBLEMS[connectionState.value];
   if (problem) {
     const { name, startCommand } = lastNode();
@@ -64,22 +112,9 @@ function listBanners(conversation) {
     return [
       html`<${Banner} icon="unlink" class="connection-banner">
         <b>${problem}</b> Messages will be sent automatically.
-        ${connectionState.value === "lost" && advice}
+        ${(connectionState.value === "lost" || !startCommand) && advice}
       <//>`,
     ];
   }
-  const { critical, others } = warningBanners(conversation?.name);
-  if (team.value?.is_removed) return critical;
-  return [
-    ...critical,
-    ...(conversation ? decisionBanners(conversation) : []),
-    ...teamBanners(conversation),
-    PartitionNotice(),
-    ...accountBanners(),
-    ...others,
-    BackfillBanner(),
-    ...(conversation ? conversationHints(conversation) : []),
-    NotificationOffer(),
-    ...setupBanners(),
-  ];
+  return team.value?.is_removed ? critical : null;
 }

@@ -132,6 +132,7 @@ function describePerson(conversation) {
   if (!person) return null;
   if (person.is_removed) return "No longer here";
   const presence = presenceOf(person);
+  if (presence === "unknown") return null;
   if (presence === "away") return `Away: ${safeText(person.away ?? "")}`;
   return (
     PRESENCE_LABELS[presence] + (presence === "online" ? "" : " · will see your messages later")

@@ -56,7 +56,8 @@ function describeActivity({ messages, changes = 0 }) {
 }
 
 /** Everything that the other side wrote, by conversation. */
-export function PartitionView() {
+/** @param {{banner: unknown}} props */
+export function PartitionView({ banner }) {
   const shown = /** @type {PartitionInfo} */ (opened.value);
   const partition = notices.get(String(shown.id)) ?? shown;
   const { pages, loadMore } = usePartitionMessages(partition);
@@ -110,6 +111,7 @@ export function PartitionView() {
       <${IconButton} icon="download" label="Export timeline" onClick=${() => openExport(rooms, partition)} />
       <${StatusPill} />
     </header>
+    ${banner}
     <div class="banner info">
       <${Icon} name="network" class="ok" />
       <span class="grow">

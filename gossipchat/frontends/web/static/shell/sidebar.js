@@ -16,8 +16,7 @@ import {
   openPreferences,
   openRoomBrowser,
 } from "../lazy.js";
-import { presenceOf } from "../network/state.js";
-import { warningBanners } from "../network/warnings.js";
+import { isCurrent as isNodeCurrent, presenceOf } from "../network/state.js";
 import {
   currentConversation,
   currentScreen,
@@ -36,6 +35,7 @@ import { Icon, Logo } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
+import { ProblemBanners } from "./banners.js";
 import {
   listedDirectConversations,
   listedRooms,
@@ -61,7 +61,7 @@ export function Sidebar() {
       <div class="row grow"><${TeamMenu} /></div>
       <${IconButton} icon="edit" label="New message" class="desktop-only" onClick=${openNewMessage} />
     </div>
-    ${isOnlyScreen && (warningBanners(undefined).critical[0] ?? NotificationOffer())}
+    ${isOnlyScreen && html`<${ProblemBanners} otherwise=${NotificationOffer()} />`}
     <button type="button" class="search-button" onClick=${() => openSearch()}>
       <${Icon} name="search" />
       <span class="grow truncate">Search<span class="phone-only"> messages, rooms and people</span></span>
@@ -160,7 +160,8 @@ function Badge({ count, meaning, prefix = "", isForYou }) {
 function ProfileMenu() {
   const person = self.value;
   if (!person) return null;
-  const presence = person.away ? "away" : "online";
+  const chosen = person.away ? "away" : "online";
+  const presence = isNodeCurrent.value ? chosen : "offline";
   const isQuiet = person.do_not_disturb?.is_on;
   const toggleAway = () => request("away", { text: person.away ? null : "Away" }).catch(showError);
   return html`<div class="profile-card">

@@ -7,6 +7,7 @@ import {
   deviceName,
   devicesById,
   hostName,
+  isCurrent,
   presenceOf,
   refreshVersions,
 } from "../network/state.js";
@@ -63,7 +64,8 @@ function PeopleDialog({ createsInvite, onClose }) {
     ? html`${humans.length} in <bdi>${teamName.value}</bdi>`
     : formatCount(humans.length, "person", "people");
   const bots = botCount > 0 && ` · ${formatCount(botCount, "bot")}`;
-  const subtitle = html`${size} · ${humans.filter(isOnline).length} online${bots}`;
+  const online = isCurrent.value && ` · ${humans.filter(isOnline).length} online`;
+  const subtitle = html`${size}${online}${bots}`;
   useEffect(refreshVersions, []);
   const row = (/** @type {PersonInfo} */ person) =>
     html`<${PersonRow} key=${person.id} person=${person} />`;
@@ -113,7 +115,7 @@ function PersonRow({ person }) {
 function DeviceChips({ person }) {
   if (person.kind !== "owner") {
     const host = devicesById.value.get(person.devices[0]?.id);
-    return html`<span class="chip ${host && isConnected(host) ? "" : "off"}">
+    return html`<span class="chip ${isCurrent.value && host && isConnected(host) ? "" : "off"}">
       <${Icon} name="server" /><bdi class="truncate">via ${hostName(person)}</bdi>
     </span>`;
   }
@@ -125,9 +127,9 @@ function DeviceChips({ person }) {
 /** @param {DeviceInfo} info */
 function deviceChip(info) {
   const device = devicesById.value.get(info.host ?? info.id);
-  const isOn = device !== undefined && isConnected(device);
+  const isOn = isCurrent.value && device !== undefined && isConnected(device);
   const name = info.host ? `via ${safeName(info.name ?? "")}` : deviceName(info);
-  const route = device && !info.host && routeLabel(device);
+  const route = isOn && !info.host && routeLabel(device);
   return html`<span class="device-status">
     <span class="chip ${isOn ? "" : "off"}" title=${name}>
       <${Icon} name=${info.host ? "phone" : "laptop"} /><bdi class="truncate">${name}</bdi>${route && `· ${route}`}

@@ -57,7 +57,7 @@ export function describePresence(person) {
   const presence = presenceOf(person);
   const label = PRESENCE_LABELS[presence];
   if (presence === "away") return `${label} · ${safeName(person.away ?? "")}`;
-  if (presence === "online" || person.kind !== "owner") return label;
+  if (presence === "online" || presence === "unknown" || person.kind !== "owner") return label;
   const devices = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id));
   if (devices.some((device) => device?.state === "online")) return label;
   const times = devices.flatMap((device) => device?.member?.since ?? []).sort();

@@ -1,6 +1,7 @@
 /** Add, list and remove the team's servers. */
 
 import { request } from "../api/client.js";
+import { isCurrent } from "../network/state.js";
 import { canInvite, runsNode, team } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { Note, useAction } from "../ui/controls.js";
@@ -83,7 +84,7 @@ export function ServersDialog({ onClose }) {
 function ServerRow({ server }) {
   const name = safeName(server.name);
   const details = [
-    server.online ? "Online" : "Offline",
+    isCurrent.value && (server.online ? "Online" : "Offline"),
     server.address,
     server.web_url,
     server.version,

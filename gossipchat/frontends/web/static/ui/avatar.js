@@ -3,13 +3,14 @@
 import { html } from "../vendor/preact.js";
 import { safeName } from "./format.js";
 
-/** @typedef {"online" | "away" | "offline" | "unreachable"} Presence */
+/** @typedef {"online" | "away" | "offline" | "unreachable" | "unknown"} Presence */
 
 export const PRESENCE_LABELS = {
   online: "Online",
   away: "Away",
   offline: "Offline",
   unreachable: "Unreachable",
+  unknown: "",
 };
 
 const HUES = [165, 212, 340, 28, 275, 85, 192, 5, 48, 305, 130, 240];
@@ -48,6 +49,7 @@ export function Avatar({ person, presence, size }) {
   return html`<span class="avatar" style=${style} data-initial=${initial.toUpperCase()}>
     ${
       presence &&
+      presence !== "unknown" &&
       html`<svg class="presence ${presence}" viewBox="0 0 12 12" role="img" aria-label=${PRESENCE_LABELS[presence]}>
       <path d=${PRESENCE_SHAPES[presence]} />
     </svg>`

@@ -11,6 +11,9 @@ export const openDialogs = signal(/** @type {OpenDialog[]} */ ([]));
 
 let lastKey = 0;
 
+/** The banner for dialogs that cover the whole page, and with it the page's own banner. */
+const pageBanner = signal(/** @type {unknown} */ (null));
+
 /**
  * Open a dialog above any others. The component receives `props` and an `onClose`
  * function, and must render a `Dialog`.
@@ -40,10 +43,13 @@ export function confirmAction(question) {
 /**
  * Renders the open dialogs.
  *
- * @param {{onFocusLost: () => void}} props `onFocusLost` is called if the last dialog closes and
+ * @param {{banner: unknown, onFocusLost: () => void}} props `onFocusLost` is called if the last dialog closes and
  *   the control that opened it no longer exists.
  */
-export function DialogHost({ onFocusLost }) {
+export function DialogHost({ banner, onFocusLost }) {
+  useLayoutEffect(() => {
+    pageBanner.value = banner;
+  }, [Boolean(banner)]);
   const count = openDialogs.value.length;
   const previousCount = useRef(0);
   useLayoutEffect(() => {
@@ -106,6 +112,7 @@ export function Dialog({ title, subtitle, class: className = "", onClose, childr
       <span class="grow dim truncate">${subtitle}</span>
       <${IconButton} icon="close" label="Close" onClick=${onClose} />
     </div>
+    ${className.split(" ").includes("large") && pageBanner.value}
     ${children}
   </dialog>`;
 }

@@ -1,0 +1,27 @@
+"""Make a node raise the warnings whose codes are in the file ``PLANTED_WARNINGS``."""
+
+import os
+from pathlib import Path
+
+from gossipchat.base.warnings import KINDS, Problem
+from gossipchat.node.monitoring.warning_list import WarningList
+
+_start = WarningList.start
+
+
+def _planted() -> list[Problem]:
+    codes = Path(os.environ["PLANTED_WARNINGS"]).read_text().split()
+    return [
+        KINDS[code].problem(
+            f"planted-{code}.", rooms=("#lobby",) if KINDS[code].is_room_only else ()
+        )
+        for code in codes
+    ]
+
+
+def _start_with_planted(self: WarningList) -> None:
+    self.add_source(_planted)
+    _start(self)
+
+
+WarningList.start = _start_with_planted  # type: ignore[method-assign]

@@ -1,0 +1,100 @@
+"""Tests of the rules by which problems become warnings."""
+
+import pytest
+from twisted.internet.task import Clock
+
+from gossipchat.base import warnings
+from gossipchat.base.status import NodeStatus, WarningNotices
+from gossipchat.base.warnings import KINDS, Audience, Problem, Severity, WarningKind
+from gossipchat.node.monitoring.warning_list import (
+    CHECK_INTERVAL,
+    SETTLING_TIME,
+    WarningChange,
+    WarningList,
+)
+
+
+class Harness(Clock):
+    """A running list with one source, which returns ``problems``."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.problems: list[Problem] = []
+        self.changes: list[WarningChange] = []
+        self.warnings = WarningList(self, lambda: round(self.seconds() * 1000))
+        self.warnings.add_source(self.problems.copy)
+        self.warnings.changes.add(self.changes.append)
+        self.warnings.start()
+
+    def codes(self) -> list[str]:
+        return [warning.code for warning in self.warnings.list()]
+
+    def status(self, started_ms: int) -> NodeStatus:
+        status = NodeStatus(
+            name="anna", id="00", members={}, uptime_s=1, started_ms=started_ms
+        )
+        return status.with_warnings(self.warnings.list())
+
+
+@pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)
+def test_warning_that_makes_a_node_unhealthy_is_shown_to_everyone(
+    kind: WarningKind,
+) -> None:
+    assert kind.severity is not Severity.CRITICAL or kind.audience is Audience.EVERYONE
+
+
+def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:
+    harness = Harness()
+    harness.advance(3)
+    harness.problems.append(warnings.SERVER_UNREACHABLE.problem("gone"))
+    assert harness.codes() == []
+
+    harness.advance(warnings.SERVER_UNREACHABLE.delay)
+
+    (warning,) = harness.warnings.list()
+    assert warning.since_ms == 3000
+
+
+def test_warning_is_hidden_for_as_long_as_another_explains_it() -> None:
+    harness = Harness()
+    harness.problems += [warnings.ALONE.problem(""), warnings.PARTITION.problem("")]
+    assert harness.codes() == ["partition"]
+
+    harness.problems.pop()
+
+    assert harness.codes() == ["alone"]
+
+
+def test_lost_alerts_come_before_other_critical_warnings() -> None:
+    harness = Harness()
+    harness.problems += [
+        warnings.CLOCKS_DISAGREE.problem(""),
+        warnings.STORE_FAILING.problem(""),
+        warnings.MESSAGES_REFUSED.problem("", rooms=("#ops",)),
+    ]
+
+    assert harness.codes() == ["messages_refused", "store_failing", "clocks_disagree"]
+
+
+def test_changes_are_reported_without_a_client_and_leave_out_brief_problems() -> None:
+    harness = Harness()
+    harness.problems.append(warnings.NOT_JOINED.problem("no answer yet"))
+    harness.advance(0)
+    harness.problems[:] = [warnings.STORE_FAILING.problem("full")]
+    harness.pump([SETTLING_TIME, SETTLING_TIME, CHECK_INTERVAL])
+    harness.problems.clear()
+    harness.advance(CHECK_INTERVAL)
+
+    reported = [(each.warning.code, each.has_ended) for each in harness.changes]
+    assert reported == [("store_failing", False), ("store_failing", True)]
+
+
+def test_restart_of_the_node_does_not_count_as_resolving_its_warnings() -> None:
+    harness = Harness()
+    notices = WarningNotices()
+    harness.problems.append(warnings.STORE_FAILING.problem("full"))
+    assert notices.update(harness.status(started_ms=1))
+
+    harness.problems.clear()
+
+    assert notices.update(harness.status(started_ms=2)) == []
