@@ -61,7 +61,7 @@ setup(
         "h11>=0.16",  # CVE-2025-43859
         "wsproto>=1.2",
         "msgpack>=1.1",  # No Unpacker is reused after an error (CVE-2026-57585).
-        "msgspec>=0.19",
+        "msgspec>=0.21",  # Its errors are caught as ValueError.
         "cryptography>=47",  # HPKE
         "PyNaCl>=1.6",
         "click>=8.1",

@@ -48,6 +48,7 @@ test-lowest: .venv/lowest/installed
 	.venv/lowest/bin/python -m pytest -q -p no:cacheprovider \
 		--assert=plain -m "not soak" tests/unit/library \
 		tests/integration/test_cluster.py tests/integration/test_threaded_cluster.py \
+		tests/integration/test_frontends.py::IrcOverTlsTests \
 		tests/architecture/test_dependencies.py $(PYTEST_ARGS)
 
 # Run the long versions of the fault tests.

@@ -2,6 +2,7 @@
 
 import re
 from importlib import import_module
+from importlib.metadata import version
 from pathlib import Path
 from pkgutil import walk_packages
 
@@ -11,6 +12,11 @@ from packaging.utils import canonicalize_name
 from packaging.version import Version
 
 import gossipchat
+from gossipchat.node.services.attachments.images import (
+    MIN_PILLOW_VERSION,
+    ImageProcess,
+    ImageProcessError,
+)
 
 ROOT = Path(__file__).parents[2]
 
@@ -46,3 +52,14 @@ def test_every_module_can_be_imported() -> None:
     for module in walk_packages(gossipchat.__path__, "gossipchat."):
         if not OPTIONAL_MODULES.search(module.name):
             import_module(module.name)
+
+
+@pytest.mark.skipif(
+    Version(version("Pillow")).major >= MIN_PILLOW_VERSION,
+    reason="make test-lowest runs this with an older Pillow",
+)
+def test_image_is_not_passed_to_a_pillow_with_known_vulnerabilities() -> None:
+    process = ImageProcess("image/png", is_original=False)
+
+    with pytest.raises(ImageProcessError, match="pip install -U Pillow"):
+        process.start([b"\x89PNG"], size=4)
