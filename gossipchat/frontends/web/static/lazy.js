@@ -98,10 +98,10 @@ function lazyAction(name) {
 
 /** @param {FunctionName} name */
 function lazyComponent(name) {
-  return () => {
+  return (/** @type {object} */ props) => {
     useEffect(() => {
       withParts();
     }, []);
-    return parts.value && html`<${parts.value[name]} />`;
+    return parts.value && html`<${parts.value[name]} ...${props} />`;
   };
 }

@@ -31,7 +31,7 @@ export const DEVICE_STATE_LABELS = {
  * @param {ServerInfo[]} [cluster.servers]
  * @param {string | undefined} cluster.localId
  * @param {boolean} cluster.isTeam In a team, the roster decides which devices exist.
- * @param {string[]} [cluster.partitioned] The names of the members behind a partition.
+ * @param {string[]} [cluster.partitioned] The names of the members that this node is cut off from.
  * @returns {Device[]}
  */
 export function listDevices({ members, people, servers = [], localId, isTeam, partitioned = [] }) {

@@ -16,8 +16,8 @@ import {
   devices,
   isCurrent,
   nodeStatus,
-  partition,
   refreshMembers,
+  separations,
 } from "./state.js";
 import { WarningList } from "./warnings.js";
 
@@ -114,7 +114,7 @@ function Overview({ message }) {
     .map((device) => ({ ...device, state: "unreachable" }));
   const offline = absent.filter(({ isServer }) => !isServer);
   const hasPhones = people.values().some((person) => person.devices?.some(({ host }) => host));
-  const since = partition.value && formatTime(partition.value.since_ms);
+  const since = lost.length > 0 && formatTime(separations.value[0].since_ms);
   return html`
     <${Ring}
       devices=${shown}

@@ -30,8 +30,10 @@ export const nodeStatus = computed(() => (isCurrent.value ? lastStatus.value : n
 /** Everything that the node knows to be wrong, the most important first. */
 export const warnings = computed(() => nodeStatus.value?.warnings ?? []);
 
-/** The node's warning that it has lost several members at once, if it has. */
-export const partition = computed(() => warnings.value.find(({ code }) => code === "partition"));
+/** The warnings that name members from which this node is cut off, though they may be running. */
+export const separations = computed(() =>
+  warnings.value.filter(({ code }) => code === "partition" || code === "not_delivering"),
+);
 
 export const devices = computed(() =>
   listDevices({
@@ -40,7 +42,7 @@ export const devices = computed(() =>
     servers: team.value?.servers,
     localId: greeting.value?.id,
     isTeam: isTeam.value,
-    partitioned: partition.value?.members,
+    partitioned: separations.value.flatMap(({ members }) => members),
   }),
 );
 
@@ -57,7 +59,7 @@ export const connectedCount = computed(() => devices.value.filter(isConnected).l
 export function presenceOf(person) {
   if (!isCurrent.value) return "unknown";
   if (person.online && person.reachable) return person.away ? "away" : "online";
-  if (!partition.value) return "offline";
+  if (separations.value.length === 0) return "offline";
   const states = person.devices.map(({ id, host }) => devicesById.value.get(host ?? id)?.state);
   return states.includes("unreachable") && !states.includes("online") ? "unreachable" : "offline";
 }

@@ -45,7 +45,7 @@ export function WarningList() {
   return warnings.value.map(
     (
       warning,
-    ) => html`<${Note} key=${warning.id} icon="warning" isWarning=${warning.severity !== "info"}>
+    ) => html`<${Note} key=${warning.id} icon=${warning.severity === "info" ? "info" : "warning"} isWarning=${warning.severity !== "info"}>
       <span class="listed-warning">
         <span>${warningText(warning)}</span>
         <span>${safeName(warning.advice)}</span>
