@@ -130,619 +130,500 @@ class Problem(Struct, frozen=True, kw_only=True):
         return f"{self.kind.code}/{self.member or ''}/{self.subject}"
 
 
-KINDS: dict[str, WarningKind] = {}
-"""Every kind of warning by its code, in the order of declaration."""
-
-
-def declare(kind: WarningKind) -> WarningKind:
-    """Add a kind of warning to ``KINDS``, and return it."""
-    KINDS[kind.code] = kind
-    return kind
-
-
 # --- Messages or alerts are not getting through ---------------------------------------
 
-DEVICE_REMOVED = declare(
-    WarningKind(
-        code="device_removed",
-        title="This device was removed from the team",
-        meaning="An admin or the device's own user has removed it. It keeps its"
-        " history.",
-        advice="To rejoin, ask for a new invite and run `gossipchat accept`.",
-        severity=Severity.CRITICAL,
-    )
+DEVICE_REMOVED = WarningKind(
+    code="device_removed",
+    title="This device was removed from the team",
+    meaning="An admin or the device's own user has removed it. It keeps its history.",
+    advice="To rejoin, ask for a new invite and run `gossipchat accept`.",
+    severity=Severity.CRITICAL,
 )
-STORE_FAILING = declare(
-    WarningKind(
-        code="store_failing",
-        title="Messages cannot be stored",
-        meaning="This node's disk is full or failing, or its database is corrupt.",
-        advice="Free some disk space, and the node recovers by itself. If the database"
-        " is corrupt, restart the node, which repairs it.",
-        severity=Severity.CRITICAL,
-    )
+STORE_FAILING = WarningKind(
+    code="store_failing",
+    title="Messages cannot be stored",
+    meaning="This node's disk is full or failing, or its database is corrupt.",
+    advice="Free some disk space, and the node recovers by itself. If the database is"
+    " corrupt, restart the node, which repairs it.",
+    severity=Severity.CRITICAL,
 )
-NOT_DELIVERING = declare(
-    WarningKind(
-        code="not_delivering",
-        title="Messages are not getting through",
-        meaning="This node and the named members are alive, but one side has lacked"
-        " messages that the other has for at least 30 seconds. The warning gives the"
-        " likely cause.",
-        advice="Allow TCP as well as UDP on the nodes' ports, and check the MTU of any"
-        " VPN. The messages are delivered once the network lets them through.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED, STORE_FAILING),
-        notifies=True,
-    )
+NOT_DELIVERING = WarningKind(
+    code="not_delivering",
+    title="Messages are not getting through",
+    meaning="This node and the named members are alive, but one side has lacked"
+    " messages that the other has for at least 30 seconds. The warning gives the likely"
+    " cause.",
+    advice="Allow TCP as well as UDP on the nodes' ports, and check the MTU of any VPN."
+    " The messages are delivered once the network lets them through.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED, STORE_FAILING),
+    notifies=True,
 )
-SERVER_CANNOT_STORE = declare(
-    WarningKind(
-        code="server_cannot_store",
-        title="A server cannot store messages",
-        meaning="A server's disk is full or failing, so it refuses alerts and the"
-        " messages of the phones that use it.",
-        advice="An admin should run `gossipchat status` on the server, and free some"
-        " disk space there.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED,),
-        notifies=True,
-    )
+SERVER_CANNOT_STORE = WarningKind(
+    code="server_cannot_store",
+    title="A server cannot store messages",
+    meaning="A server's disk is full or failing, so it refuses alerts and the messages"
+    " of the phones that use it.",
+    advice="An admin should run `gossipchat status` on the server, and free some disk"
+    " space there.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED,),
+    notifies=True,
 )
-MEMBER_CANNOT_STORE = declare(
-    WarningKind(
-        code="member_cannot_store",
-        title="A member cannot store messages",
-        meaning="Another computer's disk is full or failing, so it neither receives"
-        " messages nor accepts any from its people and webhooks.",
-        advice="Tell its owner in some other way to run `gossipchat status`, and to"
-        " free some disk space. It then catches up by itself.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED,),
-    )
+MEMBER_CANNOT_STORE = WarningKind(
+    code="member_cannot_store",
+    title="A member cannot store messages",
+    meaning="Another computer's disk is full or failing, so it neither receives"
+    " messages nor accepts any from its people and webhooks.",
+    advice="Tell its owner in some other way to run `gossipchat status`, and to free"
+    " some disk space. It then catches up by itself.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED,),
 )
-PARTITION = declare(
-    WarningKind(
-        code="partition",
-        title="Lost contact with several members",
-        meaning="Several members stopped responding at the same time, so the network"
-        " between them and this node has probably failed.",
-        advice="Check the network. Keep writing, because both sides catch up by"
-        " themselves.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED,),
-    )
+PARTITION = WarningKind(
+    code="partition",
+    title="Lost contact with several members",
+    meaning="Several members stopped responding at the same time, so the network"
+    " between them and this node has probably failed.",
+    advice="Check the network. Keep writing, because both sides catch up by"
+    " themselves.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED,),
 )
-SERVER_UNREACHABLE = declare(
-    WarningKind(
-        code="server_unreachable",
-        title="A server is unreachable",
-        meaning="One of the team's servers has stopped, or this node cannot reach it.",
-        advice="Check this device's network connection, and that the server is running."
-        " If it is gone for good, an admin should run `gossipchat server remove`.",
-        severity=Severity.CRITICAL,
-        delay=RESTART_SECONDS,
-        hidden_by=(DEVICE_REMOVED,),
-        notifies=True,
-    )
+SERVER_UNREACHABLE = WarningKind(
+    code="server_unreachable",
+    title="A server is unreachable",
+    meaning="One of the team's servers has stopped, or this node cannot reach it.",
+    advice="Check this device's network connection, and that the server is running. If"
+    " it is gone for good, an admin should run `gossipchat server remove`.",
+    severity=Severity.CRITICAL,
+    delay=RESTART_SECONDS,
+    hidden_by=(DEVICE_REMOVED,),
+    notifies=True,
 )
-WEBHOOK_HOST_UNREACHABLE = declare(
-    WarningKind(
-        code="webhook_host_unreachable",
-        title="A computer with a webhook is unreachable",
-        meaning="Someone's computer receives alerts, and is off or cut off. Laptops are"
-        " closed every day, so only the webhook's rooms show this.",
-        advice="Start that computer, or move the webhook to a server.",
-        severity=Severity.CRITICAL,
-        delay=RESTART_SECONDS,
-        hidden_by=(DEVICE_REMOVED,),
-        is_room_only=True,
-    )
+WEBHOOK_HOST_UNREACHABLE = WarningKind(
+    code="webhook_host_unreachable",
+    title="A computer with a webhook is unreachable",
+    meaning="Someone's computer receives alerts, and is off or cut off. Laptops are"
+    " closed every day, so only the webhook's rooms show this.",
+    advice="Start that computer, or move the webhook to a server.",
+    severity=Severity.CRITICAL,
+    delay=RESTART_SECONDS,
+    hidden_by=(DEVICE_REMOVED,),
+    is_room_only=True,
 )
-WEBHOOK_MISSING = declare(
-    WarningKind(
-        code="webhook_missing",
-        title="A webhook has been lost",
-        meaning="This node has announced a webhook that it no longer has, usually"
-        " because it was restored from an older backup. Its alerts are refused.",
-        advice="An admin should add a new webhook, give its URL to the sender, and"
-        " clear the old one with `gossipchat webhook remove ID`.",
-        severity=Severity.CRITICAL,
-        delay=RESTART_SECONDS,
-        hidden_by=(DEVICE_REMOVED,),
-        is_forwarded=True,
-    )
+WEBHOOK_MISSING = WarningKind(
+    code="webhook_missing",
+    title="A webhook has been lost",
+    meaning="This node has announced a webhook that it no longer has, usually because"
+    " it was restored from an older backup. Its alerts are refused.",
+    advice="An admin should add a new webhook, give its URL to the sender, and clear"
+    " the old one with `gossipchat webhook remove ID`.",
+    severity=Severity.CRITICAL,
+    delay=RESTART_SECONDS,
+    hidden_by=(DEVICE_REMOVED,),
+    is_forwarded=True,
 )
-WEB_UI_FAILED = declare(
-    WarningKind(
-        code="web_ui_failed",
-        title="The web UI cannot be loaded",
-        meaning="The code that serves browsers and webhooks failed to load, usually"
-        " because the installation has changed. Their connections are closed.",
-        advice="Restart the node. If that does not help, reinstall gossipchat.",
-        severity=Severity.CRITICAL,
-        is_forwarded=True,
-    )
+WEB_UI_FAILED = WarningKind(
+    code="web_ui_failed",
+    title="The web UI cannot be loaded",
+    meaning="The code that serves browsers and webhooks failed to load, usually because"
+    " the installation has changed. Their connections are closed.",
+    advice="Restart the node. If that does not help, reinstall gossipchat.",
+    severity=Severity.CRITICAL,
+    is_forwarded=True,
 )
-NOT_JOINED = declare(
-    WarningKind(
-        code="not_joined",
-        title="This node has not joined",
-        meaning="The node has seeds, but has not made contact with any member yet.",
-        advice="Check the seeds' addresses, that they are running, and that this node"
-        " has the cluster's key. The node keeps trying.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED,),
-    )
+NOT_JOINED = WarningKind(
+    code="not_joined",
+    title="This node has not joined",
+    meaning="The node has seeds, but has not made contact with any member yet.",
+    advice="Check the seeds' addresses, that they are running, and that this node has"
+    " the cluster's key. The node keeps trying.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED,),
 )
-NO_RELAY = declare(
-    WarningKind(
-        code="no_relay",
-        title="No relay is connected",
-        meaning="This node cannot accept connections, and no member forwards its"
-        " traffic, so it reaches only its own LAN.",
-        advice="Check the internet connection, and that a server or another member with"
-        " a public address is running.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED, SERVER_UNREACHABLE),
-    )
+NO_RELAY = WarningKind(
+    code="no_relay",
+    title="No relay is connected",
+    meaning="This node cannot accept connections, and no member forwards its traffic,"
+    " so it reaches only its own LAN.",
+    advice="Check the internet connection, and that a server or another member with a"
+    " public address is running.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED, SERVER_UNREACHABLE),
 )
-NOT_REACHABLE = declare(
-    WarningKind(
-        code="not_reachable",
-        title="This node cannot be reached",
-        meaning="Other members seem alive, but nothing arrives at the address that this"
-        " node advertises. This also shows briefly when the network has just failed.",
-        advice="Allow UDP and TCP to the node's port, or restart it with an address"
-        " that the others can reach (`--advertise`).",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED,),
-        is_quiet=True,
-    )
+NOT_REACHABLE = WarningKind(
+    code="not_reachable",
+    title="This node cannot be reached",
+    meaning="Other members seem alive, but nothing arrives at the address that this"
+    " node advertises. This also shows briefly when the network has just failed.",
+    advice="Allow UDP and TCP to the node's port, or restart it with an address that"
+    " the others can reach (`--advertise`).",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED,),
+    is_quiet=True,
 )
-MESSAGES_REFUSED = declare(
-    WarningKind(
-        code="messages_refused",
-        title="Some messages aren't arriving",
-        meaning="A sender has exceeded one of this node's limits.",
-        advice="If this is abuse, remove the sender. Otherwise, raise the limit that"
-        " the warning names, and restart the node.",
-        severity=Severity.CRITICAL,
-    )
+MESSAGES_REFUSED = WarningKind(
+    code="messages_refused",
+    title="Some messages aren't arriving",
+    meaning="A sender has exceeded one of this node's limits.",
+    advice="If this is abuse, remove the sender. Otherwise, raise the limit that the"
+    " warning names, and restart the node.",
+    severity=Severity.CRITICAL,
 )
-TABLE_FULL = declare(
-    WarningKind(
-        code="table_full",
-        title="Some people or private rooms are refused",
-        meaning="The table of people or of private rooms has reached its memory limit.",
-        advice="Remove the member that the warning names, if it is flooding the node.",
-        severity=Severity.CRITICAL,
-    )
+TABLE_FULL = WarningKind(
+    code="table_full",
+    title="Some people or private rooms are refused",
+    meaning="The table of people or of private rooms has reached its memory limit.",
+    advice="Remove the member that the warning names, if it is flooding the node.",
+    severity=Severity.CRITICAL,
 )
-OLDER_VERSION = declare(
-    WarningKind(
-        code="older_version",
-        title="A member needs an upgrade",
-        meaning="A member uses a format that this release no longer supports.",
-        advice="Upgrade gossipchat on that member.",
-        severity=Severity.CRITICAL,
-    )
+OLDER_VERSION = WarningKind(
+    code="older_version",
+    title="A member needs an upgrade",
+    meaning="A member uses a format that this release no longer supports.",
+    advice="Upgrade gossipchat on that member.",
+    severity=Severity.CRITICAL,
 )
-ALONE = declare(
-    WarningKind(
-        code="alone",
-        title="This node is cut off from all others",
-        meaning="Every other member has stopped responding. Either this host is"
-        " offline, or all of them are.",
-        advice="Check this host's network connection. Messages sync once it"
-        " reconnects.",
-        severity=Severity.CRITICAL,
-        hidden_by=(DEVICE_REMOVED, PARTITION, NOT_JOINED),
-        is_quiet=True,
-    )
+ALONE = WarningKind(
+    code="alone",
+    title="This node is cut off from all others",
+    meaning="Every other member has stopped responding. Either this host is offline, or"
+    " all of them are.",
+    advice="Check this host's network connection. Messages sync once it reconnects.",
+    severity=Severity.CRITICAL,
+    hidden_by=(DEVICE_REMOVED, PARTITION, NOT_JOINED),
+    is_quiet=True,
 )
-MEMBERS_DEAD = declare(
-    WarningKind(
-        code="members_dead",
-        title="Some members are unreachable",
-        meaning="Outside a team, members have stopped responding without leaving. In a"
-        " team, a computer that is offline is no cause for a warning.",
-        advice="Restart them, or run `gossipchat cluster forget NAME` for a member that"
-        " will not return.",
-        severity=Severity.CRITICAL,
-        hidden_by=(PARTITION,),
-        is_quiet=True,
-    )
+MEMBERS_DEAD = WarningKind(
+    code="members_dead",
+    title="Some members are unreachable",
+    meaning="Outside a team, members have stopped responding without leaving. In a"
+    " team, a computer that is offline is no cause for a warning.",
+    advice="Restart them, or run `gossipchat cluster forget NAME` for a member that"
+    " will not return.",
+    severity=Severity.CRITICAL,
+    hidden_by=(PARTITION,),
+    is_quiet=True,
 )
 
 # --- Something is impaired ------------------------------------------------------------
 
-WEBHOOK_REFUSING = declare(
-    WarningKind(
-        code="webhook_refusing",
-        title="A webhook has refused alerts",
-        meaning="A webhook cannot post to its room, or refused an alert in the last"
-        " day.",
-        advice="Run `gossipchat webhook list` for the reason, and check the sender for"
-        " what is missing.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+WEBHOOK_REFUSING = WarningKind(
+    code="webhook_refusing",
+    title="A webhook has refused alerts",
+    meaning="A webhook cannot post to its room, or refused an alert in the last day.",
+    advice="Run `gossipchat webhook list` for the reason, and check the sender for what"
+    " is missing.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-PUSH_FAILING = declare(
-    WarningKind(
-        code="push_failing",
-        title="A notification could not be sent to your phone or browser",
-        meaning="A push service has not accepted a person's latest notification. Only"
-        " that person is told.",
-        advice="Open gossipchat there, and send a test notification from Preferences.",
-        severity=Severity.WARNING,
-    )
+PUSH_FAILING = WarningKind(
+    code="push_failing",
+    title="A notification could not be sent to your phone or browser",
+    meaning="A push service has not accepted a person's latest notification. Only that"
+    " person is told.",
+    advice="Open gossipchat there, and send a test notification from Preferences.",
+    severity=Severity.WARNING,
 )
-RELAYS_WITHOUT_CHAT = declare(
-    WarningKind(
-        code="relays_without_chat",
-        title="Messages stay on this LAN",
-        meaning="All of this node's relays run with `--no-chat`, and carry no"
-        " messages.",
-        advice="Run a member with chat at an address that this node can reach.",
-        severity=Severity.WARNING,
-    )
+RELAYS_WITHOUT_CHAT = WarningKind(
+    code="relays_without_chat",
+    title="Messages stay on this LAN",
+    meaning="All of this node's relays run with `--no-chat`, and carry no messages.",
+    advice="Run a member with chat at an address that this node can reach.",
+    severity=Severity.WARNING,
 )
-CERTIFICATE = declare(
-    WarningKind(
-        code="certificate",
-        title="Certificate problem",
-        meaning="A TLS certificate is missing, cannot be renewed, has expired or is"
-        " about to expire.",
-        advice="Fix the cause that the warning gives, before phones and the senders of"
-        " alerts refuse to connect.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+CERTIFICATE = WarningKind(
+    code="certificate",
+    title="Certificate problem",
+    meaning="A TLS certificate is missing, cannot be renewed, has expired or is about"
+    " to expire.",
+    advice="Fix the cause that the warning gives, before phones and the senders of"
+    " alerts refuse to connect.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-PASSWORD_EXPOSED = declare(
-    WarningKind(
-        code="password_exposed",
-        title="An IRC password was revoked",
-        meaning="A client on another host sent it without TLS, so others could have"
-        " read it. Only the password's owner is told, for up to a week.",
-        advice="Turn on TLS in the client, and generate a new password with"
-        " `gossipchat irc --new-password` or under IRC settings in the web UI.",
-        severity=Severity.WARNING,
-    )
+PASSWORD_EXPOSED = WarningKind(
+    code="password_exposed",
+    title="An IRC password was revoked",
+    meaning="A client on another host sent it without TLS, so others could have read"
+    " it. Only the password's owner is told, for up to a week.",
+    advice="Turn on TLS in the client, and generate a new password with `gossipchat irc"
+    " --new-password` or under IRC settings in the web UI.",
+    severity=Severity.WARNING,
 )
-INSTALLATION_CHANGED = declare(
-    WarningKind(
-        code="installation_changed",
-        title="The installation has changed",
-        meaning="gossipchat was upgraded, moved or removed after the node started. The"
-        " node still runs the old code, and may fail to load parts of it.",
-        advice="Run `gossipchat stop` and start the node again, or restart its"
-        " service.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+INSTALLATION_CHANGED = WarningKind(
+    code="installation_changed",
+    title="The installation has changed",
+    meaning="gossipchat was upgraded, moved or removed after the node started. The node"
+    " still runs the old code, and may fail to load parts of it.",
+    advice="Run `gossipchat stop` and start the node again, or restart its service.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-SERVER_WARNING = declare(
-    WarningKind(
-        code="server_warning",
-        title="A server needs attention",
-        meaning="A server has reported one of its own warnings.",
-        advice="Run `gossipchat status` on the server for the code and the advice.",
-        severity=Severity.WARNING,
-        audience=Audience.ADMINS,
-        hidden_by=(DEVICE_REMOVED,),
-    )
+SERVER_WARNING = WarningKind(
+    code="server_warning",
+    title="A server needs attention",
+    meaning="A server has reported one of its own warnings.",
+    advice="Run `gossipchat status` on the server for the code and the advice.",
+    severity=Severity.WARNING,
+    audience=Audience.ADMINS,
+    hidden_by=(DEVICE_REMOVED,),
 )
-STATE_UNSAVED = declare(
-    WarningKind(
-        code="state_unsaved",
-        title="A change could not be saved",
-        meaning="The team's roster, a revocation or a setting could not be written to"
-        " disk, so a restart could undo it.",
-        advice="Free some disk space, or fix the data directory's permissions, before"
-        " you restart the node.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+STATE_UNSAVED = WarningKind(
+    code="state_unsaved",
+    title="A change could not be saved",
+    meaning="The team's roster, a revocation or a setting could not be written to disk,"
+    " so a restart could undo it.",
+    advice="Free some disk space, or fix the data directory's permissions, before you"
+    " restart the node.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-STATE_LOST = declare(
-    WarningKind(
-        code="state_lost",
-        title="Some settings were lost",
-        meaning="A file in the data directory was damaged when the node started, so the"
-        " node runs without its contents.",
-        advice="Make those settings again, or stop the node and copy the file from a"
-        " backup. Check the disk too.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+STATE_LOST = WarningKind(
+    code="state_lost",
+    title="Some settings were lost",
+    meaning="A file in the data directory was damaged when the node started, so the"
+    " node runs without its contents.",
+    advice="Make those settings again, or stop the node and copy the file from a"
+    " backup. Check the disk too.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-ROSTER_UNREADABLE = declare(
-    WarningKind(
-        code="roster_unreadable",
-        title="This node needs an upgrade",
-        meaning="A newer release has made a change to the team that this one cannot"
-        " read.",
-        advice="Upgrade gossipchat on this device.",
-        severity=Severity.WARNING,
-    )
+ROSTER_UNREADABLE = WarningKind(
+    code="roster_unreadable",
+    title="This node needs an upgrade",
+    meaning="A newer release has made a change to the team that this one cannot read.",
+    advice="Upgrade gossipchat on this device.",
+    severity=Severity.WARNING,
 )
-REMOVAL_UNDONE = declare(
-    WarningKind(
-        code="removal_undone",
-        title="A removed device is back",
-        meaning="A change of your primary device has undone the removal of another.",
-        advice="Ask the team's owner to remove that device again.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+REMOVAL_UNDONE = WarningKind(
+    code="removal_undone",
+    title="A removed device is back",
+    meaning="A change of your primary device has undone the removal of another.",
+    advice="Ask the team's owner to remove that device again.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-DEVICE_ADDED = declare(
-    WarningKind(
-        code="device_added",
-        title="A device was added to your account",
-        meaning="Another of your devices, or an admin, has linked a device to you in"
-        " the last seven days. Only you and whoever runs your node see this.",
-        advice="If you did not expect it, have the device removed at once with"
-        " `gossipchat team remove NICK --device NAME`, and tell the team's owner.",
-        severity=Severity.WARNING,
-        notifies=True,
-    )
+DEVICE_ADDED = WarningKind(
+    code="device_added",
+    title="A device was added to your account",
+    meaning="Another of your devices, or an admin, has linked a device to you in the"
+    " last seven days. Only you and whoever runs your node see this.",
+    advice="If you did not expect it, have the device removed at once with `gossipchat"
+    " team remove NICK --device NAME`, and tell the team's owner.",
+    severity=Severity.WARNING,
+    notifies=True,
 )
-IDENTITY_COPIED = declare(
-    WarningKind(
-        code="identity_copied",
-        title="This node's identity is in use elsewhere",
-        meaning="The host was restored from a snapshot or cloned, or its key was"
-        " stolen.",
-        advice="After a restore, restart the node. Otherwise, stop one of the copies.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+IDENTITY_COPIED = WarningKind(
+    code="identity_copied",
+    title="This node's identity is in use elsewhere",
+    meaning="The host was restored from a snapshot or cloned, or its key was stolen.",
+    advice="After a restore, restart the node. Otherwise, stop one of the copies.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-ADDRESS_WRONG = declare(
-    WarningKind(
-        code="address_wrong",
-        title="This node's address may be wrong",
-        meaning="The node listens on an address that its host no longer has, or that"
-        " other hosts cannot use, or it was restarted without `--advertise`.",
-        advice="Restart the node with the `--listen` or `--advertise` option that the"
-        " warning suggests.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+ADDRESS_WRONG = WarningKind(
+    code="address_wrong",
+    title="This node's address may be wrong",
+    meaning="The node listens on an address that its host no longer has, or that other"
+    " hosts cannot use, or it was restarted without `--advertise`.",
+    advice="Restart the node with the `--listen` or `--advertise` option that the"
+    " warning suggests.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-DECLARED_DEAD = declare(
-    WarningKind(
-        code="declared_dead",
-        title="This node keeps being declared dead",
-        meaning="Other members receive this node's packets, but cannot reach it.",
-        advice="Allow UDP and TCP to the node's port, or correct `--advertise`.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+DECLARED_DEAD = WarningKind(
+    code="declared_dead",
+    title="This node keeps being declared dead",
+    meaning="Other members receive this node's packets, but cannot reach it.",
+    advice="Allow UDP and TCP to the node's port, or correct `--advertise`.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-LOCAL_NETWORK_DENIED = declare(
-    WarningKind(
-        code="local_network_denied",
-        title="The local network is unreachable",
-        meaning="macOS is probably denying this node access to the local network.",
-        advice="Allow your terminal or Python in System Settings > Privacy & Security >"
-        " Local Network, and restart the node.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+LOCAL_NETWORK_DENIED = WarningKind(
+    code="local_network_denied",
+    title="The local network is unreachable",
+    meaning="macOS is probably denying this node access to the local network.",
+    advice="Allow your terminal or Python in System Settings > Privacy & Security >"
+    " Local Network, and restart the node.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-UNENCRYPTED = declare(
-    WarningKind(
-        code="unencrypted",
-        title="This cluster is open to anyone",
-        meaning="The node listens on the network without a team or a cluster key.",
-        advice="Give every member the same keyring (`gossipchat keygen --write`), or"
-        " pass `--open` if this is intended.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+UNENCRYPTED = WarningKind(
+    code="unencrypted",
+    title="This cluster is open to anyone",
+    meaning="The node listens on the network without a team or a cluster key.",
+    advice="Give every member the same keyring (`gossipchat keygen --write`), or pass"
+    " `--open` if this is intended.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-KEY_UNKNOWN = declare(
-    WarningKind(
-        code="key_unknown",
-        title="A member uses an unknown key",
-        meaning="This node or the other one has missed a change of the cluster key.",
-        advice="Run `gossipchat keys list`, and copy the current keyring to the node"
-        " that lacks it.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+KEY_UNKNOWN = WarningKind(
+    code="key_unknown",
+    title="A member uses an unknown key",
+    meaning="This node or the other one has missed a change of the cluster key.",
+    advice="Run `gossipchat keys list`, and copy the current keyring to the node that"
+    " lacks it.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-NAME_CONFLICT = declare(
-    WarningKind(
-        code="name_conflict",
-        title="Two nodes have the same name",
-        meaning="Another running node claims this node's name.",
-        advice="Restart one of them with a different `--name`.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+NAME_CONFLICT = WarningKind(
+    code="name_conflict",
+    title="Two nodes have the same name",
+    meaning="Another running node claims this node's name.",
+    advice="Restart one of them with a different `--name`.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-PORT_CHANGED = declare(
-    WarningKind(
-        code="port_changed",
-        title="Not at the usual address",
-        meaning="The node, its web UI or its IRC server is not at its usual address,"
-        " normally because another program has the port.",
-        advice="Free the port and restart the node, or update whatever uses the old"
-        " address.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+PORT_CHANGED = WarningKind(
+    code="port_changed",
+    title="Not at the usual address",
+    meaning="The node, its web UI or its IRC server is not at its usual address,"
+    " normally because another program has the port.",
+    advice="Free the port and restart the node, or update whatever uses the old"
+    " address.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-NEAR_LIMIT = declare(
-    WarningKind(
-        code="near_limit",
-        title="Storage limit",
-        meaning="Messages, attachments, feeds, private rooms or the roster have almost"
-        " reached a limit, or old data is being left out because of one.",
-        advice="Raise the setting that the warning names, and restart the node.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_forwarded=True,
-    )
+NEAR_LIMIT = WarningKind(
+    code="near_limit",
+    title="Storage limit",
+    meaning="Messages, attachments, feeds, private rooms or the roster have almost"
+    " reached a limit, or old data is being left out because of one.",
+    advice="Raise the setting that the warning names, and restart the node.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_forwarded=True,
 )
-MEMORY_LIMIT = declare(
-    WarningKind(
-        code="memory_limit",
-        title="This node is overloaded",
-        meaning="A buffer is full, so the node drops data that it can fetch again"
-        " later.",
-        advice="If this lasts, check the member or address that the warning names.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_quiet=True,
-    )
+MEMORY_LIMIT = WarningKind(
+    code="memory_limit",
+    title="This node is overloaded",
+    meaning="A buffer is full, so the node drops data that it can fetch again later.",
+    advice="If this lasts, check the member or address that the warning names.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_quiet=True,
 )
-SUBSCRIPTION_ENDED = declare(
-    WarningKind(
-        code="subscription_ended",
-        title="Broadcasts are not being received",
-        meaning="A library subscription to broadcasts has ended with an error.",
-        advice="Fix the error, and subscribe again from the last position.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-    )
+SUBSCRIPTION_ENDED = WarningKind(
+    code="subscription_ended",
+    title="Broadcasts are not being received",
+    meaning="A library subscription to broadcasts has ended with an error.",
+    advice="Fix the error, and subscribe again from the last position.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
 )
-CLOCKS_DISAGREE = declare(
-    WarningKind(
-        code="clocks_disagree",
-        title="Clocks disagree",
-        meaning="This host's clock and a neighbor's differ by more than ten seconds."
-        " Messages still arrive, but their times mislead.",
-        advice="Turn on time synchronization (NTP) on the host whose clock is wrong.",
-        severity=Severity.WARNING,
-    )
+CLOCKS_DISAGREE = WarningKind(
+    code="clocks_disagree",
+    title="Clocks disagree",
+    meaning="This host's clock and a neighbor's differ by more than ten seconds."
+    " Messages still arrive, but their times mislead.",
+    advice="Turn on time synchronization (NTP) on the host whose clock is wrong.",
+    severity=Severity.WARNING,
 )
-UDP_BLOCKED = declare(
-    WarningKind(
-        code="udp_blocked",
-        title="UDP is blocked",
-        meaning="This node or a member can be reached only over TCP. Messages arrive,"
-        " but failures take longer to detect.",
-        advice="Allow UDP to the nodes' ports, if the network is yours.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_quiet=True,
-    )
+UDP_BLOCKED = WarningKind(
+    code="udp_blocked",
+    title="UDP is blocked",
+    meaning="This node or a member can be reached only over TCP. Messages arrive, but"
+    " failures take longer to detect.",
+    advice="Allow UDP to the nodes' ports, if the network is yours.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_quiet=True,
 )
-MEMBER_IGNORED = declare(
-    WarningKind(
-        code="member_ignored",
-        title="A member's announcement was ignored",
-        meaning="A member claims a name that is taken, an identity that it cannot"
-        " prove, or an incompatible version of Serf's protocol.",
-        advice="Check that member's name, version and cluster label.",
-        severity=Severity.WARNING,
-        audience=Audience.OWNER,
-        is_quiet=True,
-    )
+MEMBER_IGNORED = WarningKind(
+    code="member_ignored",
+    title="A member's announcement was ignored",
+    meaning="A member claims a name that is taken, an identity that it cannot prove, or"
+    " an incompatible version of Serf's protocol.",
+    advice="Check that member's name, version and cluster label.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+    is_quiet=True,
 )
 
 # --- Something to know or to tidy up --------------------------------------------------
 
-TEAM_CHANGE_UNDONE = declare(
-    WarningKind(
-        code="team_change_undone",
-        title="A change to the team was undone",
-        meaning="A change to the roster conflicted with another, and did not take"
-        " effect.",
-        advice="Run `gossipchat team`, and repeat or dismiss the change.",
-        severity=Severity.INFO,
-        audience=Audience.OWNER,
-    )
+TEAM_CHANGE_UNDONE = WarningKind(
+    code="team_change_undone",
+    title="A change to the team was undone",
+    meaning="A change to the roster conflicted with another, and did not take effect.",
+    advice="Run `gossipchat team`, and repeat or dismiss the change.",
+    severity=Severity.INFO,
+    audience=Audience.OWNER,
 )
-LEAVE_REQUESTED = declare(
-    WarningKind(
-        code="leave_requested",
-        title="Someone has asked to leave the team",
-        meaning="A person wants to leave, but has made changes that need a review"
-        " first.",
-        advice="Run `gossipchat team remove NICK` to review them and remove the"
-        " person.",
-        severity=Severity.INFO,
-        audience=Audience.ADMINS,
-    )
+LEAVE_REQUESTED = WarningKind(
+    code="leave_requested",
+    title="Someone has asked to leave the team",
+    meaning="A person wants to leave, but has made changes that need a review first.",
+    advice="Run `gossipchat team remove NICK` to review them and remove the person.",
+    severity=Severity.INFO,
+    audience=Audience.ADMINS,
 )
-NICK_DISPUTED = declare(
-    WarningKind(
-        code="nick_disputed",
-        title="Check who has this nick",
-        meaning="Two people use the same nick, or a nick has passed to a new key.",
-        advice="Run `gossipchat verify NICK` before you write in private, or choose"
-        " another nick if it is yours.",
-        severity=Severity.INFO,
-    )
+NICK_DISPUTED = WarningKind(
+    code="nick_disputed",
+    title="Check who has this nick",
+    meaning="Two people use the same nick, or a nick has passed to a new key.",
+    advice="Run `gossipchat verify NICK` before you write in private, or choose another"
+    " nick if it is yours.",
+    severity=Severity.INFO,
 )
-KEYS_AWAITED = declare(
-    WarningKind(
-        code="keys_awaited",
-        title="Earlier messages are missing",
-        meaning="A newly linked device is waiting for your other devices to send it the"
-        " keys of your direct messages.",
-        advice="Bring one of your other devices online, and do not remove it yet.",
-        severity=Severity.INFO,
-        audience=Audience.OWNER,
-    )
+KEYS_AWAITED = WarningKind(
+    code="keys_awaited",
+    title="Earlier messages are missing",
+    meaning="A newly linked device is waiting for your other devices to send it the"
+    " keys of your direct messages.",
+    advice="Bring one of your other devices online, and do not remove it yet.",
+    severity=Severity.INFO,
+    audience=Audience.OWNER,
 )
-DATABASE_REPLACED = declare(
-    WarningKind(
-        code="database_replaced",
-        title="The database was repaired",
-        meaning="The database was damaged, and the node repaired or replaced it at"
-        " startup. It fetches what was lost from the other members.",
-        advice="Check the disk. A restart clears this warning.",
-        severity=Severity.INFO,
-        audience=Audience.OWNER,
-    )
+DATABASE_REPLACED = WarningKind(
+    code="database_replaced",
+    title="The database was repaired",
+    meaning="The database was damaged, and the node repaired or replaced it at startup."
+    " It fetches what was lost from the other members.",
+    advice="Check the disk. A restart clears this warning.",
+    severity=Severity.INFO,
+    audience=Audience.OWNER,
 )
-RECOVERY_KEY_STORED = declare(
-    WarningKind(
-        code="recovery_key_stored",
-        title="Move the recovery key",
-        meaning="The team's recovery key is still in this node's data directory.",
-        advice="Move the file to a safe place that is not on this computer.",
-        severity=Severity.INFO,
-        audience=Audience.OWNER,
-    )
+RECOVERY_KEY_STORED = WarningKind(
+    code="recovery_key_stored",
+    title="Move the recovery key",
+    meaning="The team's recovery key is still in this node's data directory.",
+    advice="Move the file to a safe place that is not on this computer.",
+    severity=Severity.INFO,
+    audience=Audience.OWNER,
 )
-SEED_UNAVAILABLE = declare(
-    WarningKind(
-        code="seed_unavailable",
-        title="A seed is unavailable",
-        meaning="This node is in the cluster, but one of its seeds does not respond.",
-        advice="Start the seed, or remove it from the configuration.",
-        severity=Severity.INFO,
-        audience=Audience.OWNER,
-        hidden_by=(NOT_JOINED,),
-        is_quiet=True,
-    )
+SEED_UNAVAILABLE = WarningKind(
+    code="seed_unavailable",
+    title="A seed is unavailable",
+    meaning="This node is in the cluster, but one of its seeds does not respond.",
+    advice="Start the seed, or remove it from the configuration.",
+    severity=Severity.INFO,
+    audience=Audience.OWNER,
+    hidden_by=(NOT_JOINED,),
+    is_quiet=True,
 )
-PACKETS_UNDECODABLE = declare(
-    WarningKind(
-        code="packets_undecodable",
-        title="Unreadable packets",
-        meaning="A host sends packets with the wrong key or label, or in another"
-        " protocol. It may be a misconfigured member, or a stranger.",
-        advice="If the host should be a member, give it this cluster's keyring.",
-        severity=Severity.INFO,
-        audience=Audience.OWNER,
-        is_quiet=True,
-    )
+PACKETS_UNDECODABLE = WarningKind(
+    code="packets_undecodable",
+    title="Unreadable packets",
+    meaning="A host sends packets with the wrong key or label, or in another protocol."
+    " It may be a misconfigured member, or a stranger.",
+    advice="If the host should be a member, give it this cluster's keyring.",
+    severity=Severity.INFO,
+    audience=Audience.OWNER,
+    is_quiet=True,
 )
+
+
+KINDS = {
+    kind.code: kind for kind in globals().values() if isinstance(kind, WarningKind)
+}
+"""Every kind of warning by its code, in the order of declaration."""
