@@ -168,6 +168,7 @@ class DeliveryHealth:
         self._overlay = overlay
         self._contacts: dict[AuthorKey, _Contact] = {}
         self._session = state.rng.getrandbits(32)
+        self._incoming_fault = LinkFault.UNKNOWN
         self._checks = 0
         self._checked_at = 0.0
         self._serials = count(1)
@@ -183,7 +184,7 @@ class DeliveryHealth:
         answer = contact.answer
         faults = [contact.fault]
         if contact.wait is not None:
-            faults.append(self._incoming_fault())
+            faults.append(self._incoming_fault)
         if answer is not None:
             faults.append(LinkFault.from_wire(answer.fault))
         return Blockage(
@@ -238,6 +239,7 @@ class DeliveryHealth:
     def check(self, now: float) -> list[Effect]:
         """Ask and answer the members. Call it every ``CHECK_INTERVAL``."""
         self._checks += 1
+        self._incoming_fault = self._find_incoming_fault()
         effects: list[Effect] = []
         for contact in self._contacts.values():
             _abandon_if_unanswered(contact)
@@ -367,6 +369,7 @@ class DeliveryHealth:
 
     def _sendable(self, signed: FeedId) -> Ranges:
         # Nodes can disagree on the IDs of branches, so all of them count as one feed.
+        # A branch that is stuck is thus noticed only once it is the longest.
         ranges = NO_RANGES
         for feed in self._inventory.feeds_of(signed):
             ranges = ranges.union(self._inventory.sendable(feed.id))
@@ -413,7 +416,7 @@ class DeliveryHealth:
             has_all=has_all,
             seconds=int(contact.incoming_seconds),
             can_store=self._can_store,
-            fault=self._incoming_fault().value if contact.wait else 0,
+            fault=self._incoming_fault.value if contact.wait else 0,
         )
         return SendDatagram(to=contact.member.key, datagram=answer)
 
@@ -446,6 +449,7 @@ class DeliveryHealth:
         """Return the offered entries that belong on our disk, but are not there."""
         inventory = self._inventory
         refused = {refusal.author for refusal in inventory.refusals()}
+        pending = inventory.cache.pending_ranges(offered)
         missing: _Entries = {}
         for signed, ranges in offered.items():
             if signed.author in refused:
@@ -455,9 +459,7 @@ class DeliveryHealth:
                 lacking = ranges  # The roster that admits the author is stuck as well.
             for branch in inventory.branches(signed):
                 lacking = lacking.minus(branch.ranges).minus(span(1, branch.floor))
-            for feed in inventory.feeds_of(signed):
-                unwritten = inventory.cache.pending_ranges(feed.id)
-                lacking = lacking.union(unwritten.intersection(ranges))
+            lacking = lacking.union(ranges.intersection(pending.get(signed, NO_RANGES)))
             if lacking:
                 missing[signed] = lacking
         return missing
@@ -478,7 +480,7 @@ class DeliveryHealth:
         """Return the neighbors that have advertised any of some entries."""
         return [each for each in self._state.neighbors if _overlap(entries, each.known)]
 
-    def _incoming_fault(self) -> LinkFault:
+    def _find_incoming_fault(self) -> LinkFault:
         """
         Return the likely reason why entries do not reach us.
 

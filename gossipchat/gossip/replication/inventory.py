@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right, insort
 from collections import deque
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from operator import attrgetter
 
@@ -757,11 +757,14 @@ class BatchCache:
             return batches[index]
         return None
 
-    def pending_ranges(self, feed: FeedId) -> Ranges:
-        """Return the entries of a feed that are not on disk yet."""
-        batches = self._by_feed.get(feed, []) if self.pending else []
-        spans = [(b.first, b.last) for b in batches if b.encoded in self.pending]
-        return NO_RANGES.union(Ranges(spans))
+    def pending_ranges(self, feeds: Container[FeedId]) -> dict[FeedId, Ranges]:
+        """Return the unwritten entries of some feeds, including their branches."""
+        spans: dict[FeedId, list[tuple[int, int]]] = {}
+        for encoded in self.pending:
+            batch = self.batches[encoded]
+            if batch.signed in feeds:
+                spans.setdefault(batch.signed, []).append((batch.first, batch.last))
+        return {feed: NO_RANGES.union(Ranges(each)) for feed, each in spans.items()}
 
     def gap_end(self, feed: FeedId, first: int, last: int) -> int:
         """

@@ -262,8 +262,10 @@ class Replication:
 
     def persisted(self, feed: FeedId) -> Ranges:
         """Return the entries of a feed that are on disk."""
-        pending = self._inventory.cache.pending_ranges(feed)
-        return self._inventory[feed].ranges.minus(pending)
+        cache = self._inventory.cache
+        pending = (cache.batches[encoded] for encoded in cache.pending)
+        spans = [(each.first, each.last) for each in pending if each.feed == feed]
+        return self._inventory[feed].ranges.minus(NO_RANGES.union(Ranges(spans)))
 
     def obtainable(self, signed: FeedId) -> Ranges:
         """Return the entries that have arrived or are on offer, in any branch."""

@@ -37,7 +37,11 @@ from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing import events as routing
 from gossipchat.gossip.routing.machine import Routing
-from gossipchat.gossip.wire.datagrams import DeliveryQuestion, SendDatagram
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    DeliveryQuestion,
+    SendDatagram,
+)
 from gossipchat.gossip.wire.frames import (
     Batches,
     Claims,
@@ -426,6 +430,33 @@ def _starts_comparison(effect: replication.Effect) -> bool:
         case SendDatagram(_, datagram):
             return isinstance(datagram, DeliveryQuestion)
     return False
+
+
+class AsksOnlyAboutItsOwnEntries(Replication):
+    """A mutant that ignores stuck messages unless their author asks about them."""
+
+    def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
+        if isinstance(event, DatagramMessage):
+            question = event.datagram
+            if isinstance(question, DeliveryQuestion):
+                own = (each for each in question.offers if each.author == event.sender)
+                event = replace(event, datagram=replace(question, offers=tuple(own)))
+        return super().handle(event, now)
+
+
+class AsksAboutUnwrittenEntries(Replication):
+    """A mutant that is off by one, and so waits for entries that do not exist."""
+
+    def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
+        if isinstance(event, DatagramMessage):
+            question = event.datagram
+            if isinstance(question, DeliveryQuestion):
+                offers = tuple(
+                    replace(each, bounds=(*each.bounds[:-1], each.bounds[-1] + 1))
+                    for each in question.offers
+                )
+                event = replace(event, datagram=replace(question, offers=offers))
+        return super().handle(event, now)
 
 
 class AdvertisesUnwrittenBatches(Replication):

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 import pytest
 
 from gossipchat.gossip.membership.config import MembershipConfig
+from gossipchat.gossip.replication.machine import Replication
+from testbed.simulator.cluster import Components
+from testbed.simulator.delivery_scenarios import BlockedScenario
 from testbed.simulator.invariants import (
     DETECTION_DEADLINE,
     ISOLATION_DEADLINE,
@@ -21,6 +24,8 @@ from tests.simulation.scenarios.mutants import (
     NO_FAILURE_DETECTION,
     ROUTING_MUTANTS,
     TEAM_MUTANTS,
+    AsksAboutUnwrittenEntries,
+    AsksOnlyAboutItsOwnEntries,
     Mutant,
 )
 
@@ -52,6 +57,25 @@ def test_node_with_a_planted_team_bug_violates_a_guarantee_in_some_scenario(
     name: str,
 ) -> None:
     assert_caught(TEAM_MUTANTS[name], TeamScenario, default_script=TEAM_SCRIPT)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("mutant", "complaint"),
+    [
+        (AsksOnlyAboutItsOwnEntries, "does not warn"),
+        (AsksAboutUnwrittenEntries, "although nothing is stuck"),
+    ],
+)
+def test_checker_reports_both_a_missing_and_a_false_warning_about_delivery(
+    mutant: type[Replication], complaint: str
+) -> None:
+    components = Components(replication=mutant)
+    assert any(
+        complaint in violation.description
+        for seed in range(20)
+        for violation in BlockedScenario(seed, components=components).run()
+    )
 
 
 def assert_caught(

@@ -8,6 +8,11 @@ to try new ones. See docs/how-to/use-the-simulator.md.
 
 import pytest
 
+from testbed.simulator.delivery_scenarios import (
+    BlockedNatScenario,
+    BlockedScenario,
+    BlockedTeamScenario,
+)
 from testbed.simulator.file_scenarios import FileScenario
 from testbed.simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
 from testbed.simulator.remote_team_scenarios import RemoteTeamScenario
@@ -237,6 +242,17 @@ def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> No
 @pytest.mark.parametrize("seed", OVERLOAD_REGRESSIONS)
 def test_overload_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(OverloadScenario(seed))
+
+
+@pytest.mark.full
+@seeds(12, in_ci=2)
+@pytest.mark.parametrize(
+    "create", [BlockedScenario, BlockedNatScenario, BlockedTeamScenario]
+)
+def test_random_blocked_links_cause_a_warning_exactly_when_messages_are_stuck(
+    create: type[FaultScenario], seed: int
+) -> None:
+    assert_no_violations(create(seed))
 
 
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
