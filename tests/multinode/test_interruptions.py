@@ -189,3 +189,17 @@ def test_computer_says_that_a_server_cannot_notify_its_persons_phone(
 
     assert shown(team["bert"]) == [("push_failing", [])]
     assert shown(team["anna"]) == []
+
+
+def test_delivery_to_servers_and_computers_with_webhooks_is_checked_in_every_round(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    request = AddWebhook(destination=Destination(name="#builds"), nick="ci")
+    anna.host_requests.ask(anna.key, request)
+    team.run()
+    for node in (anna, bert):
+        node.member.resources.start_jobs()
+        health = node.member.peer.replication.health
+        assert health.servers == {hub.key, monitor.key}
+        assert health.alert_hosts == {anna.key, monitor.key}

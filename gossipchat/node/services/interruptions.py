@@ -281,8 +281,7 @@ class Interruptions:
         """Tell replication which nodes have webhooks, so that it checks them often."""
         member = self._member
         while True:
-            nodes = [member.key, *member.peer.membership.live_keys()]
-            hosts = frozenset(filter(self._webhook_bots, nodes))
+            hosts = frozenset(filter(self._webhook_bots, self._members_by_key()))
             if hosts != member.peer.replication.health.alert_hosts:
                 member.driver.feed(AlertHostsChanged(hosts))
             await deferLater(member.reactor, ALERT_HOSTS_INTERVAL)

@@ -1,0 +1,43 @@
+"""Tests for the wording of the warning about stuck messages."""
+
+import pytest
+
+from gossipchat.base.types import AuthorKey, NodeName
+from gossipchat.gossip.replication.events import LinkFault
+from gossipchat.gossip.replication.health import Blockage
+from gossipchat.node.monitoring.delivery import LIKELY_CAUSES, stuck_messages
+
+
+def blockage(name: str, *, is_incoming: bool, fault: LinkFault) -> Blockage:
+    return Blockage(
+        peer=AuthorKey(name.encode().ljust(32)),
+        name=NodeName(name),
+        is_incoming=is_incoming,
+        is_outgoing=not is_incoming,
+        seconds=40 if name == "anna" else 30,
+        can_store=True,
+        fault=fault,
+    )
+
+
+@pytest.mark.parametrize("fault", LinkFault)
+@pytest.mark.parametrize(
+    ("from_anna", "from_bert", "summary"),
+    [
+        (True, True, "Messages from anna, bert are not getting through"),
+        (False, False, "Messages are not getting through to anna, bert"),
+        (True, False, "Messages are not getting through to or from anna, bert"),
+    ],
+)
+def test_one_warning_gives_the_members_the_direction_and_the_best_known_cause(
+    from_anna: bool, from_bert: bool, summary: str, fault: LinkFault
+) -> None:
+    anna = blockage("anna", is_incoming=from_anna, fault=LinkFault.UNKNOWN)
+    bert = blockage("bert", is_incoming=from_bert, fault=fault)
+
+    (problem,) = stuck_messages([anna, bert], wall_ms=100_000)
+
+    assert problem.summary == summary
+    assert problem.detail == LIKELY_CAUSES[fault]
+    assert problem.alerts_from == (anna.peer, bert.peer)
+    assert problem.since_ms == 60_000
