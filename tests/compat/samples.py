@@ -94,7 +94,7 @@ DATAGRAMS: list[datagrams.Datagram] = [
         session=7,
         serial=2,
         digest=b"",
-        offers=(frames.FeedRanges(author=b"a" * 32, epoch=3, floor=0, bounds=(1, 9)),),
+        offers=(frames.FeedRanges.of(FeedId(AuthorKey(b"a" * 32), 3), ((1, 9),)),),
         fault=1,
     ),
     datagrams.DeliveryAnswer(
