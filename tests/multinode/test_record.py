@@ -262,8 +262,11 @@ def check_row(row: TimelineMessage, incident: Incident) -> None:
     assert parse_iso_time(row.message.arrived) >= fact.had_ms, "backdated"
     assert delay_ms < SLOW_MS or clock_near(fact.had_ms, row.arrival), "backdated"
     if delay_ms > SLOW_MS and (fact.was_awaited or fact.has_crossed):
-        assert row.message.is_delayed, fact
-    if delay_ms < PROMPT_MS:
+        # Of a message that was deleted before it arrived, only the deletion is marked.
+        deletions = row.message.changes if row.message.redacted else ()
+        assert any(each.is_delayed for each in (row.message, *deletions)), fact
+    # An outage includes the entries from its very last moment.
+    if delay_ms < PROMPT_MS and not fact.was_awaited:
         assert not row.message.is_delayed, fact
 
     # The row may show, or quote, a text that came with another entry.
@@ -339,6 +342,32 @@ def change_behind_a_partition(incident: Incident, kind: str) -> None:
     incident.write(incident.anna, rng, "say")
     incident.wait(5)
     incident.end()
+
+
+def test_warning_that_arrives_at_the_first_step_of_a_repair_is_known_from_then_on(
+    incident: Incident,
+) -> None:
+    rng = Random(0)
+    bert, cara = incident.others
+    for other in (bert, cara):
+        incident.set_link(other, is_up=False)
+        incident.write(other, rng, "say")
+    incident.wait(20)
+    incident.set_link(bert, is_up=True)
+    incident.wait(20)
+    incident.write(incident.anna, rng, "say")
+    incident.wait(20)
+    incident.write(cara, rng, "say")
+    incident.wait(3)
+    incident.end()
+
+    check_record(incident)
+    entries = collect(export(incident.anna).entries())
+    sides = [
+        each.came_afterward for each in entries if isinstance(each, TimelineMessage)
+    ]
+    assert sides == [True, True, False, True]
+    assert entries.count(SplitChange.START) == 2
 
 
 @pytest.mark.parametrize("kind", ["say", "edit", "react", "delete", "pin", "topic"])

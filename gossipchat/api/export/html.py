@@ -9,6 +9,7 @@ from importlib.resources import files
 
 from gossipchat.api.export.timeline import (
     METHOD,
+    Arrival,
     ExportedTimeline,
     NewDay,
     SplitChange,
@@ -61,6 +62,8 @@ _SPLIT_START = """\
 <div class="columns"><p>Received at the time</p> <p>Received afterward</p></div>
 """
 
+_ARRIVAL = "Delayed entries arrived"
+
 
 async def as_html(timeline: ExportedTimeline) -> AsyncIterator[str]:
     """Yield the page in pieces."""
@@ -81,16 +84,21 @@ async def as_html(timeline: ExportedTimeline) -> AsyncIterator[str]:
                 yield _SPLIT_START
             case SplitChange.END:
                 yield "</section>\n"
+            case Arrival():
+                yield _moment_html("restored", timeline.clock(entry.time_ms), _ARRIVAL)
             case ContactChange():
                 kind = "restored" if entry.is_restored else "lost"
-                time = f"<time>{timeline.clock(entry.time_ms)}</time>"
-                text = _element("span", "label", entry.text)
-                yield f'<p class="moment {kind}">{time} {text}</p>\n'
+                yield _moment_html(kind, timeline.clock(entry.time_ms), entry.text)
             case TimelineMessage():
                 yield _message_html(entry, await timeline.read_image(entry.message))
     if not timeline.message_count:
         yield "<p>There are no messages in this period.</p>\n"
     yield f"</main>\n<footer>Exported from gossipchat. {METHOD}</footer>\n"
+
+
+def _moment_html(kind: str, time: str, text: str) -> str:
+    label = _element("span", "label", text)
+    return f'<p class="moment {kind}"><time>{time}</time> {label}</p>\n'
 
 
 def _message_html(entry: TimelineMessage, image: tuple[str, bytes] | None) -> str:
@@ -104,7 +112,7 @@ def _message_html(entry: TimelineMessage, image: tuple[str, bytes] | None) -> st
     ]
     parts = [f"<header>{' '.join(filter(None, header))}</header>"]
     if entry.context:
-        parent = _escape(message.reply_to or message.thread or "")
+        parent = _escape(message.target or message.reply_to or message.thread or "")
         parts.append(f'<a class="reply" href="#{parent}">{_escape(entry.context)}</a>')
     if entry.placeholder:
         parts.append(_element("div", "event", entry.placeholder))

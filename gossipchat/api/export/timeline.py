@@ -67,6 +67,12 @@ class SplitChange(Enum):
     END = auto()
 
 
+class Arrival(Struct, frozen=True):
+    """The moment at which a section ended, although its outage went on."""
+
+    time_ms: int
+
+
 class TimelineMessage(Struct, frozen=True, kw_only=True):
     """A message, with the plain text that both formats show around it."""
 
@@ -84,7 +90,7 @@ class TimelineMessage(Struct, frozen=True, kw_only=True):
     """Whether the message was received only after the end of its section."""
 
 
-TimelineEntry = NewDay | SplitChange | ContactChange | TimelineMessage
+TimelineEntry = NewDay | SplitChange | Arrival | ContactChange | TimelineMessage
 
 
 class ExportedTimeline:
@@ -232,8 +238,11 @@ class ExportedTimeline:
                 change = changes.popleft()
                 for entry in columns.place_change(change):
                     yield change.time_ms, entry
-            for split in columns.place_message(message):
-                yield message.wall_ms, split
+            for entry in columns.place_message(message):
+                yield (
+                    entry.time_ms if isinstance(entry, Arrival) else message.wall_ms,
+                    entry,
+                )
             rendered = await self._render(message)
             is_afterward = columns.came_afterward(message)
             yield (
@@ -321,7 +330,8 @@ class ExportedTimeline:
         if message.hidden_by:
             return f"Hidden by an admin ({message.hidden_by})"
         if message.summary:
-            return message.summary
+            # An edit's text keeps its formatting, and the addresses of its links.
+            return "" if _is_current_edit(message) else message.summary
         if message.redacted:
             return "This message was deleted."
         edit = _rewrite_of(stored)
@@ -357,6 +367,7 @@ class _Columns:
 
     def __init__(self) -> None:
         self._is_open = False
+        self._has_second_column = False
         self._outage_until_ms = 0
         """The end of an outage that has begun, and has no section yet."""
         self._until_ms = 0
@@ -369,18 +380,22 @@ class _Columns:
         self._outage_until_ms = (change.outage.until_ms or 0) if has_other_side else 0
         yield change
 
-    def place_message(self, message: ChatMessage) -> Iterator[SplitChange]:
+    def place_message(self, message: ChatMessage) -> Iterator[SplitChange | Arrival]:
         """Yield the end and the start of a section, if they precede an entry."""
-        if message.wall_ms >= self._until_ms:
+        if self._is_open and message.wall_ms >= self._until_ms:
             yield from self.close()
+            if self._has_second_column:
+                yield Arrival(self._until_ms)
         is_marked = message.outage is not None
         is_in_outage = message.wall_ms < self._outage_until_ms
         if not self._is_open and (is_marked or is_in_outage):
             self._is_open = True
+            self._has_second_column = False
             self._until_ms = message.arrived_ms if is_marked else self._outage_until_ms
             yield SplitChange.START
         self._outage_until_ms = 0
         if self.came_afterward(message):
+            self._has_second_column = True
             self._until_ms = min(self._until_ms, message.arrived_ms)
 
     def came_afterward(self, message: ChatMessage) -> bool:
@@ -416,7 +431,13 @@ def _rewrite_of(message: ChatMessage) -> Change | None:
     return next((each for each in message.changes if each.kind in kinds), None)
 
 
+def _is_current_edit(message: schema.Message) -> bool:
+    return message.kind is MessageKind.EDIT and bool(message.spans)
+
+
 def _context_of(message: schema.Message) -> str:
+    if _is_current_edit(message):
+        return "Edited an earlier message to read:"
     if message.quote is None:
         return "In a thread" if message.thread else ""
     prefix = "In a thread, in" if message.thread else "In"

@@ -226,13 +226,14 @@ class PersonNotifications:
         # A reply in a thread counts as unread only if the person follows the thread.
         is_followed = message.thread is not None
         is_named = self._access.person in mentioned_people(message.formatting or ())
+        excerpt = message.as_parent().excerpt_text(
+            lambda person: self._people.get(person).nick
+        )
         return notifier.UnreadMessage(
             n=message.n,
             position=message.position,
             nick=sender.nick,
-            excerpt=message.as_parent().excerpt_text(
-                lambda person: self._people.get(person).nick
-            ),
+            excerpt=f"(Delayed) {excerpt}" if message.waited_ms else excerpt,
             is_for_person=is_followed or self._access.is_mention(message),
             is_personal=is_named or is_direct(message.conversation),
         )

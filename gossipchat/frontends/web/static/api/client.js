@@ -115,6 +115,9 @@ export function write(name, fields, writtenAt = Date.now()) {
   return request(name, { ...envelope, ...fields });
 }
 
+/** Return the time on the node's clock, which a phone's need not agree with. */
+export const nodeNow = () => connection.toNodeTime(Date.now()) ?? Date.now();
+
 export const newToken = () => crypto.getRandomValues(new Uint32Array(3)).join("-");
 
 /**

@@ -9,7 +9,14 @@ import { isNewHolder, people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { confirmAction } from "../ui/dialog.js";
-import { formatClock, formatNames, formatTime, safeName, safeText } from "../ui/format.js";
+import {
+  formatClock,
+  formatCount,
+  formatNames,
+  formatTime,
+  safeName,
+  safeText,
+} from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { copyText, showError, showToast } from "../ui/toast.js";
@@ -201,7 +208,7 @@ function Notes({ message }) {
   const written = message.written ? `written ${formatTime(message.written)}, ` : "";
   const notes = [
     message.is_delayed &&
-      html`<${Icon} name="clock" />Delayed, ${written}arrived ${formatTime(message.arrived)}`,
+      html`<${Icon} name="clock" />Delayed, ${written}arrived ${formatArrival(message.written ?? message.time, message.arrived)}`,
     edit && !edit.is_delayed && describeEdit(edit, message),
     message.pinned_by &&
       html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
@@ -211,6 +218,15 @@ function Notes({ message }) {
     message.fork && "Sent by a copy of this device",
   ];
   return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);
+}
+
+/** @type {(written: string, arrived: string) => string} */
+function formatArrival(written, arrived) {
+  const seconds = Math.round((Date.parse(arrived) - Date.parse(written)) / 1000);
+  const isSameMinute = formatTime(written) === formatTime(arrived);
+  return isSameMinute && seconds > 0
+    ? `${formatCount(seconds, "second")} later`
+    : formatTime(arrived);
 }
 
 /** @type {(edit: ChangeInfo, message: Message) => string} */
@@ -227,7 +243,7 @@ function describeEdit(edit, message) {
 function DelayedChange({ change: { text, time, arrived } }) {
   const label = text.replace(/^[a-z]/, (letter) => letter.toUpperCase());
   return html`<span class="delayed-change">
-    <${Icon} name="clock" /> <bdi>${safeText(label)}</bdi> ${formatTime(time)}, arrived ${formatTime(arrived)}
+    <${Icon} name="clock" /> <bdi>${safeText(label)}</bdi> ${formatTime(time)}, arrived ${formatArrival(time, arrived)}
   </span>`;
 }
 

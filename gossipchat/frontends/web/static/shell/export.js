@@ -1,6 +1,6 @@
 /** The dialog that exports several conversations as one timeline. */
 
-import { list } from "../api/client.js";
+import { list, nodeNow } from "../api/client.js";
 import { conversations } from "../state/conversations.js";
 import { nodeDescription } from "../state/own-computer.js";
 import { Checkbox, ErrorMessage, Note, Radio, useAction } from "../ui/controls.js";
@@ -32,7 +32,7 @@ export const openExport = (suggested, outage) => openDialog(ExportDialog, { sugg
 
 /** @param {{suggested: string[], outage?: Period, onClose: () => void}} props */
 function ExportDialog({ suggested, outage, onClose }) {
-  const now = Date.now();
+  const now = nodeNow();
   const start = outage ? Date.parse(outage.since) - MARGIN_MS : now - DEFAULT_LENGTH_MS;
   const end = outage ? Math.min(Date.parse(outage.until) + MARGIN_MS, now) : now;
   const [since, setSince] = useState(formatTimeInput(start));
