@@ -48,6 +48,7 @@ class Fact:
     kind: str
     word: str
     """A word that occurs only in this entry's text, if it has any."""
+    target: EntryId | None
     written_ms: int
     was_awaited: bool
     """Whether Anna ran from the writing on, and knew that the author was cut off."""
@@ -126,7 +127,8 @@ class Incident:
         kind = kind if targets or kind == "topic" else "say"
         word = f"word{len(self.facts):03}"
         written_ms = read_wall_clock()
-        id = self._send(author, kind, word, rng.choice(targets) if targets else None)
+        target = rng.choice(targets) if targets else None
+        id = self._send(author, kind, word, target)
         if author is self.anna:
             for fact in self.facts.values():
                 fact.has_crossed |= fact.had_ms is None
@@ -134,6 +136,7 @@ class Incident:
             author=author,
             kind=kind,
             word=word,
+            target=target,
             written_ms=written_ms,
             was_awaited=author in self.cut_off and self.anna not in self.asleep,
             had_ms=written_ms if author is self.anna else None,
@@ -239,7 +242,10 @@ def check_record(incident: Incident) -> None:
     facts = incident.facts
     entries = collect(export(incident.anna).entries())
     rows = [each for each in entries if isinstance(each, TimelineMessage)]
-    assert sorted(row.message.id for row in rows) == sorted(facts)
+    # An edit is erased with its message, and leaves nothing if it arrives erased.
+    for id in facts.keys() - {row.message.id for row in rows}:
+        assert facts[id].kind == "edit"
+        assert facts[id].target not in incident.current_words
     for row in rows:
         check_row(row, incident)
     section: list[TimelineMessage] = []
@@ -264,7 +270,7 @@ def check_row(row: TimelineMessage, incident: Incident) -> None:
     if delay_ms > SLOW_MS and (fact.was_awaited or fact.has_crossed):
         # Of a message that was deleted before it arrived, only the deletion is marked.
         deletions = row.message.changes if row.message.redacted else ()
-        assert any(each.is_delayed for each in (row.message, *deletions)), fact
+        assert row.message.is_delayed or any(c.is_delayed for c in deletions), fact
     # An outage includes the entries from its very last moment.
     if delay_ms < PROMPT_MS and not fact.was_awaited:
         assert not row.message.is_delayed, fact

@@ -45,7 +45,7 @@ def contact_changes(
         people: The source of names.
         subject: What the reader calls this node, at the start of a sentence.
     """
-    changes = []
+    changes: list[ContactChange] = []
     for outage in outages:
         changes += _losses_in(outage, people, subject)
         changes += _returns_in(outage, people, subject)
