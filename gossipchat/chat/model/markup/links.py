@@ -34,9 +34,7 @@ _SAFE_URL = re.compile(
 )
 
 _LINKIFY = LinkifyIt(options={"fuzzy_link": False, "fuzzy_email": False})
-# The library compiles its patterns on first use, which would stall the reactor.
-_LINKIFY.match_at_start("https://example.org/")
-_LINKIFY.match_at_start("mailto:anna@example.org")
+"""This compiles its patterns at the first URL, so that they do not delay the start."""
 
 
 def is_safe_url(url: str) -> bool:
