@@ -2,16 +2,15 @@
 """
 Measure how joining, failure detection and idle cost grow with the size of the cluster.
 
-By default, the benchmark simulates three scenarios:
+By default, the benchmark simulates members without chat, on a network with 2 ± 1 ms of
+one-way delay and 1% packet loss. Their work takes no simulated time, as if each had a
+fast host of its own. Every member lists every other, so the simulation's CPU time and
+memory grow with the square of the size. There are two scenarios:
 
-  idle       Complete gossipchat nodes that have already converged stay idle.
-  start      All members start at the same instant and join through one seed, as in the
-             Rapid paper (Suresh et al., 2018). Once they all list each other, one host
-             vanishes. Only the membership layer runs, on a network with 2 ± 1 ms of
-             one-way delay and 1% packet loss. Every member lists every other, so the
-             simulation's CPU time and memory grow with the square of the size.
-  partition  Complete nodes on the same network are split into halves, until each has
-             declared the whole other half dead. The partition then ends.
+  faults  A converged cluster stays idle. Then a process is killed, a host vanishes, and
+          the rest is split into halves until each has declared the other dead.
+  start   All members start at the same instant and join through one seed, as in the
+          Rapid paper (Suresh et al., 2018). Only the membership layer runs.
 
 Simulated byte counts exclude IP, UDP, TCP and TLS overhead.
 
@@ -26,7 +25,7 @@ draws a chart of the time to recover against the size of the cluster.
 
 Examples:
     bench/scale.py --sizes 16,128
-    bench/scale.py --scenarios start --sizes 2000 --seeds 1
+    bench/scale.py --scenarios faults --sizes 64,256,1024
     bench/scale.py --real --members 16,64 --with serf --with kinship
     bench/scale.py --real --members 250 --gradual
     bench/scale.py --real --phases partition --with gossipchat-no-chat
@@ -38,6 +37,7 @@ import time
 from argparse import Namespace
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
+from functools import partial
 from math import inf
 from pathlib import Path
 
@@ -53,8 +53,16 @@ from bench.harness.sweep import sweep
 from bench.harness.systems import AS_TEAM, KINSHIP, SERF, WITH_KEY, WITHOUT_CHAT
 from bench.real import scale as real
 from gossipchat.gossip.membership.events import MemberChanged, Status
-from testbed.simulator.cluster import SimulatedCluster
-from testbed.simulator.experiments import DETECTION_TIMEOUT, LAB_NETWORK
+from gossipchat.gossip.replication.events import SendFrames
+from gossipchat.node.peer import Effect
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.experiments import (
+    DETECTION_TIMEOUT,
+    LAB_NETWORK,
+    POST_RECOVERY_PERIOD,
+    choose_sides,
+)
+from testbed.simulator.host import Traffic
 
 DEFAULT_SIZES = [16, 64]
 
@@ -64,21 +72,26 @@ JOIN_TIMEOUT = 300.0
 PARTITION_TIMEOUT = 120.0
 """Simulated seconds to wait for the detection of a partition, and for the recovery."""
 
+WARM_UP = 15.0
+"""Simulated seconds in which the members of a new cluster open their links."""
+
 POLL_INTERVAL = 0.01
 """Simulated seconds between two checks of a condition."""
 
 METRICS = {
-    "datagrams": ("Datagrams per member and second", ".2f"),
-    "bytes": ("Bytes per member and second", ".0f"),
+    "datagrams": ("Idle datagrams per member and second", ".2f"),
+    "bytes": ("Idle bytes per member and second", ".0f"),
     "links": ("Links per member", ".1f"),
     "half_joined": ("Half of the members list all members (s)", ".2f"),
     "joined": ("All members list all members (s)", ".2f"),
     "join_kilobytes": ("Sent by each member until then (kB)", ",.0f"),
-    "first_detection": ("First member detects the vanished host (s)", ".2f"),
-    "last_detection": ("All members detect it (s)", ".2f"),
+    "killed": ("All members detect a killed process (s)", ".2f"),
+    "vanished": ("All members detect a vanished host (s)", ".2f"),
     "partition_detected": ("All members detect a partition into halves (s)", ".1f"),
     "detection_datagrams": ("Datagrams sent by each member until then", ",.0f"),
     "partition_healed": ("All members list each other after it ends (s)", ".2f"),
+    "heal_frames": ("Frames sent by each member until then", ".1f"),
+    "heal_kilobytes": ("Sent by each member until then (kB)", ",.1f"),
     "false_positives": ("False reports of a death", ".0f"),
     "cpu": ("CPU time of the simulation (s)", ",.0f"),
 }
@@ -121,22 +134,35 @@ def simulate(job: Job) -> Metrics:
     return metrics | {"cpu": time.process_time() - cpu_at_start}
 
 
-def _simulate_idle(job: Job) -> Metrics:
-    cluster = SimulatedCluster(job.seed)
-    cluster.start_converged(job.size)
-    cluster.run(5)  # Let the links open.
+def _simulate_faults(job: Job) -> Metrics:
+    cluster = SimulatedCluster(job.seed, LAB_NETWORK)
+    names = cluster.start_converged(job.size, with_chat=False)
+    cluster.run(WARM_UP)
+    log = _DeathLog(cluster)
+    killed, vanished, *survivors = cluster.scheduler.rng.sample(names, len(names))
+    left, right = choose_sides(cluster.scheduler.rng, survivors, "half")
 
+    metrics = _measure_idle(cluster, job.idle_time)
+    cluster.crash(killed)
+    metrics["killed"] = log.time_detection(killed)
+    cluster.run(WARM_UP / 3)
+    cluster.lose_power(vanished)
+    metrics["vanished"] = log.time_detection(vanished)
+    cluster.run(WARM_UP / 3)
+    metrics |= _measure_partition(cluster, log, left, right)
+    metrics["false_positives"] = log.count_among(left) + log.count_among(right)
+    return metrics
+
+
+def _measure_idle(cluster: SimulatedCluster, seconds: float) -> Metrics:
     traffic_before = cluster.traffic()
-    cluster.run(job.idle_time)
+    cluster.run(seconds)
     traffic = cluster.traffic().since(traffic_before)
-
-    member_seconds = job.size * job.idle_time
-    total_bytes = traffic.packet_bytes + traffic.stream_bytes + traffic.link_bytes
     peers = [node.running_peer for node in cluster.running_nodes]
     return {
-        "datagrams": traffic.packets / member_seconds,
-        "bytes": total_bytes / member_seconds,
-        "links": sum(len(peer.replication.links()) for peer in peers) / job.size,
+        "datagrams": traffic.packets / len(peers) / seconds,
+        "bytes": _total_bytes(traffic) / len(peers) / seconds,
+        "links": sum(len(peer.replication.links()) for peer in peers) / len(peers),
     }
 
 
@@ -158,63 +184,62 @@ def _simulate_start(job: Job) -> Metrics:
         lambda: 2 * count_complete_lists() >= job.size, JOIN_TIMEOUT
     )
     joined = log.run_until(lambda: count_complete_lists() == job.size, JOIN_TIMEOUT)
-    traffic = cluster.traffic()
-    join_bytes = traffic.packet_bytes + traffic.stream_bytes
-
-    victim = cluster.scheduler.rng.choice(cluster.running_nodes).name
-    failed_at = cluster.scheduler.now
-    cluster.lose_power(victim)
-    first_detected = log.run_until(lambda: victim in log.observers, DETECTION_TIMEOUT)
-    all_detected = log.run_until(
-        lambda: len(log.observers.get(victim, ())) == job.size - 1, DETECTION_TIMEOUT
-    )
-    log.observers.pop(victim, None)
     return {
         "half_joined": half_joined,
         "joined": joined,
-        "join_kilobytes": join_bytes / job.size / 1000,
-        "first_detection": first_detected - failed_at,
-        "last_detection": all_detected - failed_at,
-        "false_positives": sum(map(len, log.observers.values())),
+        "join_kilobytes": _total_bytes(cluster.traffic()) / job.size / 1000,
+        "false_positives": log.count_among(list(cluster.nodes)),
     }
 
 
-def _simulate_partition(job: Job) -> Metrics:
-    cluster = SimulatedCluster(job.seed, LAB_NETWORK)
-    names = cluster.start_converged(job.size)
-    cluster.run(5)  # Let the links open.
-    left = names[: job.size // 2]
-    right = names[job.size // 2 :]
-    log = _DeathLog(cluster)
+def _measure_partition(
+    cluster: SimulatedCluster, log: "_DeathLog", left: list[str], right: list[str]
+) -> Metrics:
+    size = len(left) + len(right)
+    frames = 0
 
     def all_list_only(group: Sequence[str]) -> bool:
         peers = (cluster.nodes[name].running_peer for name in group)
-        counts = (peer.membership.state.members.live_count for peer in peers)
-        return all(count == len(group) for count in counts)
+        lists = (peer.membership.state.members for peer in peers)
+        return all(
+            each.live_count == len(group) and not each.suspects for each in lists
+        )
 
-    traffic_before = cluster.traffic()
+    def count_frames(node: SimulatedNode, effect: Effect) -> None:
+        nonlocal frames
+        if isinstance(effect, SendFrames):
+            frames += len(effect.frames)
+
+    traffic_at_start = cluster.traffic()
     partitioned_at = cluster.scheduler.now
     cluster.partition(left, right)
     detected_at = log.run_until(
         lambda: all_list_only(left) and all_list_only(right), PARTITION_TIMEOUT
     )
-    traffic = cluster.traffic().since(traffic_before)
 
+    traffic_at_end = cluster.traffic()
     ended_at = cluster.scheduler.now
+    cluster.on_effect = count_frames
     cluster.heal()
-    healed_at = log.run_until(lambda: all_list_only(names), PARTITION_TIMEOUT)
-    return {
+    healed_at = log.run_until(partial(all_list_only, left + right), PARTITION_TIMEOUT)
+    heal_traffic = cluster.traffic().since(traffic_at_end)
+    metrics = {
         "partition_detected": detected_at - partitioned_at,
-        "detection_datagrams": traffic.packets / job.size,
+        "detection_datagrams": traffic_at_end.since(traffic_at_start).packets / size,
         "partition_healed": healed_at - ended_at,
+        "heal_frames": frames / size,
+        "heal_kilobytes": _total_bytes(heal_traffic) / size / 1000,
     }
+    # Accusations that were held up by the partition could still cause a false death.
+    log.run_until(lambda: False, POST_RECOVERY_PERIOD)
+    return metrics
 
 
-SCENARIOS = {
-    "idle": _simulate_idle,
-    "start": _simulate_start,
-    "partition": _simulate_partition,
-}
+def _total_bytes(traffic: Traffic) -> int:
+    return traffic.packet_bytes + traffic.stream_bytes + traffic.link_bytes
+
+
+SCENARIOS = {"faults": _simulate_faults, "start": _simulate_start}
 
 
 class _DeathLog:
@@ -230,6 +255,20 @@ class _DeathLog:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.observers: dict[str, set[str]] = {}
         self._cluster = cluster
+
+    def count_among(self, names: Sequence[str]) -> int:
+        """Count the reports in which one of these members declared another dead."""
+        group = set(names)
+        return sum(len(self.observers.get(name, set()) & group) for name in names)
+
+    def time_detection(self, victim: str) -> float:
+        """Return the seconds until every running member has reported a member dead."""
+        failed_at = self._cluster.scheduler.now
+        expected = len(self._cluster.running_nodes)
+        detected_at = self.run_until(
+            lambda: len(self.observers.get(victim, ())) >= expected, DETECTION_TIMEOUT
+        )
+        return detected_at - failed_at
 
     def run_until(self, condition: Callable[[], bool], timeout: float) -> float:
         """Return the time at which a condition holds, or infinity after the timeout."""
@@ -280,7 +319,7 @@ def _format_table(results: Sequence[tuple[Job, Metrics]]) -> str:
             [label, *(format_finite(value, number_format) for value in medians)]
         )
     headings = [f"{size:,} members" for size in by_size]
-    return markdown_table([f"Scenario: {first_job.scenario}", *headings], rows)
+    return markdown_table([f"Simulated: {first_job.scenario}", *headings], rows)
 
 
 def _parse_args(argv: Sequence[str] | None) -> Namespace:
@@ -295,7 +334,7 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     )
     parser.add_argument(
         "--sizes",
-        type=size_list,
+        type=options.list_of(options.integer(4)),
         help=f"simulated cluster sizes (default: {','.join(map(str, DEFAULT_SIZES))})",
     )
     options.add_list(parser, "--scenarios", SCENARIOS, "the scenarios to simulate")

@@ -97,13 +97,12 @@ METRICS = {
     "detection_cpu": ("CPU time per member to detect it (ms)", ".0f"),
     "partition_healed": ("All members list each other after it ends (s)", ".2f"),
     "heal_cpu": ("CPU time per member to recover (ms)", ".0f"),
-    **{
-        f"healed_after_{seconds}": (
-            f"Recovery from a partition of {seconds} s (s)",
-            ".2f",
-        )
-        for seconds in SHORT_PARTITIONS
-    },
+    "healed_after_3": ("Recovery from a partition of 3 s (s)", ".2f"),
+    "heal_cpu_after_3": ("CPU time per member for it (ms)", ".0f"),
+    "healed_after_6": ("Recovery from a partition of 6 s (s)", ".2f"),
+    "heal_cpu_after_6": ("CPU time per member for it (ms)", ".0f"),
+    "healed_after_12": ("Recovery from a partition of 12 s (s)", ".2f"),
+    "heal_cpu_after_12": ("CPU time per member for it (ms)", ".0f"),
     "false_positives": ("False reports of a death, summed over all members", ".0f"),
 }
 """The label and number format of each metric. Lower is better for all of them."""
@@ -395,14 +394,12 @@ class Trial:
         started_at = time.monotonic()
         detected = self._time_until(is_detected, started_at, MAX_PARTITION_DURATION)
         cpu_when_detected = _mean_cpu_ms(cluster.members)
-        cluster.packet_filter.clear()
-        healed = self._time_until(cluster.is_converged, time.monotonic(), TIMEOUT)
-        cpu_when_healed = _mean_cpu_ms(cluster.members)
+        healed, heal_cpu = self._end_partition()
 
         self._result.add_sample("partition_detected", detected)
         self._result.add_sample("detection_cpu", cpu_when_detected - cpu_at_start)
         self._result.add_sample("partition_healed", healed)
-        self._result.add_sample("heal_cpu", cpu_when_healed - cpu_when_detected)
+        self._result.add_sample("heal_cpu", heal_cpu)
         self._count_deaths_within((left, right), started_at)
         return isfinite(healed)
 
@@ -414,13 +411,21 @@ class Trial:
             cluster.packet_filter.partition([ip_addresses(side) for side in sides])
             started_at = time.monotonic()
             cluster.watch(seconds)
-            cluster.packet_filter.clear()
-            healed = self._time_until(cluster.is_converged, time.monotonic(), TIMEOUT)
+            healed, heal_cpu = self._end_partition()
             self._result.add_sample(f"healed_after_{seconds}", healed)
+            self._result.add_sample(f"heal_cpu_after_{seconds}", heal_cpu)
             # TCP can hold back an accusation for as long again as the partition lasted.
             cluster.watch(seconds)
             self._settle("short-partition")
             self._count_deaths_within(sides, started_at)
+
+    def _end_partition(self) -> tuple[float, float]:
+        """Return the seconds that recovery takes, and its CPU time per member in ms."""
+        cluster = self._cluster
+        cpu_before = _mean_cpu_ms(cluster.members)
+        cluster.packet_filter.clear()
+        seconds = self._time_until(cluster.is_converged, time.monotonic(), TIMEOUT)
+        return seconds, _mean_cpu_ms(cluster.members) - cpu_before
 
     def _count_deaths_within(
         self, sides: Sequence[Sequence[Member]], start: float

@@ -61,23 +61,23 @@ def test_combined_runs_show_medians_and_timeouts_and_the_latest_of_each_column(
     assert "| Each partition | 0.50, 0.10, 0.20 | timeout, 2.00, timeout |" in report
 
 
-def test_scale_benchmark_simulates_startup_and_the_detection_of_a_vanished_host() -> (
-    None
-):
+def test_scale_benchmark_simulates_startup() -> None:
     metrics = scale.simulate(scale.Job(scenario="start", size=12, seed=0, idle_time=1))
 
     assert 0 < metrics["half_joined"] <= metrics["joined"] < inf
-    assert 0 < metrics["first_detection"] <= metrics["last_detection"] < inf
     assert metrics["false_positives"] == 0
 
 
-def test_scale_benchmark_simulates_a_partition_and_the_recovery() -> None:
-    job = scale.Job(scenario="partition", size=7, seed=0, idle_time=1)
+def test_scale_benchmark_simulates_failures_and_the_recovery_from_a_partition() -> None:
+    job = scale.Job(scenario="faults", size=9, seed=0, idle_time=1)
 
     metrics = scale.simulate(job)
 
     assert 0 < metrics["partition_healed"] < metrics["partition_detected"] < inf
     assert metrics["detection_datagrams"] > 0
+    assert 0 < metrics["killed"] < metrics["vanished"] < inf
+    assert metrics["heal_frames"] > 0
+    assert metrics["false_positives"] == 0
 
 
 @pytest.mark.processes
