@@ -421,6 +421,7 @@ class Peer:
         change = membership.MemberChanged(member=member, previous_status=None)
         result = self._deliver(change, moment, ROUTING)
         key = member.key
+        previous = self._member_with_key(key) if key else None
         old_key = self._forget_name(member.name)
         if old_key and old_key != key and old_key not in self._members_by_key:
             # Another node has taken over the name, and no member has the old key now.
@@ -449,6 +450,9 @@ class Peer:
             has_log=KIND_TAG not in current.tags,
             is_suspect=current.status is Status.SUSPECT,
         )
+        if previous is not None and _only_suspicion_changed(previous, current):
+            # Chat and files treat a suspect like any other reachable member.
+            return result + self._deliver(identified, moment, REPLICATION)
         # Chat tracks only members that have chat enabled.
         if identified.has_log:
             result += self._deliver(identified, moment, CHAT)
@@ -506,6 +510,15 @@ class Peer:
             if not self._members_by_key[key]:
                 del self._members_by_key[key]
         return key
+
+
+def _only_suspicion_changed(before: Member, after: Member) -> bool:
+    if before.status is after.status:
+        return False
+    if before.status not in REACHABLE or after.status not in REACHABLE:
+        return False
+    is_same_process = before.name == after.name and before.address == after.address
+    return is_same_process and before.tags == after.tags
 
 
 def _reachability_rank(member: Member) -> int:

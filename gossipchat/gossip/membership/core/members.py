@@ -484,6 +484,14 @@ class Members:
         member.spread_at = NEVER
         self.put_in_table(member)
 
+    def set_incarnation(self, member: MemberRecord, incarnation: int) -> None:
+        """Change only the incarnation of another member, which must be alive."""
+        self._digest_of_others ^= member.term
+        member.incarnation = incarnation
+        member.spread_at = NEVER
+        member.term = digest_term(incarnation, member.name)
+        self._digest_of_others ^= member.term
+
     def put_in_table(self, member: MemberRecord) -> None:
         """Add a record to the list and the SWIM table, and index it by its state."""
         self._by_name[member.name] = member

@@ -28,6 +28,7 @@ from gossipchat.gossip.effects import Notify, StartTimer, WarningRaised
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.broadcasts import Broadcasts
 from gossipchat.gossip.membership.core.coordinates import Coordinates
+from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION, HealProgress
 from gossipchat.gossip.membership.core.members import LocalNode, MemberRecord, Members
 from gossipchat.gossip.membership.core.pacing import NEVER, Cooldowns, Pace, WorkQueue
 from gossipchat.gossip.membership.core.serf_state import SerfLayer
@@ -67,9 +68,6 @@ STALE_LIST_PERIOD = 30.0
 
 DETECTION_PERIOD = 10.0
 """Seconds after a death during which the rest of a partition may yet be detected."""
-
-HEAL_DURATION = 3.0
-"""Seconds within which the steps of one heal take place."""
 
 QUIET_PERIOD = 1.5
 """Seconds for which a large heal interrupts failure detection."""
@@ -261,6 +259,8 @@ class ProbeState(Struct):
     in doubt."""
     background: dict[NodeName, ProbeRound] = msgspec.field(default_factory=dict)
     """The background probes in progress."""
+    interrupted_at: float = NEVER
+    """When a large heal last interrupted failure detection."""
     last_silent: ProbeRound | None = None
     """The latest probe whose TCP ping was accepted but not answered (see ``pause``)."""
     turns: int = 0
@@ -295,6 +295,8 @@ class PushPullState(Struct):
     """When this node recently started a push/pull because it had missed an update."""
     is_due_after_stall: bool = False
     """Whether this node has merged no member list since a long stall."""
+    slept_at: float = NEVER
+    """When this node last resumed after a stall that was long enough to miss deaths."""
     follow_up_scheduled: bool = False
     """Whether a timer is running for another push/pull after a join."""
     advertised_digest: bytes = b""
@@ -306,27 +308,20 @@ class PushPullState(Struct):
 
 
 class HealState(Struct):
-    """The state of partition recovery: when each step last ran."""
+    """The phase of partition recovery, and the work that must not be repeated."""
 
+    progress: HealProgress
     turns: float = 0.0
     """Accumulates this node's share of the pings to dead members. One ping is sent each
     time the value reaches a new integer."""
-    started_at: float = NEVER
-    """When this node last saw a sign that a partition has ended."""
-    compared_at: float = NEVER
-    is_comparison_scheduled: bool = False
-    healed_at: float = NEVER
-    """When this node last sent or forwarded a heal."""
+    is_volunteer: bool = False
+    """Whether a timer is running after which this node may compare member lists."""
     forwarded: BoundedDict[ShortClaim, None] = msgspec.field(
         default_factory=lambda: BoundedDict(MAX_FLOOD_QUEUE)
     )
     """The claims in the latest heals, of which every link brings a copy."""
-    quiet_since: float = NEVER
-    """When a large heal last interrupted failure detection."""
     refuted_at: float = NEVER
     """When this node last incremented its incarnation as part of a heal."""
-    slept_at: float = NEVER
-    """When this node last resumed after a stall that was long enough to miss deaths."""
     greeted: Cooldowns = msgspec.field(default_factory=Cooldowns)
     returned: Cooldowns = msgspec.field(default_factory=Cooldowns)
     """When each formerly dead member came back."""
@@ -343,6 +338,8 @@ class FloodState(Struct):
     """Whether a timer is running that will send the queue."""
     received_at: float = NEVER
     """When a peer last sent us claims."""
+    accusations_dropped_at: float = NEVER
+    """When a heal last made this node stop spreading its earlier accusations."""
 
 
 class NameState(Struct):
@@ -465,7 +462,7 @@ class MembershipState:
     probing: ProbeState = field(default_factory=ProbeState)
     push_pull: PushPullState = field(default_factory=PushPullState)
     work: WorkQueue = field(default_factory=WorkQueue)
-    healing: HealState = field(default_factory=HealState)
+    healing: HealState = field(init=False)
     names: NameState = field(default_factory=NameState)
     symptoms: Symptoms = field(default_factory=Symptoms)
     leave_phase: LeavePhase = LeavePhase.STAYING
@@ -479,6 +476,7 @@ class MembershipState:
         self.last_addresses = BoundedDict(self.config.max_members)
         self.broadcasts = Broadcasts(self.config, self.members, budget)
         self.pending_pings = BoundedDict(MAX_PENDING_PINGS)
+        self.healing = HealState(progress=HealProgress(self.pace))
         self.coordinates = Coordinates(self.rng)
         self.serf = SerfLayer(self.local_node, self.config)
 
@@ -515,7 +513,7 @@ class MembershipState:
 
     def has_stale_list(self, now: float) -> bool:
         """Return whether members may have died unnoticed while this node was asleep."""
-        return now < self.healing.slept_at + STALE_LIST_PERIOD
+        return now < self.push_pull.slept_at + STALE_LIST_PERIOD
 
     def heal_duration(self, now: float) -> float:
         """Return the seconds that a heal may take, given how late this node runs."""
@@ -523,11 +521,8 @@ class MembershipState:
 
     def is_quiet(self, now: float) -> bool:
         """Return whether failure detection is interrupted, to make way for a heal."""
-        return now < self.healing.quiet_since + QUIET_PERIOD * self.pace.slowdown(now)
-
-    def is_heal_spreading(self, now: float) -> bool:
-        """Return whether this node has a heal that others may not have received yet."""
-        return now < self.healing.healed_at + self.heal_duration(now)
+        duration = QUIET_PERIOD * self.pace.slowdown(now)
+        return now < self.probing.interrupted_at + duration
 
     def has_just_returned(self, member: MemberRecord, now: float) -> bool:
         """Return whether a member was listed as dead until a moment ago."""

@@ -43,6 +43,9 @@ DEATH_CHECKS = Limit(name="death checks", per_second=2.0, burst=8)
 """The rate at which reports of a death are checked. Further reports wait for a
 verification."""
 
+SMALL_CLUSTER_SIZE = 2 * DEATH_CHECKS.burst
+"""Largest cluster in which each node can check every verdict of a partition."""
+
 MAX_FAST_DEATH_CHECK = 0.15
 """Maximum seconds that a death check takes on a fast path."""
 
@@ -179,7 +182,12 @@ def _is_current(
     # A Serf agent's verdict rests on a timeout alone.
     if accuser is None or accuser.key is None or accuser.state is not State.ALIVE:
         return False
-    return now - state.healing.started_at > state.heal_duration(now)
+    if state.healing.progress.is_under_way(now):
+        return False
+    # During a partition, a verdict waits for the limit on frames, and gets stale.
+    is_small = len(state.members) <= SMALL_CLUSTER_SIZE
+    can_check = is_small and state.pace.wait(DEATH_CHECKS, now) == 0
+    return not (can_check and state.is_detecting_partition(now))
 
 
 def _time_until_credible(

@@ -140,7 +140,7 @@ def send_recent_claims(
     """
     cutoff = now - REPLAY_PERIOD
     # Accusations from before a heal are probably about members that are back by now.
-    accusation_cutoff = max(cutoff, state.healing.started_at)
+    accusation_cutoff = max(cutoff, state.flood.accusations_dropped_at)
     recent = (
         _current_claim(member)
         for member in state.members.others()

@@ -17,7 +17,8 @@ time. This module brings them all back at once, in three steps that make up a *h
    frame (see ``claims``).
 
 Everything else that could repeat the heal waits until that frame has had time to
-arrive. Members for which nobody vouches are then prompted to refute.
+arrive. Members for which nobody vouches are then prompted to refute. The phases through
+which a node passes, and their transitions, are in ``core.heal_phases``.
 
 In a team, the two sides may have changed the cluster key, and cannot read each other's
 pings. Dead members are therefore dialed as well. A link needs no cluster key, and once
@@ -30,10 +31,10 @@ from typing import NamedTuple
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.effects import Count, WantLink
+from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION
 from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.state import (
     GROUP_SIZE,
-    HEAL_DURATION,
     MembershipState,
     after,
     on_ack,
@@ -60,9 +61,7 @@ STRAGGLER_WINDOW = 30.0
 """Seconds by which an overloaded node may detect the last of a group after the rest."""
 
 RETRY_INTERVAL = 1.0
-"""Minimum seconds between repeats of a step: contacting the same member, comparing
-member lists or starting a heal. A step takes only a few round trips, so the previous
-attempt has finished by then."""
+"""Minimum seconds between two attempts to contact the same member, or two sweeps."""
 
 SECONDS_PER_VOLUNTEER = 0.05
 """Seconds per live member over which nodes spread their comparisons if all of them may
@@ -280,13 +279,14 @@ def handle_members_returned(
     members = [member for member in state.members.named(names) if member.key]
     effects: list[Effect] = []
     if any(state.has_just_returned(member, now) for member in members):
-        effects += _start_heal(state, now)
+        effects += _note_contact(state, now)
     if len(members) > 1:
-        state.healing.compared_at = now
+        state.healing.progress.comparison_started(now)
     for member in members:
         if member.key in state.links:
             effects += flood.send_recent_claims(state, member.key, now)
-        if not _compared_recently(state, now) and _is_responsible_for(state, member):
+        may_compare = state.healing.progress.may_compare(now)
+        if may_compare and _is_responsible_for(state, member):
             effects += _compare_lists_soon(state, member, now)
     return effects
 
@@ -315,7 +315,7 @@ def may_be_from_far_side(
     if any(each and each.state is not State.ALIVE for each in sources):
         return _has_lost_group(state)
     # The other side has members that are alive here only until it has been detected.
-    has_contact = now < state.healing.started_at + state.heal_duration(now)
+    has_contact = state.healing.progress.is_under_way(now)
     return has_contact and (state.is_group_failure or state.is_detecting_partition(now))
 
 
@@ -327,14 +327,13 @@ def make_way(state: MembershipState, size: int, now: float) -> list[Effect]:
     the heal has not reached would take our probe as a reason to start another.
     """
     healing = state.healing
-    if not state.is_heal_spreading(now):
+    if not healing.progress.has_frame(now):
         # The members that the heal has missed are about to refute.
         state.pace.refill(flood.ROUNDS)
         healing.forwarded.clear()
-    healing.healed_at = now
-    healing.compared_at = now
+    healing.progress.frame_sent(now)
     _interrupt_detection(state, size, now)
-    return _start_heal(state, now)
+    return _note_contact(state, now)
 
 
 def expect_heal(state: MembershipState, now: float) -> list[Effect]:
@@ -349,16 +348,15 @@ def expect_heal(state: MembershipState, now: float) -> list[Effect]:
     if not _interrupt_detection(state, state.members.count, now):
         return []
     flood.drop_accusations(state)
-    return _start_heal(state, now)
+    return _note_contact(state, now)
 
 
 def _interrupt_detection(state: MembershipState, size: int, now: float) -> bool:
     """Start a quiet period if a heal is large enough, and return whether one began."""
-    healing = state.healing
-    slowdown = state.pace.slowdown(now)
-    if size <= LARGE_HEAL_SIZE or now < healing.quiet_since + QUIET_INTERVAL * slowdown:
+    earliest = state.probing.interrupted_at + QUIET_INTERVAL * state.pace.slowdown(now)
+    if size <= LARGE_HEAL_SIZE or now < earliest:
         return False
-    healing.quiet_since = now
+    state.probing.interrupted_at = now
     cancel_probes(state)
     return True
 
@@ -509,9 +507,9 @@ def _rejoin_if_alone(
     """Rejoin through the sender of a ping if this node knows no other members."""
     if len(state.members) != 1:
         return []
-    if _compared_recently(state, now):
+    if not state.healing.progress.may_compare(now):
         return []
-    state.healing.compared_at = now
+    state.healing.progress.comparison_started(now)
     return [start_push_pull(state, address, Purpose.RECONNECT, now)]
 
 
@@ -549,7 +547,7 @@ def _make_contact(
     if not state.healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
 
-    effects: list[Effect] = [Count("heals.contacts"), *_start_heal(state, now)]
+    effects: list[Effect] = [Count("heals.contacts"), *_note_contact(state, now)]
     member = state.members.get(name)
     if member is not None and member.key is not None and _has_lost_group(state):
         effects += expect_heal(state, now)
@@ -561,7 +559,7 @@ def _make_contact(
             return effects + _compare_lists_soon(state, member, now)
     else:
         effects += _greet(state, name, address, now)
-    if not _compared_recently(state, now):
+    if state.healing.progress.may_compare(now):
         effects += _compare_lists(state, member, address, now)
     return effects
 
@@ -610,16 +608,17 @@ def _send_greeting(
     ]
 
 
-def _start_heal(state: MembershipState, now: float) -> list[Effect]:
+def _note_contact(state: MembershipState, now: float) -> list[Effect]:
     """
     Discard pending reports of failures, because a partition may have just ended.
 
     Suspicions and deaths in the gossip queue would now reach healthy members on the
     other side. Verifications in progress continue, since their pings will get through.
     """
-    if now < state.healing.started_at + RETRY_INTERVAL:
+    state.healing.progress.contact_made(now)
+    if now < state.flood.accusations_dropped_at + RETRY_INTERVAL:
         return []
-    state.healing.started_at = now
+    state.flood.accusations_dropped_at = now
     state.broadcasts.claims.drop_suspicions()
     # In a large cluster, the heal's claims take longer to arrive.
     is_small = state.members.live_count <= SMALL_CLUSTER_SIZE
@@ -666,21 +665,18 @@ def _is_responsible_for(state: MembershipState, member: MemberRecord) -> bool:
 # --- Step 2: compare ------------------------------------------------------------------
 
 
-def _compared_recently(state: MembershipState, now: float) -> bool:
-    return now < state.healing.compared_at + RETRY_INTERVAL * state.pace.slowdown(now)
-
-
 def _compare_lists_soon(
     state: MembershipState, member: MemberRecord, now: float
 ) -> list[Effect]:
     """Compare lists with a member, but first give other nodes' heals time to arrive."""
-    if state.healing.is_comparison_scheduled:
+    if state.healing.is_volunteer:
         return []
     if not _has_lost_group(state):
         return _compare_lists(state, member, member.address, now)
-    state.healing.is_comparison_scheduled = True
+    state.healing.is_volunteer = True
     delay = state.rng.uniform(0, _volunteer_window(state)) * state.pace.slowdown(now)
-    return [after(delay, _compare_unless_healed, member, now)]
+    comparisons = state.healing.progress.comparisons
+    return [after(delay, _compare_unless_healed, member, comparisons)]
 
 
 def _volunteer_window(state: MembershipState) -> float:
@@ -688,10 +684,11 @@ def _volunteer_window(state: MembershipState) -> float:
 
 
 def _compare_unless_healed(
-    state: MembershipState, member: MemberRecord, since: float, now: float
+    state: MembershipState, member: MemberRecord, comparisons: int, now: float
 ) -> list[Effect]:
-    state.healing.is_comparison_scheduled = False
-    if state.healing.compared_at >= since or _compared_recently(state, now):
+    state.healing.is_volunteer = False
+    progress = state.healing.progress
+    if progress.comparisons > comparisons or not progress.may_compare(now):
         return []
     return _compare_lists(state, member, member.address, now)
 
@@ -700,7 +697,7 @@ def _compare_lists(
     state: MembershipState, member: MemberRecord | None, address: Address, now: float
 ) -> list[Effect]:
     """Start a push/pull with a member on the other side, and open a link to it."""
-    state.healing.compared_at = now
+    state.healing.progress.comparison_started(now)
     if member is None or member.key is None:
         # A Serf agent would start to suspect the healthy members that we list as dead.
         return [start_push_pull(state, address, Purpose.HEAL, now, alive_only=True)]

@@ -183,8 +183,8 @@ def handle_join_response(
         rival = _find_rival(state, response, now)
         if rival is not None:
             state.names.claimed_at = now
-        finish = partial(_finish_join, state, joined, rival)
         is_known = any(node.name == state.local.name for node in response.nodes)
+        finish = partial(_finish_join, state, joined, rival, state.local.status_ltime)
         return merge(state, response, now, then=finish, is_new_cluster=not is_known)
     return [Notify(events.JoinFailed(address=seed, reason=reason))]
 
@@ -217,9 +217,17 @@ def _find_rival(state: MembershipState, response: PushPull, now: float) -> Alive
 
 
 def _finish_join(
-    state: MembershipState, joined: events.Joined, rival: Alive | None, now: float
+    state: MembershipState,
+    joined: events.Joined,
+    rival: Alive | None,
+    last_intent_ltime: int,
+    now: float,
 ) -> list[Effect]:
-    effects = broadcast_join(state)
+    # A restarted node joins through several members, and every member would forward and
+    # save each of its intents. One is enough, unless the seed knew of a later one. Serf
+    # agents advance the time of a leave whenever they pass it on.
+    is_announced = 0 < last_intent_ltime == state.local.status_ltime
+    effects = [] if is_announced and not state.members.agents else broadcast_join(state)
     effects.append(Notify(joined))
     effects += _schedule_follow_up(state, previous_count=0, now=now)
     if rival is not None and rival.node == state.local.name:
@@ -472,7 +480,7 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
     # Equal event clocks do not show that no event is missing in between.
     in_sync = in_sync and not state.serf.event_repairs_due
     # While a group fails or returns, the lists differ anyway, and the links are faster.
-    is_changing = state.is_group_failure or state.is_heal_spreading(now)
+    is_changing = state.is_group_failure or state.healing.progress.is_under_way(now)
     is_needless = in_sync or (partner_has_identity and is_changing)
     if is_needless and state.push_pull.skipped < MAX_SKIPPED:
         state.push_pull.skipped += 1
@@ -549,7 +557,7 @@ def catch_up_after_stall(
     """
     if gap < LONG_STALL:
         return []
-    state.healing.slept_at = now
+    state.push_pull.slept_at = now
     state.push_pull.is_due_after_stall = True
     return [
         start_push_pull(

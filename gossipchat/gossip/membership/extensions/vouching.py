@@ -78,7 +78,7 @@ def vouch(
     if not any(_is_on_far_side(state, node, now) for node in remote.nodes):
         # The other node may simply know of failures that this node has missed.
         return []
-    state.healing.compared_at = now
+    state.healing.progress.comparison_started(now)
 
     nodes = {node.name: node for node in remote.nodes}
     views = _compare(state, nodes)

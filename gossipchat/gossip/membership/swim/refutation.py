@@ -70,7 +70,7 @@ def refute_alive(state: MembershipState, claim: Alive, now: float) -> list[Effec
         return []
     if local.has_same_record(claim):
         # Another member has vouched for this node, so a heal is already under way.
-        state.healing.compared_at = now
+        state.healing.progress.comparison_started(now)
         state.healing.refuted_at = now
         local.incarnation = claim.incarnation
         return [_persist_incarnation(state), Spread(claim)]

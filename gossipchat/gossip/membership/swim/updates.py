@@ -156,8 +156,7 @@ def apply_alive(
     member = state.members.get(claim.node)
     if member is not None and _changes_only_state(state, member, claim):
         # A heal brings one such claim per member, so skip decoding and verifying tags.
-        is_new = _is_new_information(claim, member)
-        return _mark_alive(state, member, claim, now) if is_new else []
+        return _apply_known_record(state, member, claim, now)
     if not _is_on_roster(state, claim, now):
         return [Count("dropped.not_on_roster")]
     if member is state.local:
@@ -188,6 +187,18 @@ def _changes_only_state(
     return (
         needs_no_check and member is not state.local and member.has_same_record(claim)
     )
+
+
+def _apply_known_record(
+    state: MembershipState, member: MemberRecord, claim: Alive, now: float
+) -> list[Effect]:
+    if not _is_new_information(claim, member):
+        return []
+    if member.state is not State.ALIVE:
+        return _mark_alive(state, member, claim, now)
+    # This is half of a heal's claims, and there is nothing to report or to save.
+    state.members.set_incarnation(member, claim.incarnation)
+    return [Spread(claim)]
 
 
 def _is_new_information(claim: Alive, member: MemberRecord | None) -> bool:
@@ -311,7 +322,7 @@ def _adopt_record(
     verdict = _verdict_to_deliver(state, member, claim)
     if is_new_record:
         _copy_record(state, member, claim)
-    if verdict is not None and state.is_heal_spreading(now):
+    if verdict is not None and state.healing.progress.has_frame(now):
         # If the verdict overtook the heal, the member would refute it with a flood.
         effects.append(after(state.heal_duration(now), _send_verdict, member, verdict))
     elif verdict is not None:
