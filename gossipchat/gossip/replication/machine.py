@@ -529,7 +529,7 @@ class Replication:
             case events.Joined():
                 self.state.history.record_join(now)
             case shared.WantLink(peer, address):
-                return self._overlay.ensure_link(peer, address)
+                return self._overlay.ensure_working_link(peer, address, now)
             case shared.SendOverLinks(frame, to, exclude):
                 # Membership's frames are sent immediately, even over busy links.
                 return [

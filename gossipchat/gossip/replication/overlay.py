@@ -76,6 +76,14 @@ DIAL_DELAY_PER_ARRIVAL = 0.06
 MAX_ARRIVAL_DELAY = 8.0
 """Upper limit of that mean delay, in seconds."""
 
+REDIALING_MEMBERS = 4
+"""Number of members that replace silent links while they have others that work. If a
+partition is too short for a heal, their new links carry everyone's messages across."""
+
+SILENCE_PERIOD = 1.0
+"""Seconds for which a link counts as silent after a report. The reports repeat twice a
+second."""
+
 STALL_TIMEOUT = 10.0
 """Seconds without progress after which a link with pending work is closed."""
 
@@ -224,6 +232,15 @@ class Overlay:
         if self._member_changes >= MANY_MEMBER_CHANGES:
             return self._postpone_replacements()
         return self.dial_missing_links()
+
+    def ensure_working_link(
+        self, peer: AuthorKey, address: Address, now: float
+    ) -> list[Effect]:
+        """Open a link to a peer that has just responded, or replace a silent one."""
+        neighbor = self._link_to(peer)
+        if neighbor is not None and _is_silent(neighbor, now):
+            return [Dial(peer=peer, address=address)]
+        return self.ensure_link(peer, address)
 
     def ensure_link(self, peer: AuthorKey, address: Address) -> list[Effect]:
         """Dial a peer regardless of backoff, unless it is linked or being dialed."""
@@ -518,19 +535,19 @@ class Overlay:
         If the send buffer is full, the link is closed. Its data would otherwise arrive
         after the partition, duplicating what the peer has requested from other nodes.
 
-        Otherwise the link stays open, and we dial a second one. TCP's backoff can keep
-        the old link silent long after the partition ends, whereas a new connection
+        Otherwise the link stays open, and we may dial a second one. TCP's backoff can
+        keep the old link silent long after the partition ends, whereas a new connection
         works immediately and replaces it.
 
-        Beyond a full mesh, a silent link to a dead member is closed, and a live member
-        gets its place later. The heal needs only one link across, whereas redialing all
-        of them would cost every node several handshakes at the same moment. For the
-        same reason, a link that carries only membership's claims is not redialed.
+        Beyond a full mesh, few links are redialed. One link across is enough, whereas
+        redialing all of them would cost every node several handshakes just when it has
+        to apply the heal. A silent link to a dead member is closed, and replaced later.
         """
+        neighbor.silent_at = now
         is_useless = not self.is_live(neighbor.peer) and not self._is_full_mesh()
         if neighbor.busy or is_useless:
             return [*self.close(neighbor, "silent", now), Count("links.aborted")]
-        if not self._is_full_mesh() and not self._is_in_use(neighbor, now):
+        if not self._is_full_mesh() and not self._should_redial(neighbor, now):
             return []
         member = self.members.get(neighbor.peer)
         address = member.address if member else neighbor.last_address
@@ -543,11 +560,15 @@ class Overlay:
             TimerKey.REPLACE_LINKS, REPLACEMENT_DELAY, jitter=0.25
         )
 
-    def _is_in_use(self, neighbor: Neighbor, now: float) -> bool:
-        """Return whether replication or routing depends on a link at the moment."""
-        is_replicating = now - neighbor.last_active_at < STALL_TIMEOUT
-        is_retained = neighbor.peer in self._retained_peers
-        return (neighbor.has_log and is_replicating) or is_retained
+    def _should_redial(self, neighbor: Neighbor, now: float) -> bool:
+        """Return whether a silent link is in use, and no other can stand in for it."""
+        if neighbor.peer in self._retained_peers:
+            return True
+        if not neighbor.has_log or now - neighbor.last_active_at >= STALL_TIMEOUT:
+            return False
+        is_cut_off = all(_is_silent(each, now) for each in self._state.neighbors)
+        rank = bisect_left(self._ring, self._state.local_key)
+        return is_cut_off or rank < REDIALING_MEMBERS
 
     def close_stalled_links(self, now: float) -> list[Effect]:
         """Close links that have pending work but have stopped making progress."""
@@ -624,3 +645,7 @@ class Overlay:
             self._state.neighbors.remove(neighbor)
             push.link_ended(self._state, neighbor)
             pull.recheck_offers(self._state)
+
+
+def _is_silent(neighbor: Neighbor, now: float) -> bool:
+    return now - neighbor.silent_at < SILENCE_PERIOD

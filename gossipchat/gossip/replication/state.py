@@ -211,6 +211,8 @@ class Neighbor(Struct, eq=False):
     """Whether we have sent a flush and are waiting for ``Drained``."""
     last_active_at: float = 0.0
     """When we last sent a flush or received a frame."""
+    silent_at: float = LONG_AGO
+    """When the link was last reported as silent."""
     last_address: Address | None = None
     """The peer's last known address, saved when it stops being a live member."""
 
@@ -410,7 +412,8 @@ class Neighbor(Struct, eq=False):
 
     def restart_timeouts(self, now: float) -> None:
         """Restart all timeouts after a local stall, which is not the peer's fault."""
-        self.last_active_at = now
+        if self.busy or self.requests:  # An idle link must not appear to be in use.
+            self.last_active_at = now
         self.awaited = {
             feed: awaited._replace(since=now) for feed, awaited in self.awaited.items()
         }

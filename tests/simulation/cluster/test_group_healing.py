@@ -2,11 +2,13 @@
 
 from collections import Counter
 from itertools import combinations, product
+from math import log2
 
 import pytest
 
 from gossipchat.gossip.membership.events import MemberChanged, OpenStream
 from gossipchat.gossip.replication.events import SendFrames
+from gossipchat.gossip.replication.overlay import REDIALING_MEMBERS, STALL_TIMEOUT
 from gossipchat.gossip.wire.frames import Claims
 from gossipchat.gossip.wire.memberlist import PushPull
 from gossipchat.node.peer import Effect
@@ -22,11 +24,11 @@ HEALS = "frames that are heals"
 
 
 def start_sides(
-    seed: int, size: int = 18, count: int = 2
+    seed: int, size: int = 18, count: int = 2, *, with_chat: bool = True
 ) -> tuple[SimulatedCluster, list[list[str]]]:
     """Start a cluster with a key, and divide its members into sides of equal size."""
     cluster = SimulatedCluster(seed, LAB_NETWORK, keys=(bytes(16),))
-    names = cluster.start_converged(size)
+    names = cluster.start_converged(size, with_chat=with_chat)
     cluster.run(3)
     return cluster, [names[first::count] for first in range(count)]
 
@@ -75,21 +77,47 @@ def count_link_ends(cluster: SimulatedCluster) -> int:
     )
 
 
-def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections() -> None:
+@pytest.mark.parametrize(
+    ("seconds", "activity"),
+    [(12, "no chat"), (12, "messages"), (3, "messages"), (3, "stall")],
+)
+def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections(
+    seconds: int, activity: str
+) -> None:
+    """Neither messages nor a stall may make every node redial its silent links."""
     size = 40
-    cluster, sides = start_sides(1, size)
-    split(cluster, sides, seconds=12)
+    cluster, sides = start_sides(1, size, with_chat=activity != "no chat")
+    if activity == "messages":
+        for side in sides:
+            cluster.say(side[0], f"{side[0]} before the partition")
+        cluster.run(0.5)
+    elif activity == "stall":
+        cluster.run(STALL_TIMEOUT)  # The new links become idle.
+        for node in cluster.running_nodes:
+            node.report_stall(0.3)
+    cluster.partition(*sides)
+    if activity == "messages":
+        for side in sides:
+            cluster.say(side[0], f"{side[0]} during the partition")
+    cluster.run(seconds)
+    cluster.heal()
     cpus = [cluster.limit_cpu(name, 2 / size) for name in cluster.nodes]
     sent = count_traffic(cluster)
 
     assert cluster.run_until(cluster.membership_converged, timeout=5)
 
-    assert sent[Claims] <= count_link_ends(cluster)
-    cluster.run(0.3)
-    assert sum(cpu.work[Work.HANDSHAKE] for cpu in cpus) / 2 <= size / 4
-    cluster.run(5)
+    # After a short partition, the last accusations are still spreading too.
+    frames = sent[HEALS] if seconds == 3 else sent[Claims]
+    assert 0 < frames <= count_link_ends(cluster)
+    cluster.run(1)
+    if activity == "messages":
+        assert all(len(node.history()) == 4 for node in cluster.running_nodes)
+    redials = REDIALING_MEMBERS * log2(size) if activity == "messages" else 0
+    assert sum(cpu.work[Work.HANDSHAKE] for cpu in cpus) / 2 <= size / 4 + redials
+    cluster.run(4)
     assert sent[PushPull] <= size / 5
-    assert not any(node.counters["refuted"] for node in cluster.running_nodes)
+    refutations = sum(node.counters["refuted"] for node in cluster.running_nodes)
+    assert refutations <= (size / 4 if seconds == 3 else 0)
 
 
 def test_team_heals_with_one_frame_per_link() -> None:

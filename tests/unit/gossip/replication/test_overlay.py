@@ -14,11 +14,13 @@ from gossipchat.gossip.effects import (
     LinkLost,
     MemberIdentified,
     Notify,
+    WantLink,
 )
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import (
     Dial,
     DialFailed,
+    Drained,
     Effect,
     EndLink,
     LinkEnded,
@@ -277,6 +279,43 @@ def test_silent_link_is_redialed_but_closed_only_if_its_buffer_is_full() -> None
     assert node.handle(LinkSilent(120)) == [Dial(key(120), MEMBER_ADDRESS)]
     effects = node.handle(LinkOpened(1, peer=key(120), dialed=True))
     assert EndLink(120, "replaced") in effects
+
+
+def node_with_busy_neighbors(members: range) -> tuple[ReplicationHarness, list[int]]:
+    """Return a node and its neighbors, each of which has just sent it a batch."""
+    node = node_with_members(*members)
+    peers = dials(node.advance(5))
+    for peer in peers:
+        node.open_link(peer)
+    for peer, batch in zip(peers, make_batches(1, len(peers)), strict=True):
+        node.receive_batches(peer, batch)
+    for peer in peers:
+        while node.handle(Drained(peer)):
+            pass  # The node had more to send.
+    return node, peers
+
+
+def test_silent_link_in_a_large_cluster_is_redialed_once_no_other_link_works() -> None:
+    node, peers = node_with_busy_neighbors(range(1, 81))
+
+    *first, last = [dials(node.handle(LinkSilent(peer))) for peer in peers]
+
+    assert not any(first)
+    assert last == peers[-1:]
+
+
+def test_member_with_one_of_the_lowest_keys_redials_any_silent_link_in_use() -> None:
+    node, peers = node_with_busy_neighbors(range(101, 181))
+
+    assert dials(node.handle(LinkSilent(peers[0]))) == peers[:1]
+
+
+def test_heal_replaces_a_silent_link_to_its_partner_but_not_a_working_one() -> None:
+    node, (silent, working, *_) = node_with_busy_neighbors(range(1, 81))
+    node.handle(LinkSilent(silent))
+
+    assert dials(node.handle(WantLink(key(silent), MEMBER_ADDRESS))) == [silent]
+    assert dials(node.handle(WantLink(key(working), MEMBER_ADDRESS))) == []
 
 
 def test_link_is_closed_if_its_peer_stops_reading() -> None:
