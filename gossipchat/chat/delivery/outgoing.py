@@ -3,7 +3,8 @@ Turn the requests of local people into signed, persisted batches.
 
 Each request is validated (see ``drafts``) and queued. The queued entries are signed
 together as one batch of the local feed, which gives each of them its ID. Only one batch
-is written at a time, and the requests that arrive in the meantime form the next batch.
+is written at a time, and the requests that arrive in the meantime form the next batch
+(see ``grouping``).
 
 Entries that must never expire go into the permanent feed instead (see ``log.feed``), in
 batches of their own. So do the entries of each hosted device, which has its own feeds.
@@ -48,6 +49,7 @@ from gossipchat.chat.delivery.drafts import (
     UnplannedChange,
     ready_entry,
 )
+from gossipchat.chat.delivery.grouping import Grouping
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Action,
@@ -86,10 +88,6 @@ MAX_WAITING_BYTES = 16 * MIB
 
 MAX_RATE_LIMITED_PEOPLE = 10_000
 """Maximum number of people for whom a send rate is tracked."""
-
-MAX_GROUPING_DELAY = 0.02
-"""Seconds after a write for which the next batch can wait for concurrent requests. See
-``LocalFeed.signing_delay``."""
 
 BYTES_PER_ALERT_TOKEN = 1000
 """A larger alert counts as several, because the limit protects every node's disk."""
@@ -186,11 +184,7 @@ class LocalFeed:
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []
         """The entries of the batch that is being written."""
-        self._has_taken_all = True
-        """Whether the latest batch left the queue empty."""
-        self._concurrency = 0
-        """The number of requests that were in progress when the latest write ended."""
-        self._written_at = -inf
+        self._grouping = Grouping()
         self._send_limiters = BoundedDict[tuple[PersonId, bool], TokenBucket](
             MAX_RATE_LIMITED_PEOPLE
         )
@@ -254,26 +248,14 @@ class LocalFeed:
             self._push(replace(ready_entry(draft), device=device))
 
     def signing_delay(self) -> float:
-        """
-        Return the seconds until a batch should be signed, or infinity if idle.
-
-        A fast disk would give each request of a busy node a batch of its own, which
-        every member then has to store. If requests overlap, and the batch would not be
-        pushed yet anyway, it therefore waits briefly until as many have arrived as were
-        in progress before. Senders that wait for their acknowledgments reach that
-        number as soon as they are all back, and a single such sender never waits.
-        PostgreSQL's ``commit_siblings`` is the same idea.
-        """
+        """Return the seconds until a batch should be signed, or infinity if idle."""
         has_work = self._waiting or self._needs_introduction
         if self._writing or not has_work:
             return inf
-        now = self._state.now
-        log = self._state.log
-        if log.is_next_push_full:
-            return log.time_until_push(now)
-        if len(self._waiting) < self._concurrency and log.time_until_push(now):
-            return max(0.0, self._written_at + MAX_GROUPING_DELAY - now)
-        return 0.0
+        until_push = self._state.log.time_until_push(self._state.now)
+        if not until_push or self._state.log.is_next_push_full:
+            return until_push
+        return self._grouping.delay(len(self._waiting), self._state.now, until_push)
 
     def sign(self) -> tuple[StoredBatch | None, list[RequestRejected]]:
         """
@@ -295,7 +277,7 @@ class LocalFeed:
         if not ready and not must_introduce:
             return None, rejections
 
-        self._has_taken_all = not self._waiting
+        self._grouping.handle_signed(len(self._waiting), state.now)
         if is_first_batch:
             introduction = msgpack.encode(state.introduction)
             draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
@@ -313,10 +295,9 @@ class LocalFeed:
             for seq, entry in enumerate(written, batch.first)
             if entry.request_id is not None
         ]
-        self._written_at = self._state.now
-        # If the queue did not fit into one batch, waiting would not enlarge the next.
-        in_progress = len(completed) + len(self._waiting)
-        self._concurrency = in_progress if self._has_taken_all else 0
+        self._grouping.handle_written(
+            completed=len(completed), waiting=len(self._waiting), now=self._state.now
+        )
         return completed
 
     def handle_write_failed(self, batch: Batch, reason: str) -> list[RequestRejected]:

@@ -13,6 +13,7 @@ import json
 import sqlite3
 from collections.abc import Iterable
 from enum import IntEnum
+from itertools import count
 from typing import NamedTuple
 
 from gossipchat.base.errors import PositionError, StoreError
@@ -99,22 +100,20 @@ class BroadcastTable:
         state = get_mark(self._database, "history")
         # History that turns up after the node has stopped waiting for it is appended.
         is_complete = state == _HistoryState.COMPLETE
-        rows = [
-            (item.n, to_signed(item.order_key), True, is_complete) for item in history
-        ]
-        rows += [
-            (item.n, to_signed(item.order_key), False, is_overtaken)
-            for item, is_overtaken in news
-        ]
-        columns = ", ".join(f"json_extract(value, '$[{i}]')" for i in range(4))
+        counters = count((self.last_position() >> RANDOM_BITS) + 1)
+        rows = []
+        for item in history:
+            counter = next(counters) if is_complete else None
+            rows.append((item.n, to_signed(item.order_key), True, is_complete, counter))
+        for item, is_late in news:
+            counter = None if state == _HistoryState.WITH_NEWS else next(counters)
+            rows.append((item.n, to_signed(item.order_key), False, is_late, counter))
+        *columns, counter_sql = (f"json_extract(value, '$[{i}]')" for i in range(5))
         self._database.execute(
-            f"INSERT INTO broadcasts SELECT {columns}, NULL FROM json_each(?)",
+            f"INSERT INTO broadcasts SELECT {', '.join(columns)},"
+            f" {_position_sql(counter_sql)} FROM json_each(?)",
             (json.dumps(rows),),
         )
-        if is_complete and history:
-            self._number([item.n for item in history], after=self.last_position())
-        if state != _HistoryState.WITH_NEWS:
-            self._number([item.n for item, _ in news], after=self.last_position())
         return self.last_position()
 
     def end_history(self) -> bool:
@@ -128,18 +127,15 @@ class BroadcastTable:
         if get_mark(self._database, "history") == _HistoryState.BEFORE_NEWS:
             query = "SELECT max(position) FROM broadcasts WHERE position < ?"
             after = fetch_value(self._database, query, FIRST_NEWS) or 0
-        self._number([n for (n,) in rows], after)
+        self._database.execute(
+            f"UPDATE broadcasts SET position = {_position_sql('? + key')}"
+            " FROM json_each(?) WHERE n = value",
+            ((after >> RANDOM_BITS) + 1, json.dumps([n for (n,) in rows])),
+        )
         has_more = len(rows) == MAX_NUMBERED_PER_STEP
         if not has_more:
             set_mark(self._database, "history", _HistoryState.COMPLETE)
         return has_more
-
-    def _number(self, arrivals: list[int], after: int) -> None:
-        self._database.execute(
-            f"UPDATE broadcasts SET position = ((? + key) << {RANDOM_BITS})"
-            f" | (random() & {2**RANDOM_BITS - 1}) FROM json_each(?) WHERE n = value",
-            ((after >> RANDOM_BITS) + 1, json.dumps(arrivals)),
-        )
 
 
 def is_fetching_history(database: sqlite3.Connection) -> bool:
@@ -238,6 +234,11 @@ def _read_page(reader: Reader, after: int) -> list[StoredBroadcast]:
         if size >= MAX_PAGE_BYTES:
             break
     return page
+
+
+def _position_sql(counter: str) -> str:
+    """Return the SQL for a new position, which is NULL if its counter is."""
+    return f"(({counter}) << {RANDOM_BITS}) | (random() & {2**RANDOM_BITS - 1})"
 
 
 def _expired_up_to(database: sqlite3.Connection, known_expiry: int = 0) -> int:

@@ -13,7 +13,7 @@ All functions must be called inside a transaction.
 import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
-from functools import cache, lru_cache, partial
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from msgspec import msgpack
@@ -194,7 +194,7 @@ class RoomKeyTables:
 
     def _index_messages(self, batches: Sequence[NewBatch]) -> int:
         """Add rows to ``room_messages``, and return how many of them are due."""
-        is_known = cache(self._is_known_key)
+        is_known: dict[bytes, bool] = {}
         rows = []
         for stored, first_n in batches:
             batch = stored.batch
@@ -206,7 +206,9 @@ class RoomKeyTables:
                 state = _State.DECODED
                 if seq not in decoded:
                     # The key may be on disk, although chat did not have it in memory.
-                    state = _State.DUE if is_known(key_id.tag) else _State.WAITING
+                    if key_id.tag not in is_known:
+                        is_known[key_id.tag] = self._is_known_key(key_id.tag)
+                    state = _State.DUE if is_known[key_id.tag] else _State.WAITING
                 rows.append((first_n + seq - batch.first, key_id.tag, int(state)))
         if rows:
             self._database.executemany(

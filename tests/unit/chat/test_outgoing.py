@@ -11,7 +11,8 @@ from gossipchat.base.errors import UsageError
 from gossipchat.base.types import EntryId, Reference, RoomName
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Persist
-from gossipchat.chat.delivery.outgoing import MAX_GROUPING_DELAY, MAX_WAITING_BYTES
+from gossipchat.chat.delivery import grouping
+from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES
 from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
@@ -116,8 +117,11 @@ def test_concurrent_senders_share_a_batch_as_soon_as_all_of_them_are_back() -> N
     ann = paced_node()
     (first,) = ann.begin_writes(say("a"), say("b"), say("c"))
     assert not of_type(Persist, ann.feed(first))
+    ann.feed(say("a again"))
+    ann.advance(grouping.MAX_DELAY / 2)
+    assert ann.batches()[-1].count == 3
 
-    assert batch_sizes(ann.begin_writes(say("a again"))) == [3]
+    assert batch_sizes(ann.begin_writes(say("a"), say("b"), say("c"))) == [3]
 
 
 def test_request_waits_only_briefly_for_a_sender_that_does_not_come_back() -> None:
@@ -125,7 +129,7 @@ def test_request_waits_only_briefly_for_a_sender_that_does_not_come_back() -> No
     (first,) = ann.begin_writes(say("a"), say("b"))
     ann.feed(first)
 
-    ann.advance(MAX_GROUPING_DELAY)
+    ann.advance(3 * grouping.DELAY_PER_REQUEST)
 
     assert "b" in completed_seqs(ann)
     assert of_type(RequestCompleted, ann.feed(say("c")))
