@@ -17,9 +17,8 @@ from gossipchat.base.types import is_blank
 from gossipchat.client.connection import Client
 
 MAX_IN_FLIGHT = 256
-"""Maximum number of messages that are sent without waiting for a response. A busy node
-writes ten batches per second, so waiting after every line would limit the throughput to
-ten lines per second."""
+"""Maximum number of messages that are sent without waiting for a response. Messages
+that arrive together share a write to disk."""
 
 MAX_LINE_BYTES = 64 * 1024
 READ_SIZE = 65536

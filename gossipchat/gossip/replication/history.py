@@ -25,9 +25,13 @@ ASKING_TIME = 3.0
 """Seconds after the first answer for which new neighbors are asked too. When several
 nodes join together, the first neighbor may be just as new."""
 
-MAX_RECENT_EVENTS = 1024
+MAX_RECENT_EVENTS = 2048
 """Number of joins and arrivals that are remembered. A new member gets no history unless
 they cover the time between its join and its first link."""
+
+MIN_RESTART_TIME = 0.25
+"""Seconds before its start in which a node cannot have stored anything. A member may
+join within milliseconds of that start, and the time that it reports is not exact."""
 
 
 class History:
@@ -99,7 +103,7 @@ class RecentJoins:
 
     def start(self, now: float) -> None:
         """Record that this node knows nothing about earlier times."""
-        self._complete_since = now
+        self._complete_since = now - MIN_RESTART_TIME
 
     def add(self, event: AuthorKey | EntryId, now: float) -> None:
         """Record a member's join or return, or the first of some new entries."""

@@ -525,6 +525,7 @@ class _Intake:
     def _add(self, run: Sequence[Batch]) -> None:
         """Add consecutive batches to the inventory under their ``feed``."""
         self._inventory.add(run)
+        self._state.recent_joins.add(run[0].feed.entry(run[0].first), self._now)
         if not self._is_local:
             self._stored.append(EncodedBatch.of_run(run))
             self._accepted += run

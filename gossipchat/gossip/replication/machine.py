@@ -707,10 +707,7 @@ class Replication:
         self, sender: Neighbor, feeds: Iterable[FeedId], ms_since_join: int
     ) -> None:
         state = self.state
-        ends = {}
-        for feed in feeds:
-            unpushed = state.pacer.held.get(feed, NO_RANGES)
-            ends[feed] = self._inventory[feed].ranges.minus(unpushed).highest
+        ends = {feed: self._inventory[feed].ranges.highest for feed in feeds}
         member = sender.peer if self._overlay.is_live(sender.peer) else None
         # Both ends count from the link's opening, however long the digest has taken.
         joined_at = sender.opened_at - ms_since_join / 1000

@@ -18,7 +18,6 @@ from itertools import islice
 
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import REGISTERS
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
 from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, TIMER_TOLERANCE
 from gossipchat.gossip.replication.events import Effect
@@ -83,8 +82,6 @@ def forward(
     if inventory.is_restricted(feed.author):
         return []
 
-    if feed.epoch not in REGISTERS:
-        state.recent_joins.add(feed.entry(entries.lowest), now)
     is_new_feed = entries.lowest == 1 and inventory[feed].ranges == entries
     if is_new_feed and not is_live:
         state.new_feeds[feed] = None

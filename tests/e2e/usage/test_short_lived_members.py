@@ -124,6 +124,20 @@ def test_broadcast_of_a_job_that_leaves_at_once_is_delivered(lab: Lab) -> None:
         lab.wait_for(lambda: b"done" in [message.payload for message in received])
 
 
+def test_lone_seed_gets_what_a_job_broadcast_before_it_found_the_seed(lab: Lab) -> None:
+    """The seed has joined once it has started, so whatever is sent later is news."""
+    received: list[BroadcastMessage] = []
+    with Cluster(chat=True, data=lab.home / "seed") as seed:
+        seed.subscribe_broadcasts(received.append)
+        seed.joined()
+        with Cluster(chat=True, data=lab.home / "job") as job:
+            job.broadcast(b"early")
+
+            job.join(str(seed.address))
+
+            lab.wait_for(lambda: [each.payload for each in received] == [b"early"])
+
+
 def test_library_member_is_not_listed_as_a_person(lab: Lab) -> None:
     anna = lab.start("anna")
     entries = lab.wait_for(lambda: anna.run_json("status")[0]["entries"])

@@ -91,7 +91,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     ],
 )
 def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
-    batches: list[Batch], settings: dict[str, int], reason: str
+    batches: list[Batch], settings: dict[str, Any], reason: str
 ) -> None:
     node = ReplicationHarness(1, **settings)
 
