@@ -16,10 +16,10 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
 from gossipchat.gossip.log.batch import sign_batch, verify_batch
 from gossipchat.gossip.log.entry import Entry
+from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.node.peer import Peer
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.disk import SimulatedDisk
@@ -68,8 +68,8 @@ def count_calls() -> Iterator[Counter[str]]:
 
 def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str]:
     """Count the operations on all nodes while senders take turns sending bursts."""
-    config = ChatConfig(say_rate=0)
-    cluster = SimulatedCluster(1, chat_config=config)
+    config = ReplicationConfig(push_burst=senders)
+    cluster = SimulatedCluster(1, replication_config=config)
     names = cluster.start_all(CLUSTER_SIZE)
     assert cluster.run_until(cluster.membership_converged, timeout=20)
     for _ in range(3):
@@ -102,9 +102,9 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
                 "calls": 130,
                 "events": 0.4,
                 "verifications": 0.03,
-                "commits": 0.033,
+                "commits": 0.037,
                 "decodes": 1.2,
-                "signatures": 0.005,
+                "signatures": 0.008,
             },
             id="one-fast-sender",
         ),
@@ -112,7 +112,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             400,
             CLUSTER_SIZE,
             CLUSTER_SIZE,
-            {"calls": 520, "events": 2.1, "verifications": 0.4, "commits": 0.47},
+            {"calls": 500, "events": 2.1, "verifications": 0.4, "commits": 0.53},
             id="simultaneous-senders",
         ),
         pytest.param(
