@@ -136,11 +136,12 @@ def _logout(caller: Caller, request: schema.LogoutRequest) -> schema.Done:
 
 
 @HANDLERS.register
-def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
+async def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
     """Change the caller's handle or display name."""
     if request.nick is None and request.name is None:
         raise UsageError("specify a nick, a name or both")
     person = caller.node.people.rename(caller.person.id, request.nick, request.name)
+    await caller.node.storage.flush()
     return person_info(caller, person)
 
 
@@ -168,7 +169,7 @@ def away(caller: Caller, request: schema.AwayRequest) -> schema.Done:
 
 
 @HANDLERS.register
-def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification:
+async def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification:
     """
     Return the safety numbers that the caller and another person should compare.
 
@@ -178,6 +179,7 @@ def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification
     person = people.table.nicks.resolve_for_verification(request.user.removeprefix("@"))
     if request.accept:
         person = people.accept_key(person.id, by=caller.person.id)
+        await caller.node.storage.flush()
     return schema.Verification(
         person=person_info(caller, person),
         safety_number=people.table.trust.safety_number(person.id),

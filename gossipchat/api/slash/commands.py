@@ -642,13 +642,13 @@ def _show_muted(result: schema.MuteList) -> InputResult:
 
 async def nick(call: CommandCall) -> InputResult:
     """Change the user's handle."""
-    person = people.nick(call.caller, schema.NickRequest(nick=call.arguments))
+    person = await people.nick(call.caller, schema.NickRequest(nick=call.arguments))
     return _show(f"You are now known as {person.nick}.")
 
 
 async def name(call: CommandCall) -> InputResult:
     """Change or clear the user's display name."""
-    person = people.nick(call.caller, schema.NickRequest(name=call.text))
+    person = await people.nick(call.caller, schema.NickRequest(name=call.text))
     if not person.name:
         return _show("You no longer have a display name.")
     return _show(f"Your display name is now {person.name}.")
@@ -690,7 +690,7 @@ async def verify(call: CommandCall) -> InputResult:
     if option not in ("", "accept", "--accept"):
         raise UsageError("usage: /verify NICK [accept]")
     request = schema.VerifyRequest(user=user, accept=bool(option))
-    verification = people.verify(call.caller, request)
+    verification = await people.verify(call.caller, request)
     if option:
         return _show(f"You accepted the key of {verification.person.nick}.")
     return _show(*descriptions.describe_verification(verification))

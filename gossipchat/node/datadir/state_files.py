@@ -379,4 +379,4 @@ def _create_directories(data_dir: Path, file: DataFile) -> None:
 
 
 def _ignore_store_error(failure: Failure) -> None:
-    failure.trap(StoreError)  # type: ignore[no-untyped-call]
+    failure.trap(StoreError)

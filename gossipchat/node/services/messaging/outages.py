@@ -192,11 +192,11 @@ class OutageLog:
             and earliest_ms <= each.lost_ms <= before_ms
         ]
 
-    def dismiss(self, outage: int, person: PersonId) -> None:
+    async def dismiss(self, outage: int, person: PersonId) -> None:
         """Record that a person no longer wants a notice about an outage."""
         if (outage, person) not in self.dismissed:
             self.dismissed.append((outage, person))
-            self._save_timer.schedule(0)
+        await self._save()
 
     async def flush(self) -> None:
         """Wait until queries see everything that has been recorded so far."""

@@ -155,7 +155,7 @@ class PersonPartitions:
     async def dismiss(self, id: int) -> None:
         """Withdraw a notice. Its messages stay unread."""
         self._access.require_active()
-        self._outages.dismiss(id, self._access.person)
+        await self._outages.dismiss(id, self._access.person)
         await self.refresh()
 
     @deferred
