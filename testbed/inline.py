@@ -40,6 +40,7 @@ from gossipchat.gossip.wire.datagrams import SendDatagram
 from gossipchat.node.async_utils import Watchers
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.member.changes import ChangeTracker
@@ -358,6 +359,7 @@ class InlineMember(RunningMember):
         self.warnings = WarningList(self.reactor, wall_ms)
         self.memory_sources.clear()
         self.files = inline_files(self.settings.data, self.reactor)
+        self.frontend_addresses = FrontendAddresses(self.files)
         self.warnings.add_source(self.files.warnings)
         self.resources.on_close(self.files.close)
         self.peer = peer

@@ -1,13 +1,16 @@
-"""Give a node a small disk of its own, and fill it or cut its power."""
+"""Give a node a small disk of its own, and fill it, slow it down or cut its power."""
 
 import fcntl
 import os
+import signal
 import struct
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from unittest import SkipTest
+
+from testbed.lab.lab_process import LabProcess
 
 EXT4_IOC_SHUTDOWN = 0x8004587D
 EXT4_GOING_FLAGS_NOLOGFLUSH = 2
@@ -54,12 +57,49 @@ def disk_with_power_switch(directory: Path) -> Iterator[Callable[[], None]]:
         finally:
             os.close(descriptor)
         subprocess.run(["umount", directory], check=True)
+        # A mount namespace that another test has just created keeps the dead file
+        # system alive, and mounting the same file again would return that one.
+        copy = image.with_suffix(".copy")
+        subprocess.run(["cp", "--sparse=always", image, copy], check=True)
+        copy.replace(image)
         subprocess.run(mount, check=True)
 
     try:
         yield cut_power
     finally:
         subprocess.run(["umount", "--lazy", directory], check=True)
+
+
+@contextmanager
+def injected_faults(process: LabProcess, calls: str, fault: str) -> Iterator[Path]:
+    """
+    Use strace to tamper with a process's system calls, until the process executes anew.
+
+    Args:
+        process: The running process.
+        calls: The names of the system calls, separated by commas.
+        fault: What strace injects, such as ``error=EIO`` or ``delay_enter=8s``.
+
+    Yields:
+        The trace, in which each line starts with the ID of the calling thread.
+    """
+    lab = process.lab
+    log_path = lab.home / f"{process.name}.strace"
+    trace = lab.home / f"{process.name}.trace"
+    options = ["-f", "-b", "execve", "-p", str(process.pid), "-o", str(trace)]
+    options += ["-e", f"trace={calls}", "-e", f"inject={calls}:{fault}"]
+    with log_path.open("wb") as log:
+        tracer = lab.spawn("strace", *options, output=log)
+    lab.wait_for(
+        lambda: "attached" in log_path.read_text() or tracer.poll() is not None
+    )
+    if tracer.poll() is not None:
+        raise SkipTest(f"strace can't attach here: {log_path.read_text()}")
+    try:
+        yield trace
+    finally:
+        tracer.send_signal(signal.SIGINT)
+        tracer.wait()
 
 
 def fill(directory: Path) -> Path:

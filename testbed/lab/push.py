@@ -203,6 +203,9 @@ class PushService:
 class Phone:
     """A browser's session on a node, which connects only for the time of a request."""
 
+    timeout = 600.0
+    """Seconds to wait for a response, which may be waiting for a very slow disk."""
+
     def __init__(self, service: PushService, node: NodeProcess, link: str) -> None:
         self._node = node
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -265,6 +268,7 @@ class Phone:
             f"ws://127.0.0.1:{port}/socket",
             socket=node.lab.connect_locally(node.name, port),
         )
+        connection.settimeout(self.timeout)
         connection.send(json.dumps(sign_in))
         return connection
 

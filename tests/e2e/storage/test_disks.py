@@ -7,43 +7,20 @@ recovers when the disk does. Other nodes are unaffected.
 
 import os
 import shutil
-import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from gossipchat.base.errors import StoreError
 from testbed.lab import Lab, NodeProcess
-from testbed.lab.disks import fill, small_disk
+from testbed.lab.disks import fill, injected_faults, small_disk
 
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root: make test"),
 ]
-
-
-@contextmanager
-def failing_syscalls(
-    lab: Lab, node: NodeProcess, calls: str, error: str
-) -> Iterator[None]:
-    """Use strace to make the node's given system calls fail with an errno."""
-    log_path = lab.home / "strace.log"
-    strace = f"strace -f -p {node.pid} -o trace -e trace={calls} -e inject={calls}"
-    with log_path.open("wb") as log:
-        tracer = lab.spawn(*f"{strace}:error={error}".split(), output=log)
-    lab.wait_for(
-        lambda: "attached" in log_path.read_text() or tracer.poll() is not None
-    )
-    if tracer.poll() is not None:
-        pytest.skip(f"strace can't attach here: {log_path.read_text()}")
-    try:
-        yield
-    finally:
-        tracer.send_signal(signal.SIGINT)
-        tracer.wait()
 
 
 def try_send(node: NodeProcess, acked_ids: list[str], text: str = "x" * 4000) -> str:
@@ -138,7 +115,7 @@ def test_node_with_failing_disk_rejects_messages_and_recovers(
     read_only = error == "EROFS"
     calls = "pwrite64" if read_only else "fsync,fdatasync"
 
-    with failing_syscalls(lab, sick, calls, error):
+    with injected_faults(sick, calls, f"error={error}"):
         assert "the disk" in try_send(sick, [], "not on disk")
         lab.wait_for(
             lambda: not sick.status()["store"]["ok"],
