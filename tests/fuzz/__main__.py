@@ -8,7 +8,7 @@ Each target runs for SECONDS. Its corpus and its findings are kept in build/fuzz
 
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
@@ -16,14 +16,14 @@ from time import process_time
 
 import atheris
 
-from tests.fuzz.costs import Parser, check_costs
+from tests.fuzz.costs import Parser, check_costs, reads_of
 
 MAX_INPUT_BYTES = 2000
 """The size of an input before ``costs.Shape`` stretches it."""
 
 MAX_CPU_SECONDS = 2.0
-"""The most that one input of up to 64 KiB may cost. Instrumenting the code and tracing
-its memory make it tens of times slower."""
+"""The most that one input of up to 64 KiB may cost. Instrumented code is several times
+slower."""
 
 INSTRUMENTED = (
     "gossipchat.frontends",
@@ -75,14 +75,17 @@ def _modules_in(package: str) -> Iterator[str]:
 
 
 def _check(run: Parser, data: bytes) -> None:
-    # A single slow run may be due to an import or to the garbage collector.
-    for _ in range(3):
-        started = process_time()
-        check_costs(run, data)
-        cost = process_time() - started
-        if cost <= MAX_CPU_SECONDS:
-            return
-    raise AssertionError(f"the input took {cost:.2f} s of CPU time")
+    if _cpu_seconds(check_costs, run, data) <= MAX_CPU_SECONDS:
+        return
+    # The time may have gone into tracing memory, an import or the garbage collector.
+    cost = min(_cpu_seconds(run, reads_of(data)) for _ in range(2))
+    assert cost <= MAX_CPU_SECONDS, f"the input took {cost:.2f} s of CPU time"
+
+
+def _cpu_seconds(function: Callable[..., object], *arguments: object) -> float:
+    started = process_time()
+    function(*arguments)
+    return process_time() - started
 
 
 if __name__ == "__main__":

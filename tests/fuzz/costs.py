@@ -66,12 +66,15 @@ class Shape(NamedTuple):
         return list(filter(None, (stretched[a:b] for a, b in pairwise(cuts))))
 
 
+def reads_of(fuzzed: bytes) -> list[bytes]:
+    """Return the reads that a fuzzer's input stands for."""
+    header = fuzzed[: _HEADER.size].ljust(_HEADER.size, b"\0")
+    return Shape._make(_HEADER.unpack(header)).split(fuzzed[_HEADER.size :])
+
+
 def check_costs(parse: Parser, fuzzed: bytes) -> None:
     """Run a parser on a fuzzer's input, and check its memory and its output."""
-    if len(fuzzed) < _HEADER.size:
-        return
-    shape = Shape._make(_HEADER.unpack_from(fuzzed))
-    reads = shape.split(fuzzed[_HEADER.size :])
+    reads = reads_of(fuzzed)
     size = sum(map(len, reads))
     max_memory = FIXED_MEMORY + MEMORY_PER_BYTE * size + MEMORY_PER_READ * len(reads)
 
