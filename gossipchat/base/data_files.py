@@ -218,7 +218,8 @@ CREDENTIALS_FILE = _declare(
         contents=(
             "The hashes of session tokens and IRC passwords (SHA-256), the"
             " description of each session, and the session that created each of"
-            " them. Its `version` is 1."
+            " them. It also notes IRC passwords that were revoked because they were"
+            " sent without TLS. Its `version` is 1."
         ),
         is_secret=False,
         is_backed_up=True,

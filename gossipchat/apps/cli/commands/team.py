@@ -397,8 +397,9 @@ def _ask_to_keep(change: schema.RosterChangeInfo) -> bool:
 
 def _ask_to_revoke(webhook: schema.WebhookInfo, options: ReviewOptions) -> bool:
     room = webhook.room or "a private room"
+    when = f" ({format_time(webhook.created)})" if webhook.created else ""
     _say(
-        f"The device added a webhook on {webhook.node} ({format_time(webhook.created)})"
+        f"The device added a webhook on {webhook.node}{when}"
         f" that posts to {room} as {webhook.nick}. It keeps working, and a thief may"
         " know its URL."
     )

@@ -360,7 +360,7 @@ function Webhooks({ webhooks, value, onValue }) {
     return html`<${Checkbox} key=${id} checked=${isChosen} onChange=${toggle}>
       <span>
         <span>Revoke ${safeName(nick)} in ${safeName(room ?? "a private room")}</span>
-        <small>On ${safeName(node)}, added ${formatTime(created)}</small>
+        <small>On ${safeName(node)}${created && `, added ${formatTime(created)}`}</small>
       </span>
     <//>`;
   }
