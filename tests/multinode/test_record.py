@@ -268,9 +268,9 @@ def check_row(row: TimelineMessage, incident: Incident) -> None:
     assert parse_iso_time(row.message.arrived) >= fact.had_ms, "backdated"
     assert delay_ms < SLOW_MS or clock_near(fact.had_ms, row.arrival), "backdated"
     if delay_ms > SLOW_MS and (fact.was_awaited or fact.has_crossed):
-        # Of a message that was deleted before it arrived, only the deletion is marked.
-        deletions = row.message.changes if row.message.redacted else ()
-        assert row.message.is_delayed or any(c.is_delayed for c in deletions), fact
+        # A message that was deleted before it arrived is dated, but has no mark.
+        arrived_erased = row.message.redacted and "differently" not in row.arrival
+        assert row.message.is_delayed or arrived_erased, fact
     # An outage includes the entries from its very last moment.
     if delay_ms < PROMPT_MS and not fact.was_awaited:
         assert not row.message.is_delayed, fact
