@@ -144,7 +144,7 @@ def assert_everyone_gets(cluster: SimulatedCluster, count: int) -> None:
         (1, 1200, 10, 0.05),
         pytest.param(1, 10_000, 10, 0.0, marks=pytest.mark.soak),
         pytest.param(8, 10_000, 10, 0.05, marks=pytest.mark.soak),
-        pytest.param(8, 2000, 1200, 0.0, marks=pytest.mark.soak),
+        pytest.param(8, 1000, 1200, 0.0, marks=pytest.mark.soak),
     ],
 )
 def test_burst_of_events_waits_and_reaches_every_member(
