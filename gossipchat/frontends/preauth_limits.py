@@ -34,7 +34,7 @@ from gossipchat.node.async_utils import CoalescedCall
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import canonical_address
 from gossipchat.node.net.connections import limit_read_size, site_of
-from twisted import version as twisted_version
+from twisted import __version__ as twisted_version
 
 CLOSE_TIMEOUT = 5.0
 """Seconds that a client has to read its remaining output once it is being closed."""
@@ -71,7 +71,7 @@ always offer some, and Twisted fails the handshake unless one of them is accepte
 
 
 @implementer(IProtocolNegotiationFactory)
-class FrontendFactory(Factory):  # type: ignore[type-arg]  # Generic since Twisted 26.
+class FrontendFactory(Factory):
     """
     A factory that browsers can also connect to through an ``ssl:`` endpoint.
 
@@ -99,7 +99,7 @@ class FrontendFactory(Factory):  # type: ignore[type-arg]  # Generic since Twist
 
     def acceptableProtocols(self) -> list[bytes]:
         """Return the protocols to accept in a TLS handshake."""
-        if twisted_version.major < 26:
+        if twisted_version.startswith("25."):
             # These releases would change a context that is in use, which pyOpenSSL
             # forbids. Without a list, they ignore the client's offer.
             return []

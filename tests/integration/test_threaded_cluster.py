@@ -15,12 +15,13 @@ from typing import Any
 from unittest import skipUnless
 
 import pytest
+from packaging.version import Version
 from twisted.logger import LogEvent, globalLogPublisher
 
 from gossipchat import Change, ChangeKind, Cluster, IncomingQuery
 from gossipchat.base.errors import JoinTimeoutError, RefusedError, UsageError
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
-from twisted import version as twisted_version
+from twisted import __version__ as twisted_version
 
 EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
 
@@ -572,7 +573,7 @@ class AsyncioTests(ThreadedTestCase):
     @pytest.mark.full
     def test_library_works_in_two_successive_event_loops_without_warnings(self) -> None:
         options = ["-W", "default", "-W", IGNORE_SPARE_DESCRIPTOR]
-        if (twisted_version.major, twisted_version.minor) < (26, 10):
+        if Version(twisted_version) < Version("26.10"):
             # These releases do not close the socket of a port that is in use.
             options += ["-W", "ignore:unclosed <socket.socket"]
 
