@@ -384,6 +384,15 @@ STATE_UNSAVED = WarningKind(
     audience=Audience.OWNER,
     is_forwarded=True,
 )
+DATABASE_REPLACED = WarningKind(
+    code="database_replaced",
+    title="The database was repaired",
+    meaning="The database was damaged, and the node repaired or replaced it at startup."
+    " It fetches what was lost from the other members.",
+    advice="Check the disk. A restart clears this warning.",
+    severity=Severity.WARNING,
+    audience=Audience.OWNER,
+)
 STATE_LOST = WarningKind(
     code="state_lost",
     title="Some settings were lost",
@@ -581,15 +590,6 @@ KEYS_AWAITED = WarningKind(
     meaning="A newly linked device is waiting for your other devices to send it the"
     " keys of your direct messages.",
     advice="Bring one of your other devices online, and do not remove it yet.",
-    severity=Severity.INFO,
-    audience=Audience.OWNER,
-)
-DATABASE_REPLACED = WarningKind(
-    code="database_replaced",
-    title="The database was repaired",
-    meaning="The database was damaged, and the node repaired or replaced it at startup."
-    " It fetches what was lost from the other members.",
-    advice="Check the disk. A restart clears this warning.",
     severity=Severity.INFO,
     audience=Audience.OWNER,
 )

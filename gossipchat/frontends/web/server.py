@@ -83,14 +83,14 @@ SERVER_WEB_LIMITS = SlotLimits(anonymous=128, authenticated=512, deadline=30.0)
 """The limits on a team's server, which may host everyone's phone."""
 
 KEEPALIVE_OPTIONS = {
-    "TCP_KEEPIDLE": 30,
+    "TCP_KEEPIDLE": 20,
     "TCP_KEEPINTVL": 5,
-    "TCP_KEEPCNT": 3,
-    "TCP_USER_TIMEOUT": 45_000,
+    "TCP_KEEPCNT": 2,
+    "TCP_USER_TIMEOUT": 30_000,
 }
-"""With these, a connection ends 45 seconds after its browser has vanished, whether it
-is idle or has unacknowledged data. The last one is in milliseconds. A system that lacks
-one of these options uses its own default."""
+"""With these, a connection ends 30 seconds after its browser has vanished, or after the
+first data that it did not acknowledge. The last one is in milliseconds. A system that
+lacks one of these options uses its own default."""
 
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""
