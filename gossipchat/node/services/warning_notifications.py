@@ -55,10 +55,9 @@ class WarningNotifications:
         self._check_soon()
 
     def stop(self) -> None:
-        """Stop watching, and save which problems people know of."""
+        """Stop watching the warnings."""
         self._is_running = False
         self._timer.cancel()
-        self._file.try_to_flush()
 
     def _check_soon(self) -> None:
         if self._is_running:
