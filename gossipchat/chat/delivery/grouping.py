@@ -47,15 +47,17 @@ class Grouping:
         """Record that a batch was signed, and how many requests did not fit into it."""
         self._signed_at = now
         self._has_left_requests = waiting > 0
-        if now >= self._deadline:
-            self._expected = 0
 
     def handle_written(self, completed: int, waiting: int, now: float) -> None:
         """Record how many requests a write has completed, and how many are waiting."""
-        # A request that has arrived during the write suggests a sender that does not
-        # wait, and so will send more.
-        self._expected = max(self._expected, completed + 2 * waiting)
+        in_progress = completed + waiting
         if self._has_left_requests:
             self._expected = 0  # Waiting would not make the next batch any larger.
+        elif completed >= self._expected:
+            # Requests beyond those that were expected suggest a sender that does not
+            # wait for acknowledgments, and so will send more.
+            self._expected = in_progress + waiting
+        elif self._signed_at >= self._deadline:
+            self._expected = in_progress
         self._written_at = now
         self._deadline = now + min(DELAY_PER_REQUEST * self._expected, MAX_DELAY)

@@ -124,6 +124,18 @@ def test_concurrent_senders_share_a_batch_as_soon_as_all_of_them_are_back() -> N
     assert batch_sizes(ann.begin_writes(say("a"), say("b"), say("c"))) == [3]
 
 
+def test_senders_that_a_push_has_split_up_do_not_wait_for_others() -> None:
+    estimate = grouping.Grouping()
+    estimate.handle_signed(waiting=0, now=0.0)
+    estimate.handle_written(completed=4, waiting=0, now=0.003)
+
+    estimate.handle_signed(waiting=0, now=0.004)
+    estimate.handle_written(completed=1, waiting=3, now=0.007)
+
+    assert estimate.delay(waiting=3, now=0.007, until_push=0.1) > 0
+    assert estimate.delay(waiting=4, now=0.008, until_push=0.1) == 0
+
+
 def test_request_waits_only_briefly_for_a_sender_that_does_not_come_back() -> None:
     ann = paced_node()
     (first,) = ann.begin_writes(say("a"), say("b"))
