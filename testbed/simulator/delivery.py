@@ -135,9 +135,22 @@ class DeliveryChecker:
             and (other.name, node.name) not in self._verdicts
             and node.status_of(other.name) in live
             and other.status_of(node.name) in live
+            and (node.site is other.site or all(map(self._has_uplink, (node, other))))
             and self._cluster.network.is_reachable_both_ways(
                 node.hostname, other.hostname
             )
+        )
+
+    def _has_uplink(self, node: SimulatedNode) -> bool:
+        """
+        Return False if a node is behind NAT, and cannot connect to any relay.
+
+        It then warns of that, and even its pings reach only its own LAN.
+        """
+        return node.site is None or any(
+            relay.site is None
+            and self._cluster.network.can_connect(node.hostname, relay.hostname)
+            for relay in self._cluster.running_nodes
         )
 
     def _report(self, description: str) -> None:

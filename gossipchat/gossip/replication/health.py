@@ -219,7 +219,7 @@ class DeliveryHealth:
         return [
             self._ask(each, each.question)
             for each in self._contacts.values()
-            if each.question is not None and each.answer is None
+            if each.question is not None and (each is contact or each.answer is None)
         ]
 
     def link_silent(self, peer: AuthorKey) -> None:
@@ -385,14 +385,11 @@ class DeliveryHealth:
         if contact is None:
             return []
         _note_session(contact, question.session)
-        was_waiting = contact.wait is not None
         if question.digest:
             has_all = self._compare_digest(contact, question.digest)
         else:
             self._update_wait(contact, question)
             has_all = contact.wait is None
-            if was_waiting and not has_all:
-                return []  # Each check answers.
         may_be_lacking = not question.offers and self._has_unconfirmed(contact)
         if may_be_lacking and self._may_ask(contact):
             contact.last_turn = self._checks

@@ -68,7 +68,7 @@ def fork_feed(
         after_branch: Called once per branch, with a node that has seen only that one.
     """
     send_from_n0(cluster, numbered("trunk", trunk))
-    assert cluster.run_until(cluster.histories_match, timeout=10)
+    wait_for_convergence(cluster)
     cluster.run(1)
     node = cluster.nodes["n0"]
     disk_snapshot = node.disk.snapshot()

@@ -255,6 +255,11 @@ def test_random_blocked_links_cause_a_warning_exactly_when_messages_are_stuck(
     assert_no_violations(create(seed))
 
 
+@pytest.mark.full
+def test_answers_get_through_although_a_laptops_links_keep_stalling() -> None:
+    assert_no_violations(BlockedNatScenario(86010))
+
+
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 
