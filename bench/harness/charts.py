@@ -12,9 +12,6 @@ from typing import Any
 
 from bench.harness.results import results_dir
 
-COLORS = [f"C{index}" for index in range(10)]
-MARKERS = "os^D"
-
 Curves = Mapping[str, Sequence[tuple[float, float]]]
 """The (x, y) points of each curve, by label."""
 
@@ -92,11 +89,6 @@ def draw_cdf(
     axes.set_xlim(left=0)
     label_axes(axes, title=title, x_label=x_label, y_label="Fraction of runs")
     return save_figure(figure, name)
-
-
-def series_style(index: int) -> tuple[str, str]:
-    """Return the color and marker for a series. The first 40 styles are distinct."""
-    return COLORS[index % len(COLORS)], MARKERS[index // len(COLORS) % len(MARKERS)]
 
 
 def new_figure(width: float = 8, height: float = 5) -> Any:
