@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.core.events import BroadcastRequest, DeliverBroadcasts
-from gossipchat.gossip.replication.events import Joined
+from gossipchat.gossip.replication.events import JoinReported
 from gossipchat.library.broadcast_message import BroadcastMessage
 from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred
 from gossipchat.node.config.settings import NodeSettings, is_valid_unicode
@@ -59,7 +59,7 @@ class BroadcastLog:
         self.changes.notify(None)
         member.resources.add_job(self._wait_for_seeds)
         # Whatever is sent from then on is news, even if no other member is known yet.
-        member.joined.wait().addCallback(lambda _: member.driver.feed(Joined()))
+        member.joined.wait().addCallback(lambda _: member.driver.feed(JoinReported()))
 
     async def settled(self) -> None:
         """Wait until the broadcasts that have been sent so far are on disk."""

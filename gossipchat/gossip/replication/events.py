@@ -202,7 +202,7 @@ class UptimeCounted(Struct, frozen=True):
     seconds: int
 
 
-class Joined(Struct, frozen=True):
+class JoinReported(Struct, frozen=True):
     """The node has told its program that it has joined, perhaps while still alone."""
 
 
@@ -233,7 +233,7 @@ MembershipEvent = (
     | shared.RoundTrip
     | shared.WantLink
     | shared.SendOverLinks
-    | Joined
+    | JoinReported
 )
 RoutingEvent = shared.KeepLinks | shared.CloseLink
 DriverEvent = (

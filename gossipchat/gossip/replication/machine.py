@@ -526,7 +526,7 @@ class Replication:
                 self.state.round_trips[peer] = seconds
             case shared.MemberIdentified():
                 return self._update_member(event, now)
-            case events.Joined():
+            case events.JoinReported():
                 self.state.history.record_join(now)
             case shared.WantLink(peer, address):
                 return self._overlay.ensure_working_link(peer, address, now)
