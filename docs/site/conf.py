@@ -45,7 +45,7 @@ myst_fence_as_directive = ["mermaid"]
 highlight_language = "text"
 
 autodoc_member_order = "bysource"
-autodoc_default_options = {"members": True, "undoc-members": True}
+autodoc_default_options = {"undoc-members": True}
 napoleon_use_ivar = True
 
 html_theme = "furo"
