@@ -210,7 +210,7 @@ def test_no_upload_or_replica_is_evicted_until_the_user_has_been_warned(
 
     assert not disk.evicted
     (warning,) = file_warnings(disk.store.usage())
-    assert "last copy" in warning
+    assert "last copy" in warning.detail
 
 
 def test_file_that_cannot_fit_in_the_quota_evicts_no_other_files(disk: Disk) -> None:

@@ -364,8 +364,8 @@ def test_statement_from_a_newer_version_causes_a_warning_but_blocks_no_removal(
     }
     assert bert.peers == [anna]
     (warning,) = team_warnings(bert.machine)
-    assert team.device("anna").hex()[:8] in warning
-    assert "upgrade gossipchat" in warning
+    assert team.device("anna").hex()[:8] in warning.detail
+    assert "upgrade gossipchat" in warning.detail
 
 
 def test_warning_of_an_unreadable_statement_ends_when_its_signer_is_removed() -> None:
@@ -374,14 +374,14 @@ def test_warning_of_an_unreadable_statement_ends_when_its_signer_is_removed() ->
     unreadable = sign_unreadable(team, "carl", [99])
     bert.offer([unreadable])
     network.settle()
-    assert team_warnings(bert.machine)
+    assert list(team_warnings(bert.machine))
 
     anna.add(team.remove("carl"))
     network.settle()
     bert.offer([unreadable])
     network.settle()
 
-    assert not team_warnings(bert.machine)
+    assert not list(team_warnings(bert.machine))
 
 
 def test_flood_from_unadmitted_peers_is_limited_and_does_not_block_a_removal() -> None:
