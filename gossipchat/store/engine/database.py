@@ -33,7 +33,7 @@ from gossipchat.gossip.log.batch import PREV_OFFSET
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 31
+SCHEMA_VERSION = 32
 """The value of ``PRAGMA user_version``. A change to the schema, or to the encoding of a
 column, must increment it."""
 

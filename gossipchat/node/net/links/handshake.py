@@ -24,10 +24,10 @@ from gossipchat.gossip.wire.frames import (
 )
 from gossipchat.node.net.connections import NetContext, team_key
 
-LINK_VERSION = 8
+LINK_VERSION = 9
 """The version of the link protocol, which is sent in the hello frame."""
 
-MIN_LINK_VERSION = 8
+MIN_LINK_VERSION = 9
 """The oldest supported version. Logs are not exchanged with an older peer."""
 
 ED25519_KEY_TYPE = 1087
