@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from gossipchat.base.data_files import (
+from gossipchat.base.system.data_files import (
     HOSTED_KEYS_FILE,
     IDENTITY_FILE,
     TEAM_DIRECTORY,

@@ -12,7 +12,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from gossipchat.api.schema import IrcSettingsInfo
-from gossipchat.base.data_files import IRC_CERTIFICATE_FILE
+from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.team.person import Person

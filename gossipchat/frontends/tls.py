@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from twisted.internet.ssl import CertificateOptions
 
-from gossipchat.base.data_files import DataFile
+from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.frontends.preauth_limits import APPLICATION_PROTOCOLS
 from gossipchat.node.datadir.state_files import StateFiles

@@ -25,7 +25,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.data_files import (
+from gossipchat.base.system.data_files import (
     ATTACHMENT_FILES,
     DATA_FILES,
     DATABASE_FILE,

@@ -9,7 +9,7 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.data_files import WEBHOOKS_FILE
+from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.membership.events import Status

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
-from gossipchat.base.data_files import CREDENTIALS_FILE
+from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.chat.model.bodies import Say

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.base.data_files import CHOICES_FILE
+from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, RoomName
 from gossipchat.chat.model.alerts import Alert

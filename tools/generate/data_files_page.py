@@ -6,7 +6,7 @@ Generate the table of files in docs/reference/storage-format.md from their decla
 
 from pathlib import Path
 
-from gossipchat.base.data_files import DATA_FILES, DataFile, IfDamaged
+from gossipchat.base.system.data_files import DATA_FILES, DataFile, IfDamaged
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "storage-format.md"
 

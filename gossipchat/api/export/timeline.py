@@ -18,7 +18,7 @@ from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.rendering import MessageRenderer
 from gossipchat.base.errors import GossipChatError, UsageError
-from gossipchat.base.local_time import find_zone, local_time
+from gossipchat.base.system.local_time import find_zone, local_time
 from gossipchat.base.types import EntryId, SortPosition, escape_invisible
 from gossipchat.base.wording import format_duration, format_size, join_with_and
 from gossipchat.chat.model.attachments import image_type_of

@@ -16,7 +16,7 @@ from gossipchat.api.message_streams import ArrivalTail, MessagePage, Tail
 from gossipchat.api.rendering import renderer_for, sent, sent_text
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.base.errors import UsageError
-from gossipchat.base.local_time import parse_day
+from gossipchat.base.system.local_time import parse_day
 from gossipchat.base.types import (
     AuthorKey,
     BoundedDict,

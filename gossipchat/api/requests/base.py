@@ -6,7 +6,7 @@ from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.local_time import MAX_ZONE_CHARACTERS
+from gossipchat.base.system.local_time import MAX_ZONE_CHARACTERS
 from gossipchat.base.types import Result as Result
 
 MAX_NUMBER = 2**53

@@ -13,7 +13,7 @@ import click
 
 from gossipchat.apps.cli.completion import complete_conversations, complete_directories
 from gossipchat.base.errors import UsageError
-from gossipchat.base.local_time import local_time, parse_period
+from gossipchat.base.system.local_time import local_time, parse_period
 from gossipchat.base.system.platforms import default_data_dir
 
 

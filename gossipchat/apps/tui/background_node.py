@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipchat.api import schema
-from gossipchat.base.data_files import LOG_FILE
+from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.errors import (
     GossipChatError,
     NodeNotRunningError,

@@ -30,7 +30,7 @@ from gossipchat.apps.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.apps.tui.transfers import BackgroundTransfers
 from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
 from gossipchat.base.errors import GossipChatError, NodeStoppedError
-from gossipchat.base.local_time import local_zone_name
+from gossipchat.base.system.local_time import local_zone_name
 from gossipchat.base.types import escape_invisible, is_blank
 from gossipchat.base.warnings import PARTITION
 from gossipchat.chat.model.conversation import ConversationId

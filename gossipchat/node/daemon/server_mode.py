@@ -2,7 +2,7 @@
 
 import os
 
-from gossipchat.base.data_files import SAVED_OPTIONS_FILE
+from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.node.config.settings import NodeSettings

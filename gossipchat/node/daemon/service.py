@@ -19,7 +19,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
 from gossipchat.base import warnings
-from gossipchat.base.data_files import KEYRING_FILE
+from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.errors import (
     AddressUnavailableError,
     GossipChatError,

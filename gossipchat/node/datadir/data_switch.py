@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
-from gossipchat.base.data_files import (
+from gossipchat.base.system.data_files import (
     DATA_FILES,
     TEAM_DIRECTORY,
     TEAM_STATE_FILE,

@@ -3,7 +3,7 @@
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.data_files import FRONTENDS_FILE
+from gossipchat.base.system.data_files import FRONTENDS_FILE
 from gossipchat.node.datadir.state_files import StateFiles
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.base.data_files import RECOVERY_KEY_FILE
+from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.errors import UsageError
 from gossipchat.team.joining.typed_text import decode_typed, encode_typed
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
-from gossipchat.base.data_files import NOTIFIED_FILE
+from gossipchat.base.system.data_files import NOTIFIED_FILE
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo

@@ -26,7 +26,7 @@ from typing import Literal
 from msgspec import Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
-from gossipchat.base.data_files import WEBHOOKS_FILE
+from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.types import AuthorKey, room_name
 from gossipchat.base.warnings import WEBHOOK_MISSING, WEBHOOK_REFUSING, Problem

@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, NamedTuple
 
-from gossipchat.base.data_files import RECOVERY_KEY_FILE
+from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.errors import RefusedError
 from gossipchat.client.files import upload_file
 from gossipchat.node.datadir.recovery_key import format_recovery_key

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.data_files import ADVERTISE_FILE, RECOVERY_KEY_FILE
+from gossipchat.base.system.data_files import ADVERTISE_FILE, RECOVERY_KEY_FILE
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.team.roster.statements import TeamRank
 from testbed.lab import Lab, NodeProcess

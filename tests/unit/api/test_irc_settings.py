@@ -4,7 +4,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.hashes import SHA256
 
 from gossipchat.api.irc_settings import describe_irc_settings
-from gossipchat.base.data_files import IRC_CERTIFICATE_FILE
+from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.frontends.tls import load_tls_options
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from gossipchat.base.local_time import find_zone, parse_period
+from gossipchat.base.system.local_time import find_zone, parse_period
 from gossipchat.client.formatting import format_time
 from gossipchat.node.times import iso_time, parse_iso_time
 

@@ -24,7 +24,7 @@ from gossipchat.apps.cli.parameters import (
     json_option,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.local_time import SECONDS_PER_UNIT
+from gossipchat.base.system.local_time import SECONDS_PER_UNIT
 from gossipchat.client.formatting import escape_controls, format_table, format_time
 
 MAX_CODE_INPUT = 4096

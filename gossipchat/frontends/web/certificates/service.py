@@ -22,7 +22,7 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.base.data_files import (
+from gossipchat.base.system.data_files import (
     ACME_ACCOUNT_FILE,
     ACME_ATTEMPTS_FILE,
     ACME_CERTIFICATE_FILE,

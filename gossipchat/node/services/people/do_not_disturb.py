@@ -15,7 +15,7 @@ from msgspec import Meta, Struct
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import UsageError, short_repr
-from gossipchat.base.local_time import find_zone, local_time, local_zone_name
+from gossipchat.base.system.local_time import find_zone, local_time, local_zone_name
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.net.connections import wall_ms

@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.data_files import (
+from gossipchat.base.system.data_files import (
     CHOICES_FILE,
     CONTACTS_FILE,
     CREDENTIALS_FILE,

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
-from gossipchat.base.data_files import INVITES_FILE
+from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.errors import (
     DecodeError,
     GossipChatError,

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 
 from gossipchat.base import warnings
-from gossipchat.base.data_files import DISMISSED_FILE
+from gossipchat.base.system.data_files import DISMISSED_FILE
 from gossipchat.base.errors import (
     ConfirmationNeededError,
     GossipChatError,

@@ -18,7 +18,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 
-from gossipchat.base.data_files import WEBHOOKS_FILE
+from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import NotPersistedError, UsageError
 from gossipchat.base.warnings import WEBHOOK_MISSING
 from gossipchat.chat.model.alerts import Alert, Mark

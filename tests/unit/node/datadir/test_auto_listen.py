@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from gossipchat.base.data_files import ADVERTISE_FILE, LISTEN_FILE
+from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.types import Address
 from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings

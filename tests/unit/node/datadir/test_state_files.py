@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock, deferLater
 
-from gossipchat.base.data_files import (
+from gossipchat.base.system.data_files import (
     DATA_FILES,
     INVITES_FILE,
     MEMBERS_FILE,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from twisted.logger import capturedLogs
 
-from gossipchat.base.data_files import CREDENTIALS_FILE
+from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
 from gossipchat.node.services.people.accounts import (
