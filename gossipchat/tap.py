@@ -23,8 +23,8 @@ from twisted.application.service import IService
 from twisted.python import usage
 
 from gossipchat import __version__
-from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.errors import RefusedError, StoreError, UsageError
+from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.base.system.platforms import (
     DATA_DIR_ENV_VAR,

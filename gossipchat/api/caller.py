@@ -17,7 +17,7 @@ from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.services.messaging.outage_history import THIS_DEVICE
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import OnlineSession
-from gossipchat.node.services.team.servers import server_names
+from gossipchat.node.services.people.server_names import server_names
 from gossipchat.store.messages.rows import Level
 from gossipchat.store.messages.scopes import Thread
 from gossipchat.team.person import Person, PersonId

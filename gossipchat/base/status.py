@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import NodeName, Result
-from gossipchat.base.warnings import Severity as Severity
+from gossipchat.base.warnings import WarningSeverity as WarningSeverity
 
 
 class StoreStatus(Result, frozen=True, kw_only=True):
@@ -53,7 +53,7 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     """Something that is wrong. docs/reference/warnings.md explains each ``code``."""
 
     code: str
-    severity: Severity
+    severity: WarningSeverity
     since_ms: int
     """When the problem began, or was first noticed, in Unix milliseconds."""
     member: NodeName | None = None
@@ -78,7 +78,7 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     @property
     def is_critical(self) -> bool:
         """Whether the warning makes the node unhealthy."""
-        return self.severity is Severity.CRITICAL
+        return self.severity is WarningSeverity.CRITICAL
 
     @property
     def detail(self) -> str:
@@ -88,7 +88,7 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     @property
     def line(self) -> str:
         """The text with a label, as a terminal shows it."""
-        label = "Note" if self.severity is Severity.INFO else "Warning"
+        label = "Note" if self.severity is WarningSeverity.INFO else "Warning"
         return f"{label}: {self.text}"
 
     def is_shown_in(self, room: str | None) -> bool:

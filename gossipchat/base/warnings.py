@@ -22,7 +22,7 @@ RESTART_SECONDS = 10.0
 before an absence is reported."""
 
 
-class Severity(StrEnum):
+class WarningSeverity(StrEnum):
     """How much a warning matters."""
 
     CRITICAL = "critical"
@@ -52,7 +52,7 @@ class WarningKind(Struct, frozen=True, kw_only=True):
     """The explanation for the reference page."""
     advice: str
     """What to do."""
-    severity: Severity
+    severity: WarningSeverity
     audience: Audience = Audience.EVERYONE
     delay: float = 0.0
     """Seconds for which a problem must last before it is shown."""
@@ -137,7 +137,7 @@ DEVICE_REMOVED = WarningKind(
     title="This device was removed from the team",
     meaning="An admin or the device's own user has removed it. It keeps its history.",
     advice="To rejoin, ask for a new invite and run `gossipchat accept`.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
 )
 STORE_FAILING = WarningKind(
     code="store_failing",
@@ -145,7 +145,7 @@ STORE_FAILING = WarningKind(
     meaning="This node's disk is full or failing, or its database is corrupt.",
     advice="Free some disk space, and the node recovers by itself. If the database is"
     " corrupt, restart the node, which repairs it.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
 )
 NOT_DELIVERING = WarningKind(
     code="not_delivering",
@@ -155,7 +155,7 @@ NOT_DELIVERING = WarningKind(
     " cause.",
     advice="Allow TCP as well as UDP on the nodes' ports, and check the MTU of any VPN."
     " The messages are delivered once the network lets them through.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED, STORE_FAILING),
     notifies=True,
 )
@@ -166,7 +166,7 @@ SERVER_CANNOT_STORE = WarningKind(
     " of the phones that use it.",
     advice="An admin should run `gossipchat status` on the server, and free some disk"
     " space there.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
     notifies=True,
 )
@@ -177,7 +177,7 @@ MEMBER_CANNOT_STORE = WarningKind(
     " messages nor accepts any from its people and webhooks.",
     advice="Tell its owner in some other way to run `gossipchat status`, and to free"
     " some disk space. It then catches up by itself.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
 )
 PARTITION = WarningKind(
@@ -187,7 +187,7 @@ PARTITION = WarningKind(
     " between them and this node has probably failed.",
     advice="Check the network. Keep writing, because both sides catch up by"
     " themselves.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
 )
 SERVER_UNREACHABLE = WarningKind(
@@ -196,7 +196,7 @@ SERVER_UNREACHABLE = WarningKind(
     meaning="One of the team's servers has stopped, or this node cannot reach it.",
     advice="Check this device's network connection, and that the server is running. If"
     " it is gone for good, an admin should run `gossipchat server remove`.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
     notifies=True,
@@ -207,7 +207,7 @@ WEBHOOK_HOST_UNREACHABLE = WarningKind(
     meaning="Someone's computer receives alerts, and is off or cut off. Laptops are"
     " closed every day, so only the webhook's rooms show this.",
     advice="Start that computer, or move the webhook to a server.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
     is_room_only=True,
@@ -219,7 +219,7 @@ WEBHOOK_MISSING = WarningKind(
     " it was restored from an older backup. Its alerts are refused.",
     advice="An admin should add a new webhook, give its URL to the sender, and clear"
     " the old one with `gossipchat webhook remove ID`.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
     is_forwarded=True,
@@ -230,7 +230,7 @@ WEB_UI_FAILED = WarningKind(
     meaning="The code that serves browsers and webhooks failed to load, usually because"
     " the installation has changed. Their connections are closed.",
     advice="Restart the node. If that does not help, reinstall gossipchat.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     is_forwarded=True,
 )
 NOT_JOINED = WarningKind(
@@ -239,7 +239,7 @@ NOT_JOINED = WarningKind(
     meaning="The node has seeds, but has not made contact with any member yet.",
     advice="Check the seeds' addresses, that they are running, and that this node has"
     " the cluster's key. The node keeps trying.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
 )
 NO_RELAY = WarningKind(
@@ -249,7 +249,7 @@ NO_RELAY = WarningKind(
     " so it reaches only its own LAN.",
     advice="Check the internet connection, and that a server or another member with a"
     " public address is running.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED, SERVER_UNREACHABLE),
 )
 NOT_REACHABLE = WarningKind(
@@ -259,7 +259,7 @@ NOT_REACHABLE = WarningKind(
     " node advertises. This also shows briefly when the network has just failed.",
     advice="Allow UDP and TCP to the node's port, or restart it with an address that"
     " the others can reach (`--advertise`).",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
     is_quiet=True,
 )
@@ -269,21 +269,21 @@ MESSAGES_REFUSED = WarningKind(
     meaning="A sender has exceeded one of this node's limits.",
     advice="If this is abuse, remove the sender. Otherwise, raise the limit that the"
     " warning names, and restart the node.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
 )
 TABLE_FULL = WarningKind(
     code="table_full",
     title="Some people or private rooms are refused",
     meaning="The table of people or of private rooms has reached its memory limit.",
     advice="Remove the member that the warning names, if it is flooding the node.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
 )
 OLDER_VERSION = WarningKind(
     code="older_version",
     title="A member needs an upgrade",
     meaning="A member uses a format that this release no longer supports.",
     advice="Upgrade gossipchat on that member.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
 )
 ALONE = WarningKind(
     code="alone",
@@ -291,7 +291,7 @@ ALONE = WarningKind(
     meaning="Every other member has stopped responding. Either this host is offline, or"
     " all of them are.",
     advice="Check this host's network connection. Messages sync once it reconnects.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED, PARTITION, NOT_JOINED),
     is_quiet=True,
 )
@@ -302,7 +302,7 @@ MEMBERS_DEAD = WarningKind(
     " team, a computer that is offline is no cause for a warning.",
     advice="Restart them, or run `gossipchat cluster forget NAME` for a member that"
     " will not return.",
-    severity=Severity.CRITICAL,
+    severity=WarningSeverity.CRITICAL,
     hidden_by=(PARTITION,),
     is_quiet=True,
 )
@@ -315,7 +315,7 @@ WEBHOOK_REFUSING = WarningKind(
     meaning="A webhook cannot post to its room, or refused an alert in the last day.",
     advice="Run `gossipchat webhook list` for the reason, and check the sender for what"
     " is missing.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -325,14 +325,14 @@ PUSH_FAILING = WarningKind(
     meaning="A push service has not accepted a person's latest notification. Only that"
     " person is told.",
     advice="Open gossipchat there, and send a test notification from Preferences.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
 )
 RELAYS_WITHOUT_CHAT = WarningKind(
     code="relays_without_chat",
     title="Messages stay on this LAN",
     meaning="All of this node's relays run with `--no-chat`, and carry no messages.",
     advice="Run a member with chat at an address that this node can reach.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
 )
 CERTIFICATE = WarningKind(
     code="certificate",
@@ -341,7 +341,7 @@ CERTIFICATE = WarningKind(
     " to expire.",
     advice="Fix the cause that the warning gives, before phones and the senders of"
     " alerts refuse to connect.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -352,7 +352,7 @@ PASSWORD_EXPOSED = WarningKind(
     " it. Only the password's owner is told, for up to a week.",
     advice="Turn on TLS in the client, and generate a new password with `gossipchat irc"
     " --new-password` or under IRC settings in the web UI.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
 )
 INSTALLATION_CHANGED = WarningKind(
     code="installation_changed",
@@ -360,7 +360,7 @@ INSTALLATION_CHANGED = WarningKind(
     meaning="gossipchat was upgraded, moved or removed after the node started. The node"
     " still runs the old code, and may fail to load parts of it.",
     advice="Run `gossipchat stop` and start the node again, or restart its service.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -369,7 +369,7 @@ SERVER_WARNING = WarningKind(
     title="A server needs attention",
     meaning="A server has reported one of its own warnings.",
     advice="Run `gossipchat status` on the server for the code and the advice.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.ADMINS,
     hidden_by=(DEVICE_REMOVED,),
 )
@@ -380,7 +380,7 @@ STATE_UNSAVED = WarningKind(
     " so a restart could undo it.",
     advice="Free some disk space, or fix the data directory's permissions, before you"
     " restart the node.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -390,7 +390,7 @@ DATABASE_REPLACED = WarningKind(
     meaning="The database was damaged, and the node repaired or replaced it at startup."
     " It fetches what was lost from the other members.",
     advice="Check the disk. A restart clears this warning.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 STATE_LOST = WarningKind(
@@ -400,7 +400,7 @@ STATE_LOST = WarningKind(
     " node runs without its contents.",
     advice="Make those settings again, or stop the node and copy the file from a"
     " backup. Check the disk too.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -409,14 +409,14 @@ ROSTER_UNREADABLE = WarningKind(
     title="This node needs an upgrade",
     meaning="A newer release has made a change to the team that this one cannot read.",
     advice="Upgrade gossipchat on this device.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
 )
 REMOVAL_UNDONE = WarningKind(
     code="removal_undone",
     title="A removed device is back",
     meaning="A change of your primary device has undone the removal of another.",
     advice="Ask the team's owner to remove that device again.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 DEVICE_ADDED = WarningKind(
@@ -426,7 +426,7 @@ DEVICE_ADDED = WarningKind(
     " last seven days. Only you and whoever runs your node see this.",
     advice="If you did not expect it, have the device removed at once with `gossipchat"
     " team remove NICK --device NAME`, and tell the team's owner.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     notifies=True,
 )
 IDENTITY_COPIED = WarningKind(
@@ -434,7 +434,7 @@ IDENTITY_COPIED = WarningKind(
     title="This node's identity is in use elsewhere",
     meaning="The host was restored from a snapshot or cloned, or its key was stolen.",
     advice="After a restore, restart the node. Otherwise, stop one of the copies.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 ADDRESS_WRONG = WarningKind(
@@ -444,7 +444,7 @@ ADDRESS_WRONG = WarningKind(
     " hosts cannot use, or it was restarted without `--advertise`.",
     advice="Restart the node with the `--listen` or `--advertise` option that the"
     " warning suggests.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -453,7 +453,7 @@ DECLARED_DEAD = WarningKind(
     title="This node keeps being declared dead",
     meaning="Other members receive this node's packets, but cannot reach it.",
     advice="Allow UDP and TCP to the node's port, or correct `--advertise`.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 LOCAL_NETWORK_DENIED = WarningKind(
@@ -462,7 +462,7 @@ LOCAL_NETWORK_DENIED = WarningKind(
     meaning="macOS is probably denying this node access to the local network.",
     advice="Allow your terminal or Python in System Settings > Privacy & Security >"
     " Local Network, and restart the node.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 UNENCRYPTED = WarningKind(
@@ -471,7 +471,7 @@ UNENCRYPTED = WarningKind(
     meaning="The node listens on the network without a team or a cluster key.",
     advice="Give every member the same keyring (`gossipchat keygen --write`), or pass"
     " `--open` if this is intended.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 KEY_UNKNOWN = WarningKind(
@@ -480,7 +480,7 @@ KEY_UNKNOWN = WarningKind(
     meaning="This node or the other one has missed a change of the cluster key.",
     advice="Run `gossipchat keys list`, and copy the current keyring to the node that"
     " lacks it.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 NAME_CONFLICT = WarningKind(
@@ -488,7 +488,7 @@ NAME_CONFLICT = WarningKind(
     title="Two nodes have the same name",
     meaning="Another running node claims this node's name.",
     advice="Restart one of them with a different `--name`.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 PORT_CHANGED = WarningKind(
@@ -498,7 +498,7 @@ PORT_CHANGED = WarningKind(
     " normally because another program has the port.",
     advice="Free the port and restart the node, or update whatever uses the old"
     " address.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -508,7 +508,7 @@ NEAR_LIMIT = WarningKind(
     meaning="Messages, attachments, feeds, private rooms or the roster have almost"
     " reached a limit, or old data is being left out because of one.",
     advice="Raise the setting that the warning names, and restart the node.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
 )
@@ -517,7 +517,7 @@ MEMORY_LIMIT = WarningKind(
     title="This node is overloaded",
     meaning="A buffer is full, so the node drops data that it can fetch again later.",
     advice="If this lasts, check the member or address that the warning names.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_quiet=True,
 )
@@ -526,7 +526,7 @@ SUBSCRIPTION_ENDED = WarningKind(
     title="Broadcasts are not being received",
     meaning="A library subscription to broadcasts has ended with an error.",
     advice="Fix the error, and subscribe again from the last position.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
 CLOCKS_DISAGREE = WarningKind(
@@ -535,7 +535,7 @@ CLOCKS_DISAGREE = WarningKind(
     meaning="This host's clock and a neighbor's differ by more than ten seconds."
     " Messages still arrive, but their times mislead.",
     advice="Turn on time synchronization (NTP) on the host whose clock is wrong.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
 )
 UDP_BLOCKED = WarningKind(
     code="udp_blocked",
@@ -543,7 +543,7 @@ UDP_BLOCKED = WarningKind(
     meaning="This node or a member can be reached only over TCP. Messages arrive, but"
     " failures take longer to detect.",
     advice="Allow UDP to the nodes' ports, if the network is yours.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_quiet=True,
 )
@@ -553,7 +553,7 @@ MEMBER_IGNORED = WarningKind(
     meaning="A member claims a name that is taken, an identity that it cannot prove, or"
     " an incompatible version of Serf's protocol.",
     advice="Check that member's name, version and cluster label.",
-    severity=Severity.WARNING,
+    severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_quiet=True,
 )
@@ -565,7 +565,7 @@ TEAM_CHANGE_UNDONE = WarningKind(
     title="A change to the team was undone",
     meaning="A change to the roster conflicted with another, and did not take effect.",
     advice="Run `gossipchat team`, and repeat or dismiss the change.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
     audience=Audience.OWNER,
 )
 LEAVE_REQUESTED = WarningKind(
@@ -573,7 +573,7 @@ LEAVE_REQUESTED = WarningKind(
     title="Someone has asked to leave the team",
     meaning="A person wants to leave, but has made changes that need a review first.",
     advice="Run `gossipchat team remove NICK` to review them and remove the person.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
     audience=Audience.ADMINS,
 )
 NICK_DISPUTED = WarningKind(
@@ -582,7 +582,7 @@ NICK_DISPUTED = WarningKind(
     meaning="Two people use the same nick, or a nick has passed to a new key.",
     advice="Run `gossipchat verify NICK` before you write in private, or choose another"
     " nick if it is yours.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
 )
 KEYS_AWAITED = WarningKind(
     code="keys_awaited",
@@ -590,7 +590,7 @@ KEYS_AWAITED = WarningKind(
     meaning="A newly linked device is waiting for your other devices to send it the"
     " keys of your direct messages.",
     advice="Bring one of your other devices online, and do not remove it yet.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
     audience=Audience.OWNER,
 )
 RECOVERY_KEY_STORED = WarningKind(
@@ -598,7 +598,7 @@ RECOVERY_KEY_STORED = WarningKind(
     title="Move the recovery key",
     meaning="The team's recovery key is still in this node's data directory.",
     advice="Move the file to a safe place that is not on this computer.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
     audience=Audience.OWNER,
 )
 SEED_UNAVAILABLE = WarningKind(
@@ -606,7 +606,7 @@ SEED_UNAVAILABLE = WarningKind(
     title="A seed is unavailable",
     meaning="This node is in the cluster, but one of its seeds does not respond.",
     advice="Start the seed, or remove it from the configuration.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
     audience=Audience.OWNER,
     hidden_by=(NOT_JOINED,),
     is_quiet=True,
@@ -617,7 +617,7 @@ PACKETS_UNDECODABLE = WarningKind(
     meaning="A host sends packets with the wrong key or label, or in another protocol."
     " It may be a misconfigured member, or a stranger.",
     advice="If the host should be a member, give it this cluster's keyring.",
-    severity=Severity.INFO,
+    severity=WarningSeverity.INFO,
     audience=Audience.OWNER,
     is_quiet=True,
 )

@@ -25,6 +25,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.base.errors import RefusedError, StoreError, check_data_format
 from gossipchat.base.system.data_files import (
     ATTACHMENT_FILES,
     DATA_FILES,
@@ -36,7 +37,6 @@ from gossipchat.base.system.data_files import (
     IfDamaged,
     declaration_of,
 )
-from gossipchat.base.errors import RefusedError, StoreError, check_data_format
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
     allow_long_paths,

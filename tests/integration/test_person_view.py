@@ -5,8 +5,8 @@ from inspect import getmembers, isawaitable, ismethod
 from pathlib import Path
 from typing import Any
 
-from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.types import EntryId, Reference, RoomName
 from gossipchat.chat.model.bodies import (
     Archive,

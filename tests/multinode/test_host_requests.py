@@ -9,8 +9,8 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
+from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.team import host_requests

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.logger import capturedLogs
 
-from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
+from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.types import Address, NodeName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import MemberIdentified

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 import pytest
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.types import AuthorKey, RoomName
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import Addition, Notice
@@ -22,8 +22,8 @@ from gossipchat.node.services.people.choices import (
     NEWCOMER_BACKLOG_MS,
     newcomer_choices,
 )
+from gossipchat.node.services.people.server_names import without_key_suffix
 from gossipchat.node.services.people.shared_preferences import RECORDS_PER_STEP
-from gossipchat.node.services.team.servers import without_key_suffix
 from gossipchat.store.reading.outages import END_OF_TIME, read_contact_state
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock

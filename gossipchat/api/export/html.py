@@ -9,9 +9,9 @@ from importlib.resources import files
 
 from gossipchat.api.export.timeline import (
     METHOD,
-    Arrival,
     ExportedTimeline,
     NewDay,
+    SectionEnd,
     SplitChange,
     TimelineMessage,
     without_controls,
@@ -84,7 +84,7 @@ async def as_html(timeline: ExportedTimeline) -> AsyncIterator[str]:
                 yield _SPLIT_START
             case SplitChange.END:
                 yield "</section>\n"
-            case Arrival():
+            case SectionEnd():
                 yield _moment_html("restored", timeline.clock(entry.time_ms), _ARRIVAL)
             case ContactChange():
                 kind = "restored" if entry.is_restored else "lost"

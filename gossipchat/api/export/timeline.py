@@ -24,7 +24,11 @@ from gossipchat.base.wording import format_duration, format_size, join_with_and
 from gossipchat.chat.model.attachments import image_type_of
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, Change, ChatMessage
+from gossipchat.chat.model.message import (
+    NOTICEABLE_DELAY_MS,
+    ChatMessage,
+    MessageChange,
+)
 from gossipchat.gossip.log.clock import clamp_to_plausible
 from gossipchat.node.services.messaging.outage_history import (
     THIS_DEVICE,
@@ -67,7 +71,7 @@ class SplitChange(Enum):
     END = auto()
 
 
-class Arrival(Struct, frozen=True):
+class SectionEnd(Struct, frozen=True):
     """The moment at which a section ended, although its outage went on."""
 
     time_ms: int
@@ -90,7 +94,7 @@ class TimelineMessage(Struct, frozen=True, kw_only=True):
     """Whether the message was received only after the end of its section."""
 
 
-TimelineEntry = NewDay | SplitChange | Arrival | ContactChange | TimelineMessage
+TimelineEntry = NewDay | SplitChange | SectionEnd | ContactChange | TimelineMessage
 
 
 class ExportedTimeline:
@@ -240,7 +244,7 @@ class ExportedTimeline:
                     yield change.time_ms, entry
             for entry in columns.place_message(message):
                 yield (
-                    entry.time_ms if isinstance(entry, Arrival) else message.wall_ms,
+                    entry.time_ms if isinstance(entry, SectionEnd) else message.wall_ms,
                     entry,
                 )
             rendered = await self._render(message)
@@ -380,12 +384,12 @@ class _Columns:
         self._outage_until_ms = (change.outage.until_ms or 0) if has_other_side else 0
         yield change
 
-    def place_message(self, message: ChatMessage) -> Iterator[SplitChange | Arrival]:
+    def place_message(self, message: ChatMessage) -> Iterator[SplitChange | SectionEnd]:
         """Yield the end and the start of a section, if they precede an entry."""
         if self._is_open and message.wall_ms >= self._until_ms:
             yield from self.close()
             if self._has_second_column:
-                yield Arrival(self._until_ms)
+                yield SectionEnd(self._until_ms)
         is_marked = message.outage is not None
         is_in_outage = message.wall_ms < self._outage_until_ms
         if not self._is_open and (is_marked or is_in_outage):
@@ -425,7 +429,7 @@ def without_controls(text: str) -> str:
     return _CONTROLS.sub(lambda match: escape_invisible(match[0]), text)
 
 
-def _rewrite_of(message: ChatMessage) -> Change | None:
+def _rewrite_of(message: ChatMessage) -> MessageChange | None:
     """Return the edit or deletion that gave a message its present text, if any."""
     kinds = (MessageKind.EDIT, MessageKind.REDACT, MessageKind.HIDE)
     return next((each for each in message.changes if each.kind in kinds), None)

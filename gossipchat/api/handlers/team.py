@@ -9,8 +9,8 @@ from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers.webhooks import webhooks_added_from
 from gossipchat.api.streams import ItemStream, Listing, call_all
-from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.errors import RefusedError, UnknownPersonError, UsageError
+from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.gossip.membership.events import Member
 from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.datadir.state_files import read_file

@@ -258,7 +258,10 @@ def _print_warnings(client: Client) -> None:
     address in the code.
     """
     for warning in client.request(schema.StatusRequest()).warnings:
-        if warning.member is None and warning.severity is not schema.Severity.INFO:
+        if (
+            warning.member is None
+            and warning.severity is not schema.WarningSeverity.INFO
+        ):
             _tell(warning.line)
 
 

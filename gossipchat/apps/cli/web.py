@@ -15,9 +15,9 @@ import segno
 from gossipchat.api import schema
 from gossipchat.apps.cli.output import print_line
 from gossipchat.apps.tui.background_node import BackgroundNode, start_login_item
-from gossipchat.base.system.data_files import REDIRECT_FILE
 from gossipchat.base.errors import NodeNotRunningError, RefusedError
 from gossipchat.base.system.autostart import login_item
+from gossipchat.base.system.data_files import REDIRECT_FILE
 from gossipchat.base.system.platforms import (
     URL_OPENER,
     command_for,

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipchat.api import schema
-from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.errors import (
     GossipChatError,
     NodeNotRunningError,
@@ -19,6 +18,7 @@ from gossipchat.base.errors import (
     UsageError,
 )
 from gossipchat.base.system.autostart import LoginItem, require_mounted
+from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.system.platforms import (
     DETACHED,
     GOSSIPCHAT,

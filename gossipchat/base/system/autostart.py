@@ -21,8 +21,12 @@ from html import escape
 from pathlib import Path
 from tempfile import TemporaryFile
 
-from gossipchat.base.system.data_files import IDENTITY_FILE, LOG_FILE, SCHEDULED_TASK_FILE
 from gossipchat.base.errors import NotMountedError, RefusedError
+from gossipchat.base.system.data_files import (
+    IDENTITY_FILE,
+    LOG_FILE,
+    SCHEDULED_TASK_FILE,
+)
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.system.platforms import (
     GOSSIPCHAT,

@@ -58,7 +58,7 @@ class StreamPosition(NamedTuple):
     n: int
 
 
-class Change(Struct, frozen=True, kw_only=True):
+class MessageChange(Struct, frozen=True, kw_only=True):
     """An edit, reaction, deletion or pin that shows on a message, and its times."""
 
     n: int
@@ -119,7 +119,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """The person who pinned the message. A deleted or hidden message is not pinned."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
-    changes: tuple[Change, ...] = ()
+    changes: tuple[MessageChange, ...] = ()
     """The amendments that gave the message its current state."""
     parent: ReplyParent | None = None
     """The message that a reply answers. Set only if the reply was read from disk."""
@@ -276,9 +276,9 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
             is_emote=isinstance(self.body, Emote),
         )
 
-    def as_change(self) -> Change:
+    def as_change(self) -> MessageChange:
         """Return an amendment as it is listed on the message that it applies to."""
-        return Change(
+        return MessageChange(
             n=self.n,
             kind=self.kind,
             sender=self.sender,

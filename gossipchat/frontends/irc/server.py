@@ -16,8 +16,8 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.frontends.listening import listen_for_frontend
 from gossipchat.frontends.preauth_limits import (

@@ -31,8 +31,8 @@ from twisted.logger import Logger
 from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
-from gossipchat.base.system.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.system.data_files import WEB_CERTIFICATE_FILE
 from gossipchat.base.warnings import PORT_CHANGED, WEB_UI_FAILED, Problem
 from gossipchat.frontends.listening import (
     describe_fallback,

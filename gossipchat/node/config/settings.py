@@ -14,8 +14,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any, NamedTuple, Self
 
-from gossipchat.base.system.data_files import KEYRING_FILE, TEAM_DIRECTORY
 from gossipchat.base.errors import ConfigError, RefusedError, UsageError
+from gossipchat.base.system.data_files import KEYRING_FILE, TEAM_DIRECTORY
 from gossipchat.base.system.platforms import API_FILE_NAME, IS_WINDOWS, path_exists
 from gossipchat.base.types import DEFAULT_PORT, escape_invisible, log_level
 from gossipchat.gossip.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS

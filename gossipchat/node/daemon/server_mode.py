@@ -2,8 +2,8 @@
 
 import os
 
-from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.errors import DecodeError, RefusedError
+from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.state_files import read_file, write_file

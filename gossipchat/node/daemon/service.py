@@ -19,13 +19,13 @@ from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
 from gossipchat.base import warnings
-from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.errors import (
     AddressUnavailableError,
     GossipChatError,
     NotMountedError,
     UsageError,
 )
+from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import Problem

@@ -20,8 +20,8 @@ from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
-from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.errors import UsageError
+from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.types import DEFAULT_PORT, Address
 from gossipchat.node.config.options import HostPort
 from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings, is_loopback

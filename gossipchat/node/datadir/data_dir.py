@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
-from gossipchat.base.system.data_files import IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.errors import GossipChatError, StoreError, UsageError
+from gossipchat.base.system.data_files import IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
     create_private_directory,

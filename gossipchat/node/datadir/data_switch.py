@@ -20,13 +20,13 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
+from gossipchat.base.errors import StoreError
 from gossipchat.base.system.data_files import (
     DATA_FILES,
     TEAM_DIRECTORY,
     TEAM_STATE_FILE,
     DataFile,
 )
-from gossipchat.base.errors import StoreError
 from gossipchat.base.system.platforms import move_file, path_exists, sync_directory
 from gossipchat.node.datadir.state_files import write_file
 

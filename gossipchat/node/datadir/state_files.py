@@ -1,7 +1,7 @@
 """
 Read and write the small files of a data directory.
 
-``gossipchat.base.system.data_files`` declares the files. Every write replaces a whole file
+``base.system.data_files`` declares the files. Every write replaces a whole file
 atomically, and is synced. A running node writes only through its ``StateFiles``, so the
 reactor never waits for the disk. The functions of this module block, and are for
 startup, for worker threads and for commands.
@@ -24,8 +24,8 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.system.data_files import TEAM_DIRECTORY, DataFile, IfDamaged
 from gossipchat.base.errors import StoreError
+from gossipchat.base.system.data_files import TEAM_DIRECTORY, DataFile, IfDamaged
 from gossipchat.base.system.platforms import (
     move_file,
     open_private,

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 
 from twisted.internet.task import deferLater
 
-from gossipchat.base.system.data_files import CONTACTS_FILE
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
+from gossipchat.base.system.data_files import CONTACTS_FILE
 from gossipchat.base.types import Address, NodeName, split_host_port
 from gossipchat.base.warnings import ADDRESS_WRONG
 from gossipchat.gossip.effects import WarningCleared, WarningRaised

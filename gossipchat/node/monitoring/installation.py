@@ -2,10 +2,9 @@
 
 from pathlib import Path
 
-import gossipchat
 from gossipchat.base.warnings import INSTALLATION_CHANGED, Problem
 
-VERSION_FILE = Path(gossipchat.__file__).with_name("VERSION")
+VERSION_FILE = Path(__file__).parents[2] / "VERSION"
 
 
 class Installation:

@@ -29,7 +29,7 @@ from zope.interface import implementer
 
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import LOG_LEVELS, Address, AuthorKey, NodeName
-from gossipchat.base.warnings import Severity
+from gossipchat.base.warnings import WarningSeverity
 from gossipchat.gossip.effects import LinkLost, LinkMade, MemberForgotten
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
@@ -196,7 +196,9 @@ class EventLog:
             self._write(LogLevel.info, f"[{warning.code}] ended: {warning.summary}")
         else:
             level = (
-                LogLevel.info if warning.severity is Severity.INFO else LogLevel.warn
+                LogLevel.info
+                if warning.severity is WarningSeverity.INFO
+                else LogLevel.warn
             )
             self._write(level, f"[{warning.code}] {warning.text}")
 

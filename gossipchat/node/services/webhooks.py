@@ -26,8 +26,8 @@ from typing import Literal
 from msgspec import Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
+from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey, room_name
 from gossipchat.base.warnings import WEBHOOK_MISSING, WEBHOOK_REFUSING, Problem
 from gossipchat.chat.model.bodies import Notice

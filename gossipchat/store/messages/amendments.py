@@ -35,7 +35,7 @@ from gossipchat.chat.model.bodies import (
     Written,
 )
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.model.message import Change, ChatMessage
+from gossipchat.chat.model.message import ChatMessage, MessageChange
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
 from gossipchat.store.engine.database import IS_PIN, kind_in, to_signed
 from gossipchat.store.messages.reader import NEWEST_FIRST, Reader, in_display_order
@@ -330,7 +330,7 @@ def _amend(
             hidden = replace(without_content(message), redacted=True, hidden_by=admin)
             return replace(hidden, changes=_changes_of(Hide, its_amendments))
     edit = _latest_edit(message, its_amendments)
-    changes: tuple[Change, ...] = ()
+    changes: tuple[MessageChange, ...] = ()
     if edit is not None and isinstance(message.body, Written):
         message = _with_text_of(message, edit)
         changes += (edit.as_change(),)
@@ -345,7 +345,7 @@ def _amend(
 
 def _changes_of(
     body_type: type[Amendment], amendments: Iterable[ChatMessage]
-) -> tuple[Change, ...]:
+) -> tuple[MessageChange, ...]:
     return tuple(
         each.as_change()
         for each in amendments

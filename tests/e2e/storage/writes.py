@@ -11,8 +11,8 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any, NamedTuple
 
-from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.client.files import upload_file
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.datadir.state_files import write_file

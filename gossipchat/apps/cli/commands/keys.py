@@ -15,8 +15,8 @@ from gossipchat.apps.cli.group import Section, command
 from gossipchat.apps.cli.output import print_json, print_line, print_note
 from gossipchat.apps.cli.parameters import data_option, json_option
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.platforms import (
     create_private_directory,
     open_private,

@@ -19,8 +19,8 @@ from gossipchat.apps.cli.parameters import (
     room_argument,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.system.local_time import local_zone_name
 from gossipchat.base.status import WarningNotices
+from gossipchat.base.system.local_time import local_zone_name
 from gossipchat.base.types import EntryId
 from gossipchat.client.formatting import (
     NOT_RESPONDING,

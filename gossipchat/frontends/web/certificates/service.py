@@ -22,13 +22,13 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.base.system.data_files import (
     ACME_ACCOUNT_FILE,
     ACME_ATTEMPTS_FILE,
     ACME_CERTIFICATE_FILE,
     DataFile,
 )
-from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.frontends.http import AnonymousHttpFactory, send_response, send_text
 from gossipchat.frontends.preauth_limits import SlotLimits

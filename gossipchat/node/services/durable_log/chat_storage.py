@@ -18,9 +18,9 @@ from twisted.python.failure import Failure
 
 from gossipchat import __version__
 from gossipchat.base import warnings
-from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.errors import GossipChatError, StoreError
 from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
+from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.types import AuthorKey, DurationHistogram, FileUsage, NodeName
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.core.events import WriteRequest

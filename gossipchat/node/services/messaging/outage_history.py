@@ -8,7 +8,10 @@ from msgspec import Struct
 
 from gossipchat.base.wording import format_duration, join_with_and
 from gossipchat.node.services.messaging.outages import DETECTION_MS
-from gossipchat.node.services.team.servers import server_names, without_key_suffix
+from gossipchat.node.services.people.server_names import (
+    server_names,
+    without_key_suffix,
+)
 from gossipchat.store.reading.outages import END_OF_TIME, Absence, AbsenceCause, Outage
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import OWNER

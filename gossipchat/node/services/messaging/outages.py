@@ -26,7 +26,11 @@ from gossipchat.base.errors import StoreError
 from gossipchat.base.types import AuthorKey, BoundedDict
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, Change, ChatMessage
+from gossipchat.chat.model.message import (
+    NOTICEABLE_DELAY_MS,
+    ChatMessage,
+    MessageChange,
+)
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.node.async_utils import CoalescedCall, Watchers, deferred
 from gossipchat.node.member.running import RunningMember
@@ -176,7 +180,7 @@ class OutageLog:
         elif self._was_overtaken(message, now_ms):
             self._mark(message, NO_OUTAGE)
 
-    def is_delayed(self, message: ChatMessage | Change) -> bool:
+    def is_delayed(self, message: ChatMessage | MessageChange) -> bool:
         """Return whether readers must be told that a message was delayed."""
         n = message.n
         return message.is_delayed or n in self._cached_marks or n in self._unsaved_marks

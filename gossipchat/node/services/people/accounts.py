@@ -28,8 +28,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.warnings import PASSWORD_EXPOSED, Problem
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.datadir.state_files import StateFiles, read_file

@@ -17,8 +17,8 @@ from typing import Annotated, Any, Generic, Protocol, TypeVar
 
 from msgspec import Meta, Struct, msgpack
 
-from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError, UsageError
+from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.shared_items import HeldItem, ItemKind, SharedItem
 from gossipchat.chat.model.conversation import (

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
-from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.chat.core.shared_items import HeldItem
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.node.async_utils import Watchers

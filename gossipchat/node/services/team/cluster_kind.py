@@ -1,7 +1,7 @@
 """Determine how devices get into a running member's cluster."""
 
-from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.node.member.running import RunningMember
 from gossipchat.team.admission_mode import AdmissionMode
 

@@ -19,6 +19,13 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.base.errors import (
+    ConfirmationNeededError,
+    DecodeError,
+    RefusedError,
+    StoreError,
+    UsageError,
+)
 from gossipchat.base.system.data_files import (
     CHOICES_FILE,
     CONTACTS_FILE,
@@ -30,13 +37,6 @@ from gossipchat.base.system.data_files import (
     SAVED_OPTIONS_FILE,
     TEAM_STATE_FILE,
     DataFile,
-)
-from gossipchat.base.errors import (
-    ConfirmationNeededError,
-    DecodeError,
-    RefusedError,
-    StoreError,
-    UsageError,
 )
 from gossipchat.base.types import (
     DEFAULT_PORT,

@@ -14,8 +14,8 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
-from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.events import AddHostedDevice
 from gossipchat.gossip.log.chains import CutoffTip

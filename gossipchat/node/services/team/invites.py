@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
-from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.errors import (
     DecodeError,
     GossipChatError,
@@ -26,6 +25,7 @@ from gossipchat.base.errors import (
     StoreError,
     UsageError,
 )
+from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.types import Address, AuthorKey, split_host_port
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import IPV6_TAG

@@ -10,8 +10,8 @@ from functools import partial
 
 from twisted.logger import Logger
 
-from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_STATE_FILE
 from gossipchat.base.errors import DecodeError, StoreError
+from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_STATE_FILE
 from gossipchat.gossip.wire.frames import (
     MAX_FRAME_BYTES,
     InviteDelivery,

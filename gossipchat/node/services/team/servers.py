@@ -7,7 +7,6 @@ A server that cannot write cannot publish a profile either, so it reports that p
 in a tag, which is gossiped from memory.
 """
 
-from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
@@ -30,8 +29,8 @@ from gossipchat.node.net.addresses import (
     source_address_for,
 )
 from gossipchat.node.services.people.directory import PeopleService
+from gossipchat.node.services.people.server_names import server_names, with_id_suffix
 from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
-from gossipchat.team.identity.people import People
 from gossipchat.team.identity.statements import (
     MAX_FAILING_PUSH,
     MAX_SERVER_TEXT_CHARACTERS,
@@ -42,9 +41,6 @@ from gossipchat.team.person import PersonId
 
 ANNOUNCE_INTERVAL = 2.0
 """Seconds between a server's checks that its profile is up to date."""
-
-SUFFIX_DIGITS = 6
-"""Number of ID digits that tell two servers with the same name apart."""
 
 STORE_WARNING = (
     "it cannot store messages, probably because its disk is full; run `gossipchat"
@@ -236,41 +232,14 @@ class Servers:
         return None if name is None else self._member.member_named(name)
 
 
-def server_names(people: People) -> dict[AuthorKey, str]:
-    """Return the shortest name that tells each current server from the others."""
-    ids = {} if people.roster is None else people.roster.servers
-    handles = {key: people.get(id).handle for key, id in ids.items()}
-    short = {key: without_key_suffix(handle, key) for key, handle in handles.items()}
-    handle_counts = Counter(handles.values())
-    short_counts = Counter(short.values())
-    names = {}
-    for key, handle in handles.items():
-        if short_counts[short[key]] == 1:
-            names[key] = short[key]
-        elif handle_counts[handle] == 1:
-            names[key] = handle
-        else:
-            names[key] = _with_suffix(handle, ids[key])
-    return names
-
-
-def without_key_suffix(name: str, key: AuthorKey) -> str:
-    """Reduce a member's default name, such as ``monitor-3fa2``, to its host name."""
-    return name.removesuffix(key_suffix(key)) or name
-
-
 def _is_local(address: Address) -> bool:
     return address.is_private or address.is_loopback
-
-
-def _with_suffix(name: str, id: PersonId) -> str:
-    return name + SUFFIX_SEPARATOR + id[:SUFFIX_DIGITS]
 
 
 def _names_of(server: Server) -> tuple[str, ...]:
     bare_name = server.name.partition(SUFFIX_SEPARATOR)[0]
     member_name = bare_name + key_suffix(server.key)
-    return server.id, bare_name, member_name, _with_suffix(bare_name, server.id)
+    return server.id, bare_name, member_name, with_id_suffix(bare_name, server.id)
 
 
 def _valid_url(text: str) -> str | None:

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 
 from gossipchat.base import warnings
-from gossipchat.base.system.data_files import DISMISSED_FILE
 from gossipchat.base.errors import (
     ConfirmationNeededError,
     GossipChatError,
@@ -23,6 +22,7 @@ from gossipchat.base.errors import (
     StoreError,
     short_repr,
 )
+from gossipchat.base.system.data_files import DISMISSED_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips

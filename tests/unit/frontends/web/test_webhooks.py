@@ -18,8 +18,8 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs
 
-from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.errors import NotPersistedError, UsageError
+from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.warnings import WEBHOOK_MISSING
 from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.errors import AddressUnavailableError
+from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.types import Address
 from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings
 from gossipchat.node.datadir.auto_listen import (

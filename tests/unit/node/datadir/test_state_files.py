@@ -7,6 +7,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock, deferLater
 
+from gossipchat.base.errors import StoreError
 from gossipchat.base.system.data_files import (
     DATA_FILES,
     INVITES_FILE,
@@ -16,7 +17,6 @@ from gossipchat.base.system.data_files import (
     DataFile,
     IfDamaged,
 )
-from gossipchat.base.errors import StoreError
 from gossipchat.node.datadir.state_files import RETRY_DELAY, StateFiles, read_file
 from tests.unit.node.builders import outcome
 

@@ -5,7 +5,13 @@ from twisted.internet.task import Clock
 
 from gossipchat.base import warnings
 from gossipchat.base.status import NodeStatus, WarningNotices
-from gossipchat.base.warnings import KINDS, Audience, Problem, Severity, WarningKind
+from gossipchat.base.warnings import (
+    KINDS,
+    Audience,
+    Problem,
+    WarningKind,
+    WarningSeverity,
+)
 from gossipchat.node.monitoring.warning_list import (
     CHECK_INTERVAL,
     SETTLING_TIME,
@@ -40,7 +46,10 @@ class Harness(Clock):
 def test_warning_that_makes_a_node_unhealthy_is_shown_to_everyone(
     kind: WarningKind,
 ) -> None:
-    assert kind.severity is not Severity.CRITICAL or kind.audience is Audience.EVERYONE
+    assert (
+        kind.severity is not WarningSeverity.CRITICAL
+        or kind.audience is Audience.EVERYONE
+    )
 
 
 def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from twisted.logger import capturedLogs
 
-from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
 from gossipchat.node.services.people.accounts import (
     LINK_LIFETIME_MS,

@@ -1,0 +1,40 @@
+"""The names by which people know a team's servers."""
+
+from collections import Counter
+
+from gossipchat.base.types import AuthorKey
+from gossipchat.node.member.bootstrap import key_suffix
+from gossipchat.team.identity.handles import SUFFIX_SEPARATOR
+from gossipchat.team.identity.people import People
+from gossipchat.team.person import PersonId
+
+SUFFIX_DIGITS = 6
+"""Number of ID digits that tell two servers with the same name apart."""
+
+
+def server_names(people: People) -> dict[AuthorKey, str]:
+    """Return the shortest name that tells each current server from the others."""
+    ids = {} if people.roster is None else people.roster.servers
+    handles = {key: people.get(id).handle for key, id in ids.items()}
+    short = {key: without_key_suffix(handle, key) for key, handle in handles.items()}
+    handle_counts = Counter(handles.values())
+    short_counts = Counter(short.values())
+    names = {}
+    for key, handle in handles.items():
+        if short_counts[short[key]] == 1:
+            names[key] = short[key]
+        elif handle_counts[handle] == 1:
+            names[key] = handle
+        else:
+            names[key] = with_id_suffix(handle, ids[key])
+    return names
+
+
+def without_key_suffix(name: str, key: AuthorKey) -> str:
+    """Reduce a member's default name, such as ``monitor-3fa2``, to its host name."""
+    return name.removesuffix(key_suffix(key)) or name
+
+
+def with_id_suffix(name: str, id: PersonId) -> str:
+    """Make a server's name unique with the start of its ID."""
+    return name + SUFFIX_SEPARATOR + id[:SUFFIX_DIGITS]
