@@ -251,11 +251,15 @@ class FakeMember(InlineMember):
         )
         return succeed(status.with_warnings(self.warnings.list()))
 
-    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
+    def watch_status(
+        self,
+        watcher: Callable[[NodeStatus], None],
+        as_seen: Callable[[NodeStatus], NodeStatus] = lambda status: status,
+    ) -> Unsubscribe:
         """Report the status now and whenever a member changes."""
 
         def report(_: object = None) -> None:
-            self.status().addCallback(watcher)
+            self.status().addCallback(as_seen).addCallback(watcher)
 
         report()
         return self.watch_members(report)

@@ -86,8 +86,8 @@ class ClusterCaller:
         return None
 
     def visible_status(self, status: NodeStatus) -> NodeStatus:
-        """Return the node's status as this client may see it."""
-        return status.with_warnings(self.member.warnings.list(self._warning_reader()))
+        """Return a status that has just been computed, as this client may see it."""
+        return status.with_warnings(self.member.warnings.latest(self._warning_reader()))
 
     def _warning_reader(self) -> WarningReader:
         return WarningReader(is_owner=self.access >= Access.OWNER)

@@ -1,16 +1,20 @@
 """What people are told when a server, or a computer with a webhook, is unreachable."""
 
+from functools import partial
+
 import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import RESTART_SECONDS
 from gossipchat.gossip.membership.events import Status
+from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 from tests.multinode.test_notifications import Phone
+from tests.unit.api.builders import InMemoryClient, items
 from tests.unit.frontends.irc.builders import Server
 
 LOST = ("The server monitor is unreachable", "Alerts in #ops cannot arrive.")
@@ -136,6 +140,29 @@ def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see
     team.run()
     bert.api.call("join", room="&board")
     assert shown(bert) == [("webhook_host_unreachable", ["&board"])]
+
+
+def test_open_client_is_told_of_a_warning_that_only_its_person_can_see(
+    team: InlineTeam, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    anna, bert, *_ = team.nodes.values()
+    anna.api.call("create_room", room="board", private=True)
+    anna.api.call("add_webhook", room="&board", nick="ci", confirm=True)
+    anna.api.call("input", room="&board", text="/invite bert")
+    team.run()
+    bert.api.call("join", room="&board")
+    # The fake member's own method reports at once, without polling.
+    watch_status = partial(RunningMember.watch_status, bert.member)
+    monkeypatch.setattr(bert.member, "watch_status", watch_status)
+    client = InMemoryClient(bert)
+    client.request(1, "watch_status")
+
+    report(bert, Status.LEFT, anna)
+    bert.clock.pump([1] * 2 * int(RESTART_SECONDS))
+
+    assert bert.member.warnings.list() == ()
+    latest = items(client.receive())[-1]
+    assert [each["rooms"] for each in latest["warnings"]] == [["&board"]]
 
 
 @pytest.mark.parametrize(

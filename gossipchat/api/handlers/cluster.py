@@ -56,10 +56,10 @@ def _watch_status(
     caller: ClusterCaller, request: schema.WatchStatusRequest
 ) -> ItemStream:
     # All updates share one key, so a slow reader receives only the latest status.
-    return Listing(
+    return Listing[NodeStatus](
         no_items,
-        caller.visible_status,
-        watch=caller.member.watch_status,
+        lambda status: status,
+        watch=partial(caller.member.watch_status, as_seen=caller.visible_status),
         key=lambda _: None,
     )
 

@@ -554,13 +554,22 @@ class RunningMember:
         """Return this member's health and its view of the cluster."""
         return await self.health.status()
 
-    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
+    def watch_status(
+        self,
+        watcher: Callable[[NodeStatus], None],
+        as_seen: Callable[[NodeStatus], NodeStatus] = lambda status: status,
+    ) -> Unsubscribe:
         """
         Call a watcher with the current status, and again whenever it changes.
 
         Changes that affect only counters are not reported.
+
+        Args:
+            watcher: Receives the status.
+            as_seen: Adapts the status to the watcher before changes are looked for,
+                because people can have warnings that the node's operator lacks.
         """
-        return self._status_watch.add(watcher)
+        return self._status_watch.add(watcher, as_seen)
 
     def info(self) -> dict[str, Any]:
         """Describe the node's configuration in the sections used by ``serf info``."""

@@ -482,12 +482,17 @@ class StatusWatch:
         self._watchers: Watchers[NodeStatus] = Watchers(on_empty=self._next_poll.cancel)
         self._is_polling = False
 
-    def add(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
-        """Call a watcher with the current status, and then whenever it changes."""
+    def add(
+        self,
+        watcher: Callable[[NodeStatus], None],
+        as_seen: Callable[[NodeStatus], NodeStatus],
+    ) -> Unsubscribe:
+        """Call a watcher with its view of the status, now and whenever that changes."""
         last_reported = None
 
         def notify_if_changed(status: NodeStatus) -> None:
             nonlocal last_reported
+            status = as_seen(status)
             current = _significant_fields(status)
             if current != last_reported:
                 last_reported = current

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from msgspec import Struct
 from twisted.internet.interfaces import IReactorTime
@@ -105,6 +105,7 @@ class WarningList:
         self._sources: list[Callable[[], Iterable[Problem]]] = []
         self._added: dict[str, Problem] = {}
         self._sightings: dict[str, _Sighting] = {}
+        self._latest: Sequence[Problem] = ()
         self._reported: dict[str, StatusWarning] = {}
 
     def start(self) -> None:
@@ -162,7 +163,7 @@ class WarningList:
 
     # --- Reading ----------------------------------------------------------------------
 
-    def problems(self) -> list[Problem]:
+    def problems(self) -> Sequence[Problem]:
         """Return the problems that have lasted long enough, and that none explains."""
         found = dict(self._added)
         for source in self._sources:
@@ -178,7 +179,8 @@ class WarningList:
             for key, problem in found.items()
             if now - self._sightings[key].found_at >= problem.kind.delay
         ]
-        return [each for each in lasting if not _is_explained(each, lasting)]
+        self._latest = [each for each in lasting if not _is_explained(each, lasting)]
+        return self._latest
 
     def describe(self, problem: Problem, reader: WarningReader) -> StatusWarning | None:
         """Return one of the latest ``problems`` as a reader sees it, if they may."""
@@ -209,8 +211,12 @@ class WarningList:
 
     def list(self, reader: WarningReader | None = None) -> tuple[StatusWarning, ...]:
         """Return a reader's warnings, or the operator's, the most important first."""
-        reader = reader or self.operator()
-        described = [self.describe(problem, reader) for problem in self.problems()]
+        self.problems()
+        return self.latest(reader or self.operator())
+
+    def latest(self, reader: WarningReader) -> tuple[StatusWarning, ...]:
+        """Return a reader's warnings like ``list``, without checking the sources."""
+        described = [self.describe(problem, reader) for problem in self._latest]
         return tuple(sorted(filter(None, described), key=_rank))
 
     def was_found(self, key: str) -> bool:
