@@ -121,6 +121,9 @@ class Receipts:
         self._reports_to = lru_cache(maxsize=256)(self._is_counted)
         self._count_absent = lru_cache(maxsize=1)(self._count_absent_people)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
+        self._unconfirmed: EntryId | None = None
+        """The latest local entry, until any member confirms it. Unlike a tally, this
+        is also kept while no member is reachable."""
         self.pending_requests: dict[Hashable, Tally] = {}
         self._unreported: dict[AuthorKey, FeedId] = {}
         """The feed for which each author is owed a receipt."""
@@ -277,6 +280,7 @@ class Receipts:
             id: The last entry of a batch that concerns ``room``.
             room: The private room whose nodes are counted, or None for all members.
         """
+        self._unconfirmed = id
         if len(self._members) == 1:
             return []
         tally = Tally(
@@ -289,19 +293,23 @@ class Receipts:
     @property
     def is_awaiting_receipts(self) -> bool:
         """Whether a reachable member has yet to confirm a recent local entry."""
+        if self.may_have_only_copy and any(
+            member.is_reachable and key != self._local_key
+            for key, member in self._members.items()
+        ):
+            return True
         return any(map(self._unresponsive, self.tallies.values()))
 
     @property
     def may_have_only_copy(self) -> bool:
-        """Whether a recent local entry awaits receipts, and has had none."""
-        return any(
-            len(tally.has) == 1 and self._unresponsive(tally)
-            for tally in self.tallies.values()
-        )
+        """Whether no member has confirmed the latest local entry of this run."""
+        return self._unconfirmed is not None
 
     def _update_tallies(
         self, sender: AuthorKey, receipt: ReceiptDatagram
     ) -> list[Effect]:
+        if self._unconfirmed is not None and self._confirms(receipt, self._unconfirmed):
+            self._unconfirmed = None
         effects: list[Effect] = []
         for id, tally in self.tallies.items():
             if sender not in tally.has and self._confirms(receipt, id):

@@ -11,6 +11,8 @@ from testbed.lab.lab_process import Program
 
 pytestmark = pytest.mark.processes
 
+ONLY_COPY_WARNING = "before any member has confirmed"
+
 PRELUDE = """
 import asyncio, signal, sys, threading, time
 from gossipchat import Cluster, TwistedCluster, leave_on_sigterm
@@ -79,6 +81,10 @@ work()
 """
 
 
+def live_names(cluster: Cluster) -> list[str]:
+    return [each.name for each in cluster.members() if each.status is not Status.DEAD]
+
+
 @pytest.mark.parametrize(
     ("source", "exit_status"),
     [
@@ -122,6 +128,44 @@ def test_broadcast_of_a_job_that_leaves_at_once_is_delivered(lab: Lab) -> None:
             job.broadcast(b"done")
 
         lab.wait_for(lambda: b"done" in [message.payload for message in received])
+
+
+@pytest.mark.parametrize(
+    "seed_state", ["down", "without chat", "stopped after joining"]
+)
+def test_job_warns_if_it_leaves_with_the_only_copy_of_a_broadcast(
+    lab: Lab, caplog: pytest.LogCaptureFixture, seed_state: str
+) -> None:
+    with Cluster(chat=seed_state != "without chat", data=lab.home / "seed") as seed:
+        seeds = [str(seed.address)]
+        if seed_state == "down":
+            seed.stop()
+        with Cluster(seeds=seeds, chat=True, data=lab.home / "job") as job:
+            if seed_state == "stopped after joining":
+                job.joined()
+                name = seed.name
+                seed.stop()
+                lab.wait_for(lambda: name not in live_names(job))
+            job.broadcast(b"done")
+
+    assert ONLY_COPY_WARNING in caplog.text
+
+
+def test_job_does_not_warn_if_a_member_has_its_broadcast_or_it_is_standalone(
+    lab: Lab, caplog: pytest.LogCaptureFixture
+) -> None:
+    with Cluster(chat=True, data=lab.home / "seed") as seed:
+        seed.broadcast(b"alone")
+    with (
+        Cluster(chat=True, data=lab.home / "seed") as seed,
+        Cluster(seeds=[str(seed.address)], chat=True, data=lab.home / "job") as job,
+    ):
+        broadcasts = seed.broadcasts()
+        job.joined()
+        job.broadcast(b"done")
+        assert next(broadcasts).payload == b"done"
+
+    assert ONLY_COPY_WARNING not in caplog.text
 
 
 def test_lone_seed_gets_what_a_job_broadcast_before_it_found_the_seed(lab: Lab) -> None:

@@ -215,7 +215,10 @@ class ChatStorage:
             return self._transport.is_stopped or not receipts.is_awaiting_receipts
 
         await poll_until(self._reactor, is_finished, max_wait)
-        if receipts.may_have_only_copy and not self._transport.is_stopped:
+        is_standalone = not self._settings.seeds and len(self._member.names()) == 1
+        if is_standalone or self._transport.is_stopped:
+            return
+        if receipts.may_have_only_copy:
             log.warn(UNDELIVERED_WARNING)
 
     def close(self) -> Deferred[None]:
