@@ -278,7 +278,7 @@ class HelloTests(LinkTestCase):
         mac = hmac.digest(KEY, message, "sha256")
         hello = self.reactor.run_until(client.frames)[0]
         expected = Hello(
-            version=8,
+            version=9,
             mac=mac,
             name=NodeName("renamed"),
             wants_acks=not bob.has_tcp_info,
