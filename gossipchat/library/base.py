@@ -784,9 +784,15 @@ class BaseCluster(ABC):
 
     def _joining_warnings(self) -> Iterator[Problem]:
         """Replace the node's warning with one that says what it means for a program."""
-        if not self._joined.has_fired and not self._is_stopping:
-            detail = f"this member owns nothing until it joins: {self._join_problems()}"
-            yield NOT_JOINED.problem(detail)
+        if self._is_stopping:
+            return
+        if not self._joined.has_fired:
+            effect = "this member owns nothing until it joins"
+        elif self._running().joining.seeds.unreached:
+            effect = "this member is a seed, so it owns every key while it is alone"
+        else:
+            return
+        yield NOT_JOINED.problem(f"{effect}: {self._join_problems()}")
 
     def _handle_joined(self) -> None:
         if self._is_stopping:

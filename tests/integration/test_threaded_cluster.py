@@ -515,12 +515,21 @@ class JoiningTests(ThreadedTestCase):
     def test_seed_starts_the_cluster_if_the_other_seed_is_down_but_not_if_refused(
         self,
     ) -> None:
-        stranger = self.start("stranger", keyring=["AAECAwQFBgcICQoLDA0ODw=="])
+        """Both contact the stranger: one as a seed, one at a remembered address."""
+        data = self.make_directory()
+        with (
+            Cluster() as former,
+            Cluster(seeds=[str(former.address)], data=data) as ran,
+        ):
+            ran.joined()
+            address = str(former.address)
+        key = "AAECAwQFBgcICQoLDA0ODw=="
+        stranger = self.start("stranger", listen=address, keyring=[key])
         first = f"127.0.0.1:{unused_port()}"
         second = f"127.0.0.1:{unused_port()}"
         with (
             Cluster(first, [first, str(stranger.address)]) as refused,
-            Cluster(second, [second, f"127.0.0.1:{unused_port()}"]) as alone,
+            Cluster(second, [second, f"127.0.0.1:{unused_port()}"], data=data) as alone,
         ):
             changes = watch(alone)
 
@@ -528,6 +537,9 @@ class JoiningTests(ThreadedTestCase):
 
             self.assertTrue(alone.owns("job"))
             self.assertFalse(refused.owns("job"))
+            status = alone.status().result()
+            self.assertFalse(status.healthy)
+            self.assertIn("owns every key", " ".join(w.text for w in status.warnings))
 
     def test_event_that_is_sent_right_after_the_start_reaches_the_cluster(self) -> None:
         alice = self.start("alice")

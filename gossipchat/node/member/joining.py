@@ -267,11 +267,13 @@ class Joining:
         Count as joined if this node is one of the seeds, and the others are down.
 
         Otherwise a cluster whose members all have the same list could not restart
-        without its other seeds. A seed that refuses this node is not down.
+        without its other seeds. A seed that refuses this node is not down. A refusal at
+        a remembered address says nothing, because a stranger may have that address now.
         """
         while not self._joined.has_fired:
             await deferLater(self._reactor, FOUNDING_DELAY)
-            if self.seeds.includes_own_address and not self._rejected_by:
+            is_refused = any(map(self.seeds.is_seed, self._rejected_by))
+            if self.seeds.includes_own_address and not is_refused:
                 self._joined.fire(None)
 
     def _warn_if_unreachable_from(self, member: Address) -> None:
