@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import NodeName, Result
+from gossipchat.base.warnings import COMPUTERS_UNREACHABLE
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
 
 
@@ -79,6 +80,11 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     def is_critical(self) -> bool:
         """Whether the warning makes the node unhealthy."""
         return self.severity is WarningSeverity.CRITICAL
+
+    @property
+    def is_outage(self) -> bool:
+        """Whether messages may be missing, even if the node counts as healthy."""
+        return self.is_critical or self.code == COMPUTERS_UNREACHABLE.code
 
     @property
     def detail(self) -> str:
@@ -203,14 +209,14 @@ class WarningNotices:
         ]
         remaining = {each.id for each in status.warnings}
         ended = [each for id, each in previous.items() if id not in remaining]
-        # A critical warning also ends when a worse one takes its place.
+        # An outage's warning also ends when another one takes its place.
         is_replaced = any(
-            each.is_critical and id not in previous for id, each in self._shown.items()
+            each.is_outage and id not in previous for id, each in self._shown.items()
         )
         resolved = [
             f"Resolved: {each.summary}."
             for each in ended
-            if not (each.is_critical and is_replaced)
+            if not (each.is_outage and is_replaced)
         ]
         return new + resolved
 

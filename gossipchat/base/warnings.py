@@ -30,7 +30,7 @@ class WarningSeverity(StrEnum):
     WARNING = "warning"
     """Something is impaired, or will stop working unless someone acts."""
     INFO = "info"
-    """Everything works, but there is something to know or to tidy up."""
+    """Nothing is known to be broken, but there is something to know or to tidy up."""
 
 
 class Audience(StrEnum):
@@ -184,7 +184,8 @@ PARTITION = WarningKind(
     code="partition",
     title="Lost contact with several members",
     meaning="Several members stopped responding at the same time, so the network"
-    " between them and this node has probably failed.",
+    " between them and this node has probably failed. In a team, they include a server"
+    " or a computer with a webhook, or no other member is left.",
     advice="Check the network. Keep writing, because both sides catch up by"
     " themselves.",
     severity=WarningSeverity.CRITICAL,
@@ -560,6 +561,17 @@ MEMBER_IGNORED = WarningKind(
 
 # --- Something to know or to tidy up --------------------------------------------------
 
+COMPUTERS_UNREACHABLE = WarningKind(
+    code="computers_unreachable",
+    title="Lost contact with several computers",
+    meaning="Several people's computers stopped responding at the same time, while"
+    " other members still answer. Laptops that were closed together look the same as"
+    " laptops behind a failed network, so this does not make the node unhealthy.",
+    advice="If those people should be online, check the network. Keep writing, because"
+    " both sides catch up by themselves.",
+    severity=WarningSeverity.INFO,
+    hidden_by=(DEVICE_REMOVED,),
+)
 TEAM_CHANGE_UNDONE = WarningKind(
     code="team_change_undone",
     title="A change to the team was undone",

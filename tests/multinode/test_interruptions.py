@@ -186,6 +186,23 @@ def test_only_members_that_fall_silent_together_count_as_a_partition(
     assert shown(bert) == ([("partition", ["#ops"])] if is_partition else [])
 
 
+def test_laptops_that_fall_silent_together_leave_a_node_healthy_until_it_is_alone(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    for laptop in (anna, bert):
+        dead = hub.make_member(laptop.name, Status.DEAD)
+        hub.update_member(replace(dead, key=laptop.key, changed_at=100))
+
+    assert shown(hub) == [("computers_unreachable", [])]
+    assert hub.api.call("status")["healthy"]
+
+    report(hub, Status.LEFT, monitor)
+
+    assert shown(hub) == [("partition", [])]
+    assert not hub.api.call("status")["healthy"]
+
+
 def test_server_with_lost_alerts_is_listed_before_one_with_only_phones(
     team: InlineTeam,
 ) -> None:

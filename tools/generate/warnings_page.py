@@ -24,11 +24,12 @@ code, which `gossipchat status` and the log give in brackets.
 - **critical**: Messages or alerts are not getting through. The node is not `healthy`,
   and `gossipchat status --check` fails.
 - **warning**: Something is impaired, or will stop working unless someone acts.
-- **info**: Everything works, but there is something to know or to tidy up.
+- **info**: Nothing is known to be broken, but there is something to know or to tidy up.
 
 The web UI and the full-screen terminal show one banner at a time, and list every
 warning under Network and Alt-W. The plain terminal, IRC and `tail --follow` print a
-line when a warning begins and when it ends."""
+line when a warning begins and when it ends. `tail` leaves out the info level, except
+for lost contact."""
 
 
 def render_warnings_page() -> str:

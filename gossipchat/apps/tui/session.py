@@ -32,7 +32,7 @@ from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
 from gossipchat.base.errors import GossipChatError, NodeStoppedError
 from gossipchat.base.system.local_time import local_zone_name
 from gossipchat.base.types import escape_invisible, is_blank
-from gossipchat.base.warnings import PARTITION
+from gossipchat.base.warnings import COMPUTERS_UNREACHABLE, PARTITION
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
@@ -248,7 +248,7 @@ class ChatSession(ABC):
                 partitioned={
                     name
                     for warning in self.warnings
-                    if warning.code == PARTITION.code
+                    if warning.code in (PARTITION.code, COMPUTERS_UNREACHABLE.code)
                     for name in warning.members
                 },
             )

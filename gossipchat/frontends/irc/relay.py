@@ -339,7 +339,7 @@ def _silences(warning: StatusWarning, room: str) -> bool:
     """Return whether a warning means that a channel may be missing messages."""
     if warning.is_quiet:
         return warning.code == ALONE.code  # A channel has no status bar to show it.
-    return room in warning.rooms or (warning.is_critical and not warning.is_room_only)
+    return room in warning.rooms or (warning.is_outage and not warning.is_room_only)
 
 
 def _describe_event(message: schema.Message) -> str:

@@ -176,7 +176,8 @@ class Interruptions:
         Warn of the members that fell silent together.
 
         A closed laptop and a partitioned one look the same from here. One such device
-        is an everyday event, so only several at once count as a partition.
+        is an everyday event, so only several at once are reported. Even that happens
+        at the end of every meeting, so a partition takes further evidence.
         """
         # After a restart, the remembered members count as dead until they are heard.
         local = members.get(self._member.key)
@@ -195,13 +196,31 @@ class Interruptions:
         if not lost:
             return
         names = list_names(self._name_the_lost(lost, members))
-        yield warnings.PARTITION.problem(
-            "They'll catch up when they're back.",
+        if self._may_be_asleep(lost, members):
+            kind = warnings.COMPUTERS_UNREACHABLE
+            detail = "They may be asleep or cut off, and will catch up."
+        else:
+            kind = warnings.PARTITION
+            detail = "They'll catch up when they're back."
+        yield kind.problem(
+            detail,
             summary=f"Lost contact with {names}",
             members=tuple(member.name for member in lost.values()),
             alerts_from=tuple(lost),
             since_ms=min(map(self._member.changed_ms, lost.values())),
         )
+
+    def _may_be_asleep(
+        self, lost: dict[AuthorKey, Member], members: dict[AuthorKey, Member]
+    ) -> bool:
+        """Return whether closed lids explain a loss, and no alerts depend on it."""
+        if self._people.roster is None:
+            return False
+        servers = self._servers.names()
+        if any(key in servers or self._webhook_bots(key) for key in lost):
+            return False
+        others = members.keys() - {self._member.key}
+        return any(_is_live(members[key]) for key in others)
 
     def _name_the_lost(
         self, lost: dict[AuthorKey, Member], members: dict[AuthorKey, Member]

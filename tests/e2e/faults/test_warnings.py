@@ -94,7 +94,10 @@ def test_every_client_shows_each_declared_warning_to_the_right_people(lab: Lab) 
 
             expect("status", lambda: anna.run_in_process("status").stdout, batch)
             expect("the log", anna.output, batch)
-            expect("tail", lambda: tail.text, batch)
+            reminders = select(batch, lambda kind: kind.severity == "info") - {
+                "computers_unreachable"
+            }
+            expect("tail", lambda: tail.text, batch - reminders)
             expect("the plain terminal", lambda: plain.text, batch)
             expect("the full-screen terminal", lambda: screen.rows, batch)
             expect("IRC", partial(read_irc, irc), batch)

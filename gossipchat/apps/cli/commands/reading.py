@@ -94,7 +94,13 @@ class _WarningPrinter:
             print_note(RESPONDING_AGAIN if self._is_responding else NOT_RESPONDING)
         if status is None:
             return
-        shown = [each for each in status.warnings if each.is_shown_in(self._room)]
+        shown = [
+            each
+            for each in status.warnings
+            if each.is_shown_in(self._room)
+            # Reminders would appear at every start, and are not about this stream.
+            if each.is_outage or each.severity is not schema.WarningSeverity.INFO
+        ]
         for text in self._notices.update(status, shown):
             print_note(text)
 

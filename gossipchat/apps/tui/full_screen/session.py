@@ -25,7 +25,11 @@ from gossipchat.apps.tui.session import ChatSession
 from gossipchat.apps.tui.timeline import Timeline
 from gossipchat.apps.tui.typists import Typists, describe_typists
 from gossipchat.base.types import escape_invisible
-from gossipchat.base.warnings import PARTITION, SERVER_UNREACHABLE
+from gossipchat.base.warnings import (
+    COMPUTERS_UNREACHABLE,
+    PARTITION,
+    SERVER_UNREACHABLE,
+)
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.formatting import (
     NOT_RESPONDING,
@@ -166,7 +170,7 @@ class FullScreenSession(ChatSession):
         return [
             each
             for each in self.warnings
-            if each.is_critical and not (each.is_quiet or each.is_room_only)
+            if each.is_outage and not (each.is_quiet or each.is_room_only)
         ]
 
     @property
@@ -186,7 +190,7 @@ class FullScreenSession(ChatSession):
         outage = next((each.code for each in self._outages), None)
         if outage == SERVER_UNREACHABLE.code:
             return [("bar error", " Server unreachable ")]
-        if outage not in (None, PARTITION.code):
+        if outage not in (None, PARTITION.code, COMPUTERS_UNREACHABLE.code):
             return [("bar error", " Not delivering ")]
         missing_count = count_missing_entries(self.node_status)
         return cluster_status(self.network, missing_count, columns)

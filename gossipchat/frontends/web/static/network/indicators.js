@@ -20,7 +20,15 @@ import {
   receiptOf,
   useReceiptPolling,
 } from "./receipts.js";
-import { connectedCount, devices, hasMembers, isCurrent, nodeStatus, warnings } from "./state.js";
+import {
+  connectedCount,
+  devices,
+  hasMembers,
+  isCurrent,
+  nodeStatus,
+  separations,
+  warnings,
+} from "./state.js";
 
 /** @import { Message, StatusWarning } from "../api/schema.js" */
 
@@ -138,9 +146,10 @@ function summarize() {
   if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
   if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
   if (!hasMembers.value) return { label: "Connecting…" };
-  const outage = warnings.value.find(
-    (each) => each.severity === "critical" && !each.is_quiet && !each.is_room_only,
-  );
+  const outage =
+    warnings.value.find(
+      (each) => each.severity === "critical" && !each.is_quiet && !each.is_room_only,
+    ) ?? separations.value[0];
   if (outage) return { label: labelOf(outage), isWarning: true };
   if (connectedCount.value <= 1) return { label: "No one else online" };
   return {
@@ -151,6 +160,7 @@ function summarize() {
 
 /** @param {StatusWarning} outage */
 function labelOf({ code, members }) {
-  if (code === "partition") return `${members.length} unreachable`;
+  if (code === "partition" || code === "computers_unreachable")
+    return `${members.length} unreachable`;
   return code === "server_unreachable" ? "Server unreachable" : "Not delivering";
 }

@@ -32,7 +32,9 @@ export const warnings = computed(() => nodeStatus.value?.warnings ?? []);
 
 /** The warnings that name members from which this node is cut off, though they may be running. */
 export const separations = computed(() =>
-  warnings.value.filter(({ code }) => code === "partition" || code === "not_delivering"),
+  warnings.value.filter(({ code }) =>
+    ["partition", "computers_unreachable", "not_delivering"].includes(code),
+  ),
 );
 
 export const devices = computed(() =>
