@@ -225,6 +225,18 @@ WEBHOOK_MISSING = WarningKind(
     hidden_by=(DEVICE_REMOVED,),
     is_forwarded=True,
 )
+WEBHOOK_REFUSING = WarningKind(
+    code="webhook_refusing",
+    title="Alerts are being lost",
+    meaning="A webhook cannot post to its room, or refused an alert in the last 15"
+    " minutes.",
+    advice="Run `gossipchat webhook list` for the reason, and check the sender for what"
+    " is missing.",
+    severity=WarningSeverity.CRITICAL,
+    audience=Audience.OWNER,
+    hidden_by=(DEVICE_REMOVED,),
+    is_forwarded=True,
+)
 WEB_UI_FAILED = WarningKind(
     code="web_ui_failed",
     title="The web UI cannot be loaded",
@@ -310,12 +322,12 @@ MEMBERS_DEAD = WarningKind(
 
 # --- Something is impaired ------------------------------------------------------------
 
-WEBHOOK_REFUSING = WarningKind(
-    code="webhook_refusing",
-    title="A webhook has refused alerts",
-    meaning="A webhook cannot post to its room, or refused an alert in the last day.",
-    advice="Run `gossipchat webhook list` for the reason, and check the sender for what"
-    " is missing.",
+WEBHOOK_REFUSED = WarningKind(
+    code="webhook_refused",
+    title="An alert was lost",
+    meaning="A webhook refused an alert in the last day, but none in the last 15"
+    " minutes.",
+    advice=WEBHOOK_REFUSING.advice,
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,

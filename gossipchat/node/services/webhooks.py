@@ -29,7 +29,12 @@ from twisted.internet.defer import Deferred, DeferredLock
 from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey, room_name
-from gossipchat.base.warnings import WEBHOOK_MISSING, WEBHOOK_REFUSING, Problem
+from gossipchat.base.warnings import (
+    WEBHOOK_MISSING,
+    WEBHOOK_REFUSED,
+    WEBHOOK_REFUSING,
+    Problem,
+)
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
@@ -54,6 +59,10 @@ URL_PATH = "hooks/"
 
 MAX_WEBHOOKS = 200
 """Maximum number of webhooks on one node. Their list has to fit into one response."""
+
+REFUSAL_UNHEALTHY_DURATION = 15 * 60.0
+"""Seconds for which a refused alert makes the node unhealthy. This is long enough for
+monitoring to notice, and one bad request does not fail the checks for a whole day."""
 
 REFUSAL_WARNING_DURATION = 24 * 3600.0
 """Seconds for which admins are warned that an alert was refused."""
@@ -265,7 +274,7 @@ class Webhooks:
             for each in self._missing()
         ]
         return missing + [
-            WEBHOOK_REFUSING.problem(
+            (WEBHOOK_REFUSING if self._is_refusing(each) else WEBHOOK_REFUSED).problem(
                 f"the webhook {each.id} for {each.destination.name or 'a private room'}"
                 f" {problems[each.id]}",
                 subject=each.id,
@@ -358,16 +367,24 @@ class Webhooks:
             raise RefusedError("the webhook's creator is not in its private room")
         return room.room
 
+    def _obstacle(self, webhook: Webhook) -> str | None:
+        """Return why a webhook would refuse any alert, if it would."""
+        try:
+            self._require_room(webhook)
+        except RefusedError as exc:
+            return str(exc)
+        return None if self._local_url() else "the web UI is off"
+
+    def _is_refusing(self, webhook: Webhook) -> bool:
+        refusals = self._refusals.get(webhook.id)
+        earliest = self._member.reactor.seconds() - REFUSAL_UNHEALTHY_DURATION
+        return bool(self._obstacle(webhook) or (refusals and refusals.at > earliest))
+
     def _problems(self, *, with_reason: bool) -> dict[str, str]:
         problems = {}
         for webhook in self._by_hash.values():
-            try:
-                self._require_room(webhook)
-            except RefusedError as exc:
-                problems[webhook.id] = f"refuses alerts, because {exc}"
-                continue
-            if not self._local_url():
-                problems[webhook.id] = "refuses alerts, because the web UI is off"
+            if obstacle := self._obstacle(webhook):
+                problems[webhook.id] = f"refuses alerts, because {obstacle}"
             elif refusals := self._recent_refusals(webhook):
                 reason = f": {refusals.reason}" if with_reason else ""
                 problems[webhook.id] = f"refused an alert in the last day{reason}"

@@ -27,7 +27,11 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.frontends.http import MAX_HEAD_BYTES
 from gossipchat.frontends.web.webhooks import MAX_POST_BYTES
-from gossipchat.node.services.webhooks import IS_MISSING, REFUSAL_WARNING_DURATION
+from gossipchat.node.services.webhooks import (
+    IS_MISSING,
+    REFUSAL_UNHEALTHY_DURATION,
+    REFUSAL_WARNING_DURATION,
+)
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient, stall_requests
@@ -192,6 +196,18 @@ async def test_refused_alerts_are_counted_and_their_room_is_told_once_a_minute(
     assert len(hooks.node.webhooks.warnings()) == 2
     hooks.node.clock.advance(REFUSAL_WARNING_DURATION)
     assert hooks.node.webhooks.warnings() == []
+
+
+async def test_refused_alert_makes_the_node_unhealthy_for_a_while(hooks: Hooks) -> None:
+    assert hooks.api.call("status")["healthy"]
+
+    assert await hooks.status("") == 400
+    assert not hooks.api.call("status")["healthy"]
+
+    hooks.node.clock.advance(REFUSAL_UNHEALTHY_DURATION)
+    status = hooks.api.call("status")
+    assert status["healthy"]
+    assert "webhook_refused" in [each["code"] for each in status["warnings"]]
 
 
 _HEAD = "POST {path} HTTP/1.1\r\nHost: localhost\r\n"
