@@ -619,9 +619,9 @@ KEYS_AWAITED = WarningKind(
 )
 RECOVERY_KEY_STORED = WarningKind(
     code="recovery_key_stored",
-    title="Move the recovery key",
-    meaning="The team's recovery key is still in this node's data directory.",
-    advice="Move the file to a safe place that is not on this computer.",
+    title="The recovery key is still on this computer",
+    meaning="It is in this node's data directory, where a thief would find it.",
+    advice="Move the file to a safe place elsewhere, such as a password manager.",
     severity=WarningSeverity.INFO,
     audience=Audience.OWNER,
 )

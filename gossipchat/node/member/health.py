@@ -50,14 +50,12 @@ JOIN_POLL_INTERVAL = 0.02
 """Seconds between checks of whether the outcome of a join is known."""
 
 NO_RELAY_WARNING = (
-    "this node cannot accept connections and has no relay, so it reaches only members"
-    " on its own LAN; check its internet connection, and that a member with a public"
-    " address or a forwarded port is running"
+    "this node cannot accept connections, so it reaches only members on its own LAN"
 )
 
 OLDER_VERSION_WARNING = (
     "it is running an older gossipchat release with an unsupported format, so no"
-    " messages are exchanged with it; upgrade it"
+    " messages are exchanged with it"
 )
 
 
@@ -280,8 +278,7 @@ class Health:
         dead = self._peer.membership.dead_names()
         if dead and not self._joining.has_live_peers():
             yield warnings.ALONE.problem(
-                "no other member is responding; check this host's network connection"
-                " and whether the other nodes are running"
+                "either this host is offline, or all other members are"
             )
         if dead and self._peer.team is None:
             yield warnings.MEMBERS_DEAD.problem(
@@ -320,9 +317,7 @@ class Health:
         elif not self._inbound.is_reachable:
             yield warnings.NOT_REACHABLE.problem(
                 f"other members are not reaching this node at {self._member.address}"
-                " and may consider it dead; if they are running, allow UDP and TCP to"
-                " that port, or restart the node with a listen or advertise address"
-                " that they can reach"
+                " and may consider it dead"
             )
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:

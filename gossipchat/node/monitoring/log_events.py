@@ -200,7 +200,7 @@ class EventLog:
                 if warning.severity is WarningSeverity.INFO
                 else LogLevel.warn
             )
-            self._write(level, f"[{warning.code}] {warning.text}")
+            self._write(level, f"[{warning.code}] {warning.text} {warning.advice}")
 
     def _log_join(self, address: Address) -> None:
         """Log the first join, and any join through a seed that had been failing."""

@@ -61,9 +61,8 @@ LIMIT_WARNING_FRACTION = 0.8
 """The part of a limit at which ``limit_warnings`` announces it."""
 
 LOCAL_NETWORK_WARNING = (
-    'sending to the local network fails with "no route to host"; on macOS 15 and later,'
-    " the likely cause is a missing permission: allow your terminal or Python in System"
-    " Settings > Privacy & Security > Local Network, then restart the node"
+    'sending fails with "no route to host"; on macOS 15 and later, the likely cause is'
+    " a missing permission"
 )
 
 REFUSAL_WARNINGS = {
@@ -126,15 +125,14 @@ def team_warnings(team: TeamMachine | None) -> Iterator[Problem]:
         return
     if team.is_removed:
         yield warnings.DEVICE_REMOVED.problem(
-            "it can't send or receive messages, but its history is still available. To"
-            " rejoin, ask for a new invite and run `gossipchat accept`"
+            "it can't send or receive messages, but its history is still available"
         )
     if team.unreadable_signers:
         signer = min(team.unreadable_signers).hex()[:8]
         yield warnings.ROSTER_UNREADABLE.problem(
             f"the key {signer} has signed a change to the team that this version of"
             " gossipchat cannot read, so this device may still admit people who were"
-            " removed; upgrade gossipchat"
+            " removed"
         )
     if team.write_error:
         yield warnings.STATE_UNSAVED.problem(

@@ -29,8 +29,7 @@ MAX_WARNINGS = 100
 """Maximum number of warnings of one kind, because a member can invent other members."""
 
 UDP_BLOCKED_DETAIL = (
-    "no UDP packets are reaching this node, so it sends its packets over TCP links; for"
-    " the fastest failure detection, allow UDP to its port"
+    "no UDP packets are reaching this node, so it sends its packets over TCP links"
 )
 
 COPIED_KEY_DETAIL = (

@@ -78,7 +78,7 @@ class Interruptions:
         yield from self._partition(members)
         for id in sorted(self._people_without_push()):
             yield warnings.PUSH_FAILING.problem(
-                warnings.PUSH_FAILING.advice,
+                "Mentions and alerts may not reach you there.",
                 summary=warnings.PUSH_FAILING.title,
                 subject=id,
                 person=id,
@@ -201,7 +201,7 @@ class Interruptions:
             detail = "They may be asleep or cut off, and will catch up."
         else:
             kind = warnings.PARTITION
-            detail = "They'll catch up when they're back."
+            detail = "Both sides will catch up afterward."
         yield kind.problem(
             detail,
             summary=f"Lost contact with {names}",

@@ -90,8 +90,7 @@ def record_unknown_key(
     symptoms.key_warnings[sender.address] = sender.name
     message = (
         f"packets from {source.host} are encrypted with an unknown key; one of the"
-        " two nodes may have missed a key rotation (run `gossipchat keys list` and"
-        " compare their keyring files)"
+        " two nodes may have missed a key rotation"
     )
     return [
         Notify(WarningRaised(member=sender.name, message=message, kind=KEY_UNKNOWN))
@@ -143,11 +142,7 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
         return []
     symptoms.address_warning = True
     local = state.local
-    message = (
-        "other members keep declaring this node dead; check that they can reach"
-        f" {local.address} over UDP and TCP, or correct that address with the advertise"
-        " option"
-    )
+    message = f"other members cannot reach it at {local.address}"
     return [
         Notify(WarningRaised(member=local.name, message=message, kind=DECLARED_DEAD))
     ]

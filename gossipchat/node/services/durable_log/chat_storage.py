@@ -73,8 +73,7 @@ UNDELIVERED_WARNING = (
 )
 
 RELAY_WITHOUT_CHAT_WARNING = (
-    "this node's relays run with --no-chat, so its messages and files do not leave its"
-    " own LAN; run a reachable member with chat"
+    "this node's relays run with --no-chat, so they carry no messages or files"
 )
 
 

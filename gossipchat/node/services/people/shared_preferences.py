@@ -48,16 +48,12 @@ SHARE_DELAY = 0.3
 RECORDS_PER_STEP = 512
 """Number of read ranges that are sent at a time, which about fill a log entry."""
 
-_INCOMPLETE_WARNING = (
-    "this device has not yet received your earlier direct messages; let one of your"
-    " other devices come online, and do not remove that device until this warning"
-    " is gone"
-)
+_INCOMPLETE_WARNING = "this device has not yet received your earlier direct messages"
 
 _RETURNED_WARNING = (
     "a change of your primary device has undone a removal, so the device {device} can"
     " read and write as you. Your devices share no earlier messages or settings until"
-    " it or your former primary device is removed; ask the team's owner for help"
+    " it or your former primary device is removed"
 )
 
 

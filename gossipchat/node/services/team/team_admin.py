@@ -237,8 +237,7 @@ class TeamAdmin:
         path = self.stored_recovery_key()
         if path is not None:
             yield warnings.RECOVERY_KEY_STORED.problem(
-                "the team's recovery key is still on this device, where a thief would"
-                f" find it; move {path} to a safe place"
+                f"anyone who gets {path} can take over the team"
             )
 
     def _leave_requests(self) -> Iterator[Problem]:

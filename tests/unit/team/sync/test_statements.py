@@ -365,7 +365,7 @@ def test_statement_from_a_newer_version_causes_a_warning_but_blocks_no_removal(
     assert bert.peers == [anna]
     (warning,) = team_warnings(bert.machine)
     assert team.device("anna").hex()[:8] in warning.detail
-    assert "upgrade gossipchat" in warning.detail
+    assert warning.kind.code == "roster_unreadable"
 
 
 def test_warning_of_an_unreadable_statement_ends_when_its_signer_is_removed() -> None:

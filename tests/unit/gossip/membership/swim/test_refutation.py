@@ -144,7 +144,6 @@ def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_addres
 
     (warning,) = node.effects.warnings()
     assert str(b.MY_ADDRESS) in warning
-    assert "advertise option" in warning
     assert node.advance(180).notified(WarningCleared) == [
         WarningCleared(ME, DECLARED_DEAD)
     ]
