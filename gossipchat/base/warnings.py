@@ -230,10 +230,9 @@ WEBHOOK_REFUSING = WarningKind(
     title="Alerts are being lost",
     meaning="A webhook cannot post to its room, or refused an alert in the last 15"
     " minutes.",
-    advice="Run `gossipchat webhook list` for the reason, and check the sender for what"
-    " is missing.",
+    advice="An admin should run `gossipchat webhook list` for the reason, and check the"
+    " sender for what is missing.",
     severity=WarningSeverity.CRITICAL,
-    audience=Audience.OWNER,
     hidden_by=(DEVICE_REMOVED,),
     is_forwarded=True,
 )
@@ -322,6 +321,16 @@ MEMBERS_DEAD = WarningKind(
 
 # --- Something is impaired ------------------------------------------------------------
 
+DEVICE_ADDED = WarningKind(
+    code="device_added",
+    title="A device was added to your account",
+    meaning="Another of your devices, or an admin, has linked a device to you in the"
+    " last seven days. Only you and whoever runs your node see this.",
+    advice="To remove it, run `gossipchat team remove NICK --device NAME` or ask an"
+    " admin, and tell the team's owner.",
+    severity=WarningSeverity.WARNING,
+    notifies=True,
+)
 WEBHOOK_REFUSED = WarningKind(
     code="webhook_refused",
     title="An alert was lost",
@@ -431,16 +440,6 @@ REMOVAL_UNDONE = WarningKind(
     advice="Ask the team's owner to remove that device again.",
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
-)
-DEVICE_ADDED = WarningKind(
-    code="device_added",
-    title="A device was added to your account",
-    meaning="Another of your devices, or an admin, has linked a device to you in the"
-    " last seven days. Only you and whoever runs your node see this.",
-    advice="If you did not expect it, have the device removed at once with `gossipchat"
-    " team remove NICK --device NAME`, and tell the team's owner.",
-    severity=WarningSeverity.WARNING,
-    notifies=True,
 )
 IDENTITY_COPIED = WarningKind(
     code="identity_copied",

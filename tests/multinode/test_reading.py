@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 import pytest
+from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError
@@ -11,6 +12,7 @@ from gossipchat.base.types import AuthorKey, RoomName
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import Addition, Notice
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.gossip.membership.events import Status
 from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.services.messaging.outage_history import contact_changes
 from gossipchat.node.services.messaging.partition_notices import (
@@ -376,6 +378,26 @@ def test_notice_has_a_lost_servers_alerts_and_names_those_who_have_only_it(
     )
     page = result_of(laptop.owner.partitions.messages(notice.id, LOBBY, None, 50))
     assert [message.text for message in page] == ["disk full"]
+
+
+def test_crash_is_attributed_to_the_server_and_not_to_its_guests(team: Devices) -> None:
+    laptop = team.laptop
+    team.team.add_server("hub")
+    team.team.host("wren", on="hub")
+    team.spread_roster()
+    hub = Device(team.team, "hub")
+    team.all.append(hub)
+    laptop.set_reachable(hub, is_reachable=True)
+
+    dead = laptop.make_member("hub", Status.DEAD)
+    laptop.update_member(replace(dead, key=hub.key, crash_confirmed=True))
+    bot = hub.view(hub.people.bot("alerts").id)
+    result_of(bot.sending.send(LOBBY, Notice(text="disk full", alert=Alert())))
+    laptop.settle(60)
+    laptop.set_reachable(hub, is_reachable=True)
+    laptop.pull(hub)
+
+    assert moments(laptop)[0].endswith("hub (crashed) and wren")
 
 
 def test_notice_stays_until_its_messages_have_been_read_on_any_device(

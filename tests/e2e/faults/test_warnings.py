@@ -116,6 +116,17 @@ def test_every_client_shows_each_declared_warning_to_the_right_people(lab: Lab) 
             is_critical = any(KINDS[code].severity == "critical" for code in batch)
             assert anna.run_in_process("status", "--check").returncode == is_critical
 
+        # A device that its owner has acknowledged stays dismissed after a reload.
+        planted.write_text("device_added key_unknown")
+        desktop.open()
+        desktop.wait_for_text("planted-device_added", ".banner")
+        click(desktop, "Dismiss")
+        desktop.open()
+        desktop.wait_for(
+            lambda: "planted-key_unknown" in read_banners(desktop), "it has reloaded"
+        )
+        assert "planted-device_added" not in read_banners(desktop)
+
         planted.write_text("")
         for client in (tail, plain, irc):
             client.wait_for("Resolved: ")

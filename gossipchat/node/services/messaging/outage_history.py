@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.base.wording import format_duration, join_with_and
 from gossipchat.node.services.messaging.outages import DETECTION_MS
@@ -105,7 +106,7 @@ def _losses_in(outage: Outage, people: People, subject: str) -> Iterator[Contact
         elif all(time_ms - each.lost_ms > TOGETHER_MS for each in group):
             text = f"Still no contact with {names}"
         else:
-            text = f"Lost contact with {names}{_cause_of(group)}"
+            text = f"Lost contact with {_name_with_cause(group, people)}"
         if outage.is_intermittent:
             text += ", on and off"
         yield ContactChange(
@@ -147,6 +148,17 @@ def _start_of(outage: Outage, absences: Sequence[Absence]) -> int:
     """Return the time from which some of an outage's absences are shown."""
     start_ms = min(min(each.lost_ms, each.since_ms) for each in absences)
     return max(start_ms, outage.since_ms)
+
+
+def _name_with_cause(absences: Sequence[Absence], people: People) -> str:
+    """Name the absent, so that nobody seems to have crashed because their host did."""
+    everyone = name_absent(absences, people)
+    cause = _cause_of(absences)
+    if not cause:
+        return join_with_and(everyone)
+    hosts = name_absent((replace(each, hosted=()) for each in absences), people)
+    guests = [name for name in everyone if name not in hosts]
+    return join_with_and([join_with_and(hosts) + cause, *guests])
 
 
 def _cause_of(absences: Sequence[Absence]) -> str:

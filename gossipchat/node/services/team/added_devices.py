@@ -87,7 +87,8 @@ class AddedDevices:
             name = f"the device {name}"
         return warnings.DEVICE_ADDED.problem(
             f"{name} can now read and write as {text.nick(person)}. It was added from"
-            f" {text.device_name(listing.signer)}",
+            f" {text.device_name(listing.signer)}. If you did not expect this, have it"
+            " removed at once",
             subject=listing.device.hex(),
             person=person,
             since_ms=listing.arrived_ms,

@@ -1,6 +1,7 @@
 /** The node's warnings, as banners and as a list. */
 
 import { withoutShellHints } from "../api/connection.js";
+import { load, store } from "../state/storage.js";
 import { Banner } from "../ui/banner.js";
 import { Note } from "../ui/controls.js";
 import { formatTime, safeName } from "../ui/format.js";
@@ -16,6 +17,15 @@ const WITH_OWN_BANNER = [
   "nick_disputed",
   "recovery_key_stored",
 ];
+
+/** The warnings that are not critical, but must not wait behind other notices. */
+const URGENT = ["device_added", "computers_unreachable"];
+
+/** The key of the added devices that were dismissed. Their warnings last for a week. */
+const KNOWN_DEVICES = "known devices";
+
+/** @returns {string[]} */
+const knownDevices = () => load(KNOWN_DEVICES) ?? [];
 
 /** The IDs of the dismissed warnings. One that ends and returns is shown again. */
 const dismissed = signal(/** @type {string[]} */ ([]));
@@ -33,10 +43,12 @@ export function warningBanners(room) {
   const shown = warnings.value
     .filter(({ code, is_quiet }) => !is_quiet && !WITH_OWN_BANNER.includes(code))
     .filter(({ is_room_only, rooms }) => !is_room_only || !room || rooms.includes(room))
-    .filter(({ id }) => !dismissed.value.includes(id));
+    .filter(({ id }) => !dismissed.value.includes(id) && !knownDevices().includes(id));
+  const lesser = shown.filter(({ severity }) => severity !== "critical");
   return {
     critical: shown.filter(({ severity }) => severity === "critical").map(warningBanner),
-    others: shown.filter(({ severity }) => severity !== "critical").map(warningBanner),
+    urgent: lesser.filter(({ code }) => URGENT.includes(code)).map(warningBanner),
+    others: lesser.filter(({ code }) => !URGENT.includes(code)).map(warningBanner),
   };
 }
 
@@ -59,6 +71,7 @@ export function WarningList() {
 function warningBanner(warning) {
   const { id, code, severity, since_ms: since } = warning;
   const dismiss = () => {
+    if (code === "device_added") store(KNOWN_DEVICES, [...knownDevices(), id]);
     dismissed.value = [...dismissed.value, id];
   };
   return html`<${Banner}

@@ -41,9 +41,10 @@ export function Banners({ conversation }) {
  * @param {{otherwise?: unknown}} props `otherwise` is a banner that ranks below all problems.
  */
 export function ProblemBanners({ otherwise }) {
-  const { critical, others } = warningBanners(undefined);
+  const { critical, urgent, others } = warningBanners(undefined);
   const problems = blockingBanners(critical) ?? [
     ...critical,
+    ...urgent,
     ...teamBanners(),
     ...others,
     otherwise,
@@ -79,10 +80,11 @@ function BannerSlot({ candidates }) {
  * @param {ConversationInfo | undefined} conversation
  */
 function listBanners(conversation) {
-  const { critical, others } = warningBanners(conversation?.name);
+  const { critical, urgent, others } = warningBanners(conversation?.name);
   return (
     blockingBanners(critical) ?? [
       ...critical,
+      ...urgent,
       ...(conversation ? decisionBanners(conversation) : []),
       ...teamBanners(conversation),
       PartitionNotice(),
