@@ -85,13 +85,16 @@ _CONVERSION_LOCK = threading.Lock()
 
 
 def connect(
-    data_dir: Path, startup_wait: float = STARTUP_WAIT, *, is_expected: bool = False
+    data_dir: Path | str,
+    startup_wait: float = STARTUP_WAIT,
+    *,
+    is_expected: bool = False,
 ) -> Client:
     """
     Connect to the node that is running in the given data directory.
 
     Args:
-        data_dir: The node's data directory.
+        data_dir: The node's data directory. A leading ``~`` is expanded.
         startup_wait: Seconds to wait if the node is still starting.
         is_expected: Whether to wait even if no node has locked the directory yet.
 
@@ -102,6 +105,7 @@ def connect(
             or runs as an untrusted user.
         UsageError: The path is too long for a Unix socket.
     """
+    data_dir = Path(os.path.expanduser(data_dir))
     path = data_dir / API_FILE_NAME
     if not IS_WINDOWS and len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
         raise UsageError(
@@ -144,7 +148,8 @@ class Client:
     A connection to a node. Use ``connect`` to create one.
 
     ``request`` and ``stream`` handle one request at a time and discard the responses to
-    any others. To have several requests in flight, use ``send`` and ``receive``.
+    any others. To have several requests in flight, use ``send`` and
+    ``next_response``.
 
     Attributes:
         hello: The node's greeting, with its name and the person that we act as.

@@ -81,6 +81,21 @@ async def test_request_returns_only_the_result_field_of_the_response(
     assert served.node.stored_messages[0].text == "grüße 🌍"
 
 
+async def test_data_directory_may_be_a_string_that_starts_with_a_tilde(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for variable in ("HOME", "USERPROFILE"):
+        monkeypatch.setenv(variable, str(served.data_dir.parent))
+
+    def say() -> None:
+        with connect(f"~/{served.data_dir.name}") as client:
+            client.request(schema.SayRequest(room="lobby", text="hello"))
+
+    await deferToThread(say)
+
+    assert served.node.stored_messages[0].text == "hello"
+
+
 @pytest.mark.parametrize(
     ("sent", "error_class"),
     [
