@@ -253,8 +253,9 @@ class BaseCluster(ABC):
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
 
-        This takes at most five seconds, and continues if the caller is canceled.
-        Calling it again waits for the same shutdown.
+        This takes at most five seconds, after up to four for broadcasts that are not on
+        disk yet. It continues if the caller is canceled, and calling it again waits for
+        the same shutdown.
         """
         return self._shut_down(graceful=True)
 
