@@ -416,7 +416,9 @@ class BlockingTests(ThreadedTestCase):
             "-c", PROGRAM_THAT_JOINS_AND_EXITS, str(alice.address), data
         )
 
-        self.assertEqual((result.returncode, result.stderr), (0, ""))
+        self.assertEqual(result.returncode, 0)
+        # Alice has no chat, so Bob leaves with the only copy of his broadcast.
+        self.assertRegex(result.stderr, r"\Aleaving before any member has .*\n\Z")
         self.assertIs(next_change(changes, "bob"), ChangeKind.JOINED)
         self.assertIs(next_change(changes, "bob"), ChangeKind.LEFT)
 
