@@ -185,7 +185,7 @@ PARTITION = WarningKind(
     title="Lost contact with several members",
     meaning="Several members stopped responding at the same time, so the network"
     " between them and this node has probably failed. In a team, they include a server"
-    " or a computer with a webhook, or no other member is left.",
+    " or a computer with a webhook, or they were the last members in contact.",
     advice="Check the network. Keep writing, because both sides catch up by"
     " themselves.",
     severity=WarningSeverity.CRITICAL,
@@ -301,7 +301,8 @@ ALONE = WarningKind(
     code="alone",
     title="This node is cut off from all others",
     meaning="Every other member has stopped responding. Either this host is offline, or"
-    " all of them are.",
+    " all of them are. A team's server does not give this warning, because it may be"
+    " alone every night.",
     advice="Check this host's network connection. Messages sync once it reconnects.",
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED, PARTITION, NOT_JOINED),

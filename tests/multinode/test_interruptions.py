@@ -186,7 +186,7 @@ def test_only_members_that_fall_silent_together_count_as_a_partition(
     assert shown(bert) == ([("partition", ["#ops"])] if is_partition else [])
 
 
-def test_laptops_that_fall_silent_together_leave_a_node_healthy_until_it_is_alone(
+def test_laptops_that_fall_silent_together_are_a_partition_only_if_they_were_the_last(
     team: InlineTeam,
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
@@ -197,8 +197,11 @@ def test_laptops_that_fall_silent_together_leave_a_node_healthy_until_it_is_alon
     assert shown(hub) == [("computers_unreachable", [])]
     assert hub.api.call("status")["healthy"]
 
-    report(hub, Status.LEFT, monitor)
+    left = replace(hub.make_member("monitor", Status.LEFT), key=monitor.key)
+    hub.update_member(replace(left, changed_at=500))
+    assert shown(hub) == [("computers_unreachable", [])]
 
+    hub.update_member(replace(left, changed_at=50))
     assert shown(hub) == [("partition", [])]
     assert not hub.api.call("status")["healthy"]
 

@@ -276,7 +276,9 @@ class Health:
 
     def _dead_members(self) -> Iterator[Problem]:
         dead = self._peer.membership.dead_names()
-        if dead and not self._joining.has_live_peers():
+        # A server is alone every night, once the last laptop has been closed.
+        expects_company = not self._member.settings.server
+        if dead and expects_company and not self._joining.has_live_peers():
             yield warnings.ALONE.problem(
                 "either this host is offline, or all other members are"
             )

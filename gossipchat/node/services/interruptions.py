@@ -219,8 +219,10 @@ class Interruptions:
         servers = self._servers.names()
         if any(key in servers or self._webhook_bots(key) for key in lost):
             return False
-        others = members.keys() - {self._member.key}
-        return any(_is_live(members[key]) for key in others)
+        # A member that outlasted them shows that this node was not cut off itself.
+        lost_at = max(each.changed_at for each in lost.values())
+        others = [each for key, each in members.items() if key != self._member.key]
+        return any(_is_live(each) or each.changed_at > lost_at for each in others)
 
     def _name_the_lost(
         self, lost: dict[AuthorKey, Member], members: dict[AuthorKey, Member]

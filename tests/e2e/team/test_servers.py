@@ -266,6 +266,18 @@ def test_admin_is_warned_before_a_server_has_used_up_its_allowance(lab: Lab) -> 
     lab.wait_for(lambda: warning in str(anna.status()["warnings"]), "anna is warned")
 
 
+def test_server_stays_healthy_when_the_last_laptop_has_gone(lab: Lab) -> None:
+    anna = found_team(lab, "anna")
+    hub = start_server(lab, "hub", "--no-certificate", "--web=none")
+    add_server(anna, hub)
+    hub.wait_for_status("anna", "alive")
+
+    anna.kill()
+    hub.wait_for_status("anna", "dead")
+
+    lab.wait_for(lambda: hub.status()["healthy"], "the server is healthy")
+
+
 def send_large_forged_approval(code: JoinCode) -> ServerResponse:
     """Return a server's response to as much evidence as an old team can have."""
     offer = JoinOffer(
