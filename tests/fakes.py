@@ -364,6 +364,10 @@ class FakeNode(InlineNode):
         # The finalizer holds the store, which therefore must not keep the node alive.
         node = weakref.proxy(self)
         self.store.reader.on_corruption = _ignore
+        write_other_files = weakref.WeakMethod(self.store.transactions.before_commit)
+        self.store.transactions.before_commit = lambda: _call_if_alive(
+            write_other_files
+        )
         self.store.scrubber.on_erased = _ignore
         if self._roster is not None:
             self.store.scrubber.on_erased = lambda erased: node._batches_erased(erased)
@@ -629,6 +633,12 @@ class RemotePerson:
 
 def _ignore(event: object) -> None:
     pass
+
+
+def _call_if_alive(reference: Callable[[], Callable[[], None] | None]) -> None:
+    method = reference()
+    if method is not None:
+        method()
 
 
 def _discard(store: InlineStore, data_dir: Path) -> None:

@@ -124,7 +124,7 @@ PLANTED_BUGS = {
     "keeps_a_removed_webhook": PlantedBug(
         SourceEdit(
             "node/services/webhooks.py",
-            "await self._revocations.revoke([webhook.id])",
+            "await self._revocations.revoke([request.id])",
             "pass",
         ),
         caught_by=("revocations_hold",),

@@ -334,6 +334,7 @@ TAKE_NO_DATA_FROM_THE_NODE = {
     "mutes.is_person_muted",
     "mutes.is_muted",
     "mutes.is_mention",
+    "sending.note_wait",
 }
 """The methods that only describe their argument or the person, or return nothing."""
 

@@ -9,6 +9,7 @@ import pytest
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.log.feed import REGISTERS
 from gossipchat.gossip.log.ranges import span
+from gossipchat.gossip.replication.history import MAX_RECENT_EVENTS
 from gossipchat.gossip.wire.frames import (
     Digest,
     FeedRanges,
@@ -149,8 +150,14 @@ def test_replication_state_stays_bounded_when_many_members_join_and_die() -> Non
     """Anyone with the cluster key can invent any number of members."""
     node = ReplicationHarness(**SMALL_LIMITS)
 
-    for number in range(FLOOD_SIZE):
-        node.update_members(invented_key(number))
-        node.update_members(invented_key(number), is_live=False)
+    def join_and_die(numbers: range) -> None:
+        for number in numbers:
+            node.update_members(invented_key(number))
+            node.update_members(invented_key(number), is_live=False)
 
-    assert count_items(node.core) < FLOOD_SIZE
+    join_and_die(range(MAX_RECENT_EVENTS))
+    when_full = count_items(node.core)
+    join_and_die(range(MAX_RECENT_EVENTS, MAX_RECENT_EVENTS + FLOOD_SIZE))
+
+    assert when_full < 2 * MAX_RECENT_EVENTS + FLOOD_SIZE  # Each event is a pair.
+    assert count_items(node.core) <= when_full
