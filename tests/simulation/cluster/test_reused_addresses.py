@@ -4,7 +4,13 @@ import pytest
 
 from gossipchat.gossip.membership.events import TagsRequest
 from testbed.simulator.cluster import SimulatedCluster
-from tests.simulation.builders import ALIVE, DEAD, seeds, start_cluster
+from tests.simulation.builders import (
+    ALIVE,
+    DEAD,
+    members_reported_as,
+    seeds,
+    start_cluster,
+)
 
 
 def start_strangers(cluster: SimulatedCluster, at_address_of: str) -> None:
@@ -43,7 +49,7 @@ def test_cluster_does_not_merge_with_a_stranger_at_a_lost_members_address(
     check_that_clusters_stay_apart(cluster)
 
 
-@seeds(2)
+@seeds(24, in_ci=6)
 def test_node_that_slept_while_an_address_was_reused_does_not_merge_the_clusters(
     seed: int,
 ) -> None:
@@ -54,10 +60,12 @@ def test_node_that_slept_while_an_address_was_reused_does_not_merge_the_clusters
     cluster.run(30)
     start_strangers(cluster, at_address_of="n2")
     cluster.run(5)
+    woke_at = cluster.scheduler.now
 
     cluster.resume("n0")
 
     check_that_clusters_stay_apart(cluster)
+    assert "n2" not in members_reported_as(cluster, ALIVE, since=woke_at)
 
 
 @pytest.mark.parametrize(

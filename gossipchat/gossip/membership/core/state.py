@@ -297,6 +297,9 @@ class PushPullState(Struct):
     """Whether this node has merged no member list since a long stall."""
     slept_at: float = NEVER
     """When this node last resumed after a stall that was long enough to miss deaths."""
+    unconfirmed: set[NodeName] = msgspec.field(default_factory=set)
+    """The members that were alive before that stall, and that no other node has listed
+    as alive since."""
     follow_up_scheduled: bool = False
     """Whether a timer is running for another push/pull after a join."""
     advertised_digest: bytes = b""

@@ -159,8 +159,24 @@ def _snapshot(
         member.as_node_state()
         for member in state.members
         if member.in_table and (member.state is State.ALIVE or not alive_only)
+        if not _may_have_died_unnoticed(state, member, now)
     )
     return PushPull(join=join, nodes=nodes, user_state=local_state(state, now))
+
+
+def _may_have_died_unnoticed(
+    state: MembershipState, member: MemberRecord, now: float
+) -> bool:
+    """
+    Return whether a member is alive only as far as this node knew before it slept.
+
+    Listing it would revive it on a node that has dropped it from the SWIM table. That
+    node would then gossip to its address, which a stranger may have by now.
+    """
+    push_pull = state.push_pull
+    if member.name not in push_pull.unconfirmed or not state.has_stale_list(now):
+        return False
+    return member.state is State.ALIVE and member.acked_at < push_pull.slept_at
 
 
 # --- Joining --------------------------------------------------------------------------
@@ -288,6 +304,9 @@ def merge(
         return [Count("dropped.push_pull_limit")]
 
     state.push_pull.is_due_after_stall = False
+    state.push_pull.unconfirmed.difference_update(
+        node.name for node in remote.nodes if node.state is State.ALIVE
+    )
     effects: list[Effect] = []
     if remote.rejected:
         effects.append(Count("dropped.node_state", amount=remote.rejected))
@@ -558,6 +577,9 @@ def catch_up_after_stall(
     if gap < LONG_STALL:
         return []
     state.push_pull.slept_at = now
+    state.push_pull.unconfirmed = {
+        member.name for member in state.members.others() if member.is_live
+    }
     state.push_pull.is_due_after_stall = True
     return [
         start_push_pull(

@@ -260,9 +260,9 @@ def test_node_vouches_for_live_members_that_are_dead_across_a_partition(
     assert (ClaimKind.ALIVE, EVE, eves_incarnation) in claims
 
 
-@pytest.mark.parametrize(("slept", "eves_incarnation"), [(0.5, 2), (3600.0, 1)])
+@pytest.mark.parametrize(("slept", "eves_incarnation"), [(0.5, 2), (3600.0, None)])
 def test_response_to_a_push_pull_vouches_unless_this_node_has_just_been_asleep(
-    slept: float, eves_incarnation: int
+    slept: float, eves_incarnation: int | None
 ) -> None:
     """Eve may really have died while this node was asleep."""
     node = node_with_bob_dead(EVE)
@@ -273,7 +273,20 @@ def test_response_to_a_push_pull_vouches_unless_this_node_has_just_been_asleep(
     (response,) = (each.message for each in effects.of(events.RespondOnStream))
     assert isinstance(response, PushPull)
     incarnations = {each.name: each.incarnation for each in response.nodes}
-    assert incarnations[EVE] == eves_incarnation
+    assert incarnations.get(EVE) == eves_incarnation
+    assert node.incarnation(EVE) == (eves_incarnation or 1)
+
+
+def test_node_that_slept_lists_a_member_again_once_another_node_has() -> None:
+    node = node_with_members(BOB, EVE)
+    node.stall(3600.0)
+    node.receive_push_pull(b.listed(BOB))
+
+    effects = node.receive_push_pull(b.listed(BOB))
+
+    (response,) = (each.message for each in effects.of(events.RespondOnStream))
+    assert isinstance(response, PushPull)
+    assert {BOB, EVE} & {each.name for each in response.nodes} == {BOB}
 
 
 def test_node_adopts_and_persists_the_incarnation_that_was_vouched_for_it() -> None:
