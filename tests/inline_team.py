@@ -134,7 +134,9 @@ class InlineTeam:
         """Start all devices, and link each of them to all others."""
         self.builder = builder
         self.config = config
-        self.replication_config = replication_config or ReplicationConfig()
+        self.replication_config = replication_config or ReplicationConfig(
+            push_interval=0
+        )
         self.epochs = count(1)
         self.nodes: dict[str, TeamNode] = {}
         self.frame_counts: Counter[type] = Counter()
