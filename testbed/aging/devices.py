@@ -28,6 +28,7 @@ from gossipchat.base.types import Address, AuthorKey
 from gossipchat.chat.files import events as files
 from gossipchat.gossip.effects import MemberIdentified, Moment
 from gossipchat.gossip.log.batch import claimed_author
+from gossipchat.gossip.membership.events import Member
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.wire.frames import Batches, Frame, Have, encode_frame, take_frame
@@ -136,7 +137,7 @@ class RunningDevice(InlineNode):
         self._rng = Random(network.rng.getrandbits(64))
 
         device.directory.mkdir(mode=0o700, exist_ok=True)
-        member = InlineMember(device.name, device.directory, self.clock)
+        member = _MemberWithoutMembership(device.name, device.directory, self.clock)
         cast(Any, member.transport).links = self
         super().__init__(
             member,
@@ -291,6 +292,16 @@ def restart_offline(devices: Iterable[Device], wall_ms: int, seed: int) -> None:
         node = network.start(device)
         network.run(LINGER_SECONDS)
         network.stop(node)
+
+
+class _MemberWithoutMembership(InlineMember):
+    """Lists no members, because its peer does not run SWIM."""
+
+    def members(self) -> list[Member]:
+        return []
+
+    def member_named(self, name: str) -> Member | None:
+        return None
 
 
 class _PeerWithoutTransfers(LogPeer):

@@ -6,13 +6,17 @@ from testbed.lab import NodeProcess
 from testbed.team_builder import TeamBuilder
 
 
-def remove(remover: NodeProcess, team: TeamBuilder, name: str) -> None:
+def remove(
+    remover: NodeProcess, team: TeamBuilder, name: str, *, out_of_date: bool = False
+) -> None:
     """
     Remove the person who uses the named device from the team.
 
-    That person must not have invited anyone.
+    That person must not have invited anyone. A remover that can reach nobody needs
+    ``out_of_date``.
     """
-    assert remover.request("remove", user=team.person(name))["is_done"]
+    review = remover.request("remove", user=team.person(name), out_of_date=out_of_date)
+    assert review["is_done"]
 
 
 def key_of(node: NodeProcess) -> str:

@@ -31,7 +31,7 @@ def test_newcomer_sees_only_the_messages_that_a_person_sent_before_being_removed
     carl.stop()
     bert.stop()
     anna.restart()
-    remove(anna, team, "carl")
+    remove(anna, team, "carl", out_of_date=True)
 
     bert.restart()
     lab.wait_for(lambda: [row["name"] for row in bert.history()] == ["Carl Jones"])

@@ -281,6 +281,7 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
         assert bert.output().count("[error] cannot store messages: ") in (1, 2)
 
         filler.unlink()
+        lab.wait_for(lambda: not metric(bert, "entries_missing"), "bert caught up", 90)
         recording.expect_recovery(4)
         assert http_request(bert, "/readyz")[0] == 200
     recording.check()

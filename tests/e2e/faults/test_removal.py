@@ -140,7 +140,7 @@ def test_device_behind_a_proxy_returns_after_being_offline_through_three_removal
 
     bert.kill()
     for name in ("carl", "dora", "emil"):
-        remove(anna, team, name)
+        remove(anna, team, name, out_of_date=True)
         keys.append(wait_for_common_key([anna], other_than=keys))
     missed = deliver(anna, [anna])
     anna.wait_for_status("bert", "dead")

@@ -139,7 +139,7 @@ def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budge
     assert len(anna.stream("team")[0]["leaving"]) == 14
     assert "roster is nearly full" in str(anna.request("status")["warnings"])
 
-    assert anna.run_in_process("remove", "evil", "--discard", "all").returncode == 0
+    anna.run_json("remove", "evil", "--discard", "all", "--out-of-date")
     assert nicks_on(anna) == {"anna", "bert"}
     assert "roster is nearly full" not in str(anna.request("status")["warnings"])
 

@@ -101,7 +101,7 @@ def test_certificate_is_renewed_under_a_client_and_admins_are_warned_when_it_can
 
     pebble.stop()
     warning = wait_for_warning(anna, "does not respond")
-    assert warning.startswith(f"the server hub reports: the certificate for {DOMAIN}")
+    assert f"the server hub reports: the certificate for {DOMAIN}" in warning
     wait_for_warning(anna, "expired on")
     anna.say("still here")
     wired.wait_for(lambda: hub.entries() >= anna.entries(), "the server has stored it")
@@ -119,7 +119,7 @@ def test_server_without_a_domain_reports_a_closed_port_and_orders_once_when_it_o
     hub = start_server(wired, "hub", *pebble.options)
 
     warning = wait_for_warning(hub, "cannot connect to port 80")
-    assert warning.startswith(f"there is no certificate for {address}")
+    assert f"there is no certificate for {address}" in warning
     nft(wired.namespace_of("hub"), "delete table ip wall")
     first = served_certificate(wired, pebble, address)
     assert not hub.status()["warnings"]

@@ -149,7 +149,7 @@ def test_devices_and_ownership_are_managed_from_a_persons_profile(
     assert bert() == {laptop: False, tablet: True}
     ui.wait_for(lambda: ui.texts(".person-devices .tag") == ["Primary"], "the tag")
     ui.click(".person-devices li:not(:has(.tag)) button")
-    click(ui, "Remove device", "Continue")
+    click(ui, "Remove device", "Continue", "Go ahead without catching up")
     confirm_any_review(ui, "Confirm and remove")
     assert bert() == {tablet: True}
     ui.wait_for(lambda: len(ui.texts(".person-devices li")) == 1, "one device")

@@ -96,5 +96,8 @@ def describe_unreachable(
 
 
 def _witnesses(member: RunningMember, departing: Set[AuthorKey]) -> set[AuthorKey]:
-    """Return the other nodes that stay in the team."""
-    return set(member.team.roster.nodes) - departing - {member.key}
+    """Return the remaining nodes that could have entries which this node lacks."""
+    roster = member.team.roster
+    if all(roster.hosts.get(device) == member.key for device in departing):
+        return set()  # Their entries were written on this node.
+    return set(roster.nodes) - departing - {member.key}

@@ -42,7 +42,7 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
         reactor=clock,
         peer=SimpleNamespace(replication=node.core),
         driver=SimpleNamespace(feed=node.handle),
-        team=SimpleNamespace(roster=SimpleNamespace(nodes=[key(NEIGHBOR)])),
+        team=SimpleNamespace(roster=SimpleNamespace(nodes=[key(NEIGHBOR)], hosts={})),
     )
     batches = make_batches(offered_author, 2)
     warnings: list[str] = []
