@@ -89,8 +89,8 @@ KEEPALIVE_OPTIONS = {
     "TCP_USER_TIMEOUT": 30_000,
 }
 """With these, a connection ends 30 seconds after its browser has vanished, or after the
-first data that it did not acknowledge. The last one is in milliseconds. A system that
-lacks one of these options uses its own default."""
+first data that it did not acknowledge or had no room for. The last one is in
+milliseconds. A system that lacks one of these options uses its own default."""
 
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""

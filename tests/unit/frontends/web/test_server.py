@@ -656,6 +656,9 @@ async def test_slow_client_uses_little_buffer_space_and_misses_no_messages(
     client = await web.follow_messages()
     (connection,) = web.frontend.factory.connections
     transport = connection.transport
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        # On a busy host, the client may read nothing for longer than this allows.
+        transport.getHandle().setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
 
     peak_buffered = 0
     for number in range(count):
