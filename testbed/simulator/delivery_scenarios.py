@@ -40,24 +40,24 @@ class _Blocked(FaultScenario):
 class BlockedScenario(_Blocked):
     """A cluster of 3 to 16 members on a flat network."""
 
-    def __init__(self, seed: int, **settings: Any) -> None:
+    def __init__(self, seed: int, steps: int = STEPS, **settings: Any) -> None:
         size = (3, 5, 8, 4, 5, 6, 3, 16)[seed % 8]
         settings = {"size": size, "script": BLOCKED_SCRIPT, **settings}
-        super().__init__(seed, steps=STEPS, **settings)
+        super().__init__(seed, steps=steps, **settings)
 
 
 class BlockedNatScenario(_Blocked, NatScenario):
     """A cluster in which most members are behind NAT."""
 
-    def __init__(self, seed: int, **settings: Any) -> None:
-        super().__init__(seed, steps=STEPS, script=BLOCKED_NAT_SCRIPT, **settings)
+    def __init__(self, seed: int, steps: int = STEPS, **settings: Any) -> None:
+        super().__init__(seed, steps=steps, script=BLOCKED_NAT_SCRIPT, **settings)
 
 
 class BlockedTeamScenario(_Blocked, TeamScenario):
     """A team whose roster changes while messages are stuck."""
 
-    def __init__(self, seed: int, **settings: Any) -> None:
-        super().__init__(seed, steps=STEPS, script=BLOCKED_TEAM_SCRIPT, **settings)
+    def __init__(self, seed: int, steps: int = STEPS, **settings: Any) -> None:
+        super().__init__(seed, steps=steps, script=BLOCKED_TEAM_SCRIPT, **settings)
 
 
 # --- Actions --------------------------------------------------------------------------

@@ -399,10 +399,12 @@ class DeliveryHealth:
     def _keep_waiting(self, contact: _Contact, wait: _Wait) -> SendDatagram:
         """Account for the time since the last check, and tell the member."""
         wait.missing = self._missing(wait.missing)
+        # Other traffic can excuse a wait, but only these entries end a warning.
+        is_reported = wait.seconds >= WARNING_DELAY
         wait.seconds += CHECK_INTERVAL
         if not wait.missing:
             contact.wait = None
-        elif self._is_in_line(wait.missing):
+        elif not is_reported and self._is_in_line(wait.missing):
             wait.seconds = 0.0
         return self._answer(contact, wait.serial, has_all=not wait.missing)
 
