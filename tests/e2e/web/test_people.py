@@ -212,8 +212,9 @@ def test_web_ui_reports_overruled_removals_and_people_who_ask_to_leave(
 
     eve.request("leave_team")
     ui.wait_for_text("eve has asked to leave the team.")
+    eve.kill()  # Otherwise her node may or may not still answer Anna's.
     click(ui, "Review and remove", "Continue")
-    click(ui, "Go ahead without catching up", "Confirm and remove")  # Anna is alone.
+    click(ui, "Go ahead without catching up", "Confirm and remove")
     ui.wait_for(lambda: not ui.texts(".leave-request"), "the request is handled")
     assert set(roster_of(anna)) == {"anna", dismissed, "finn"}
 
