@@ -1,7 +1,7 @@
 # The Makefile includes these targets, which CI and releases need.
 
 .PHONY: lint-python lint-web test-exclusive test-trial test-as-macos test-windows test-all
-.PHONY: test-lowest soak chaos fuzz
+.PHONY: test-lowest coverage soak chaos fuzz
 
 lint-python: .venv/linted
 	$(BIN)/python -m ruff check .
@@ -50,6 +50,21 @@ test-lowest: .venv/lowest/installed
 		tests/integration/test_cluster.py tests/integration/test_threaded_cluster.py \
 		tests/integration/test_frontends.py::IrcOverTlsTests \
 		tests/architecture/test_dependencies.py $(PYTEST_ARGS)
+
+# Measure branch coverage in the tests and in the processes that they start, and write a
+# report to build/coverage. Python 3.14 and newer run almost as fast as without it.
+# Browsers, Wine and installations take long and reach little else, so they are left out.
+COVERAGE := $(CURDIR)/build/coverage
+UNMEASURED := tests/e2e/web tests/e2e/windows tests/packaging tests/bench
+coverage: export COVERAGE_FILE := $(COVERAGE)/data
+coverage: .venv/covered
+	rm -rf $(COVERAGE) && mkdir -p $(COVERAGE)
+	-COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) \
+		-m "not soak and not exclusive" $(UNMEASURED:%=--ignore=%) $(PYTEST_ARGS)
+	$(BIN)/coverage combine --quiet
+	$(BIN)/coverage html --quiet --directory $(COVERAGE)/html
+	$(BIN)/coverage json --quiet -o $(COVERAGE)/report.json
+	$(BIN)/python tools/coverage-by-package $(COVERAGE)/report.json
 
 # Run the long versions of the fault tests.
 soak: .venv/with-dask

@@ -57,6 +57,10 @@ endif
 		-r tools/requirements/serfclient.txt
 	touch $@
 
+.venv/covered: .venv/fully-tested tools/requirements/coverage.txt
+	$(PIP) install -q -r tools/requirements/coverage.txt
+	touch $@
+
 .venv/linted: .venv/tested tools/requirements/lint.txt
 	$(PIP) install -q -r tools/requirements/lint.txt
 	touch $@

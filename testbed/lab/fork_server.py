@@ -48,6 +48,9 @@ def main() -> None:
         return
     sys.argv[:] = request["argv"]
     sys.orig_argv[:] = [sys.executable, *sys.argv]
+    if "COVERAGE_PROCESS_START" in os.environ:
+        # A new interpreter would do this as it starts.
+        importlib.import_module("coverage").process_startup()
     pkgutil.resolve_name(ENTRY_POINTS[Path(sys.argv[0]).name])()
 
 

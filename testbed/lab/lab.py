@@ -23,6 +23,7 @@ from typing import IO
 
 from testbed.lab.forking import ForkedProcess, run_forked
 from testbed.lab.lab_process import Process
+from testbed.lab.measuring import coverage_variables, save_coverage
 from testbed.lab.node import TWISTD_FOREGROUND, MemberProcess, NodeProcess
 from testbed.lab.output import CommandResult
 from testbed.lab.processes import BIN, command_line_of, find_program, is_running, tail
@@ -347,6 +348,7 @@ class Lab:
             "LANG": "C.UTF-8",
             "TERM": "dumb",
             "TMPDIR": str(self.home),
+            **coverage_variables(),
         }
 
     def logs(self) -> str:
@@ -379,6 +381,7 @@ class Lab:
 
     def close(self) -> None:
         """Kill the processes that this lab started and remove its directory."""
+        save_coverage(self._processes)
         for process in self._processes:
             if process.poll() is None:
                 process.kill()

@@ -213,7 +213,9 @@ def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
     [
         "gunicorn -c gunicorn_hooks.py -t 120 -b {host}:{port} flask_app:app",
         "gunicorn -t 120 -b {host}:{port} django_app:application",
-        "uvicorn --timeout-worker-healthcheck 120"
+        # If a health check reaches a worker as it exits, uvicorn waits for the whole
+        # timeout before it replaces the worker, so this must be less than TIMEOUT.
+        "uvicorn --timeout-worker-healthcheck 45"
         " --host {host} --port {port} asgi_app:app",
     ],
     ids=["flask", "django", "asgi"],
