@@ -4,8 +4,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, cast
 
+from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
+from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
@@ -14,6 +16,7 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.tap import NodeOptions, build_service
+from gossipchat.team.joining.join_code import JoinCode
 from tests.integration.support import (
     POLL_INTERVAL,
     WAIT_TIMEOUT,
@@ -141,3 +144,11 @@ async def wait_for_history(node: ChatNode, count: int) -> list[str]:
             return texts
         assert reactor.seconds() < deadline, f"{node.member.name} has only {texts}"
         await deferLater(reactor, POLL_INTERVAL)
+
+
+def join(
+    node: InviteServices, code: JoinCode, handle: str | None = None
+) -> Deferred[str]:
+    return node.enrollment.join(
+        code.format(), handle=handle, may_leave=False, on_waiting=lambda _: None
+    )

@@ -36,20 +36,13 @@ from gossipchat.team.roster.statements import public_key_of
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (
     NodeTestCase,
+    join,
     say,
     wait_for_history,
     wait_until_all_alive,
 )
 from tests.integration.support import wait_until
-from tests.multinode.test_host_requests import Echo, Echoed
-
-
-def join(
-    node: InviteServices, code: JoinCode, handle: str | None = None
-) -> Deferred[str]:
-    return node.enrollment.join(
-        code.format(), handle=handle, may_leave=False, on_waiting=lambda _: None
-    )
+from tests.multinode.echo import Echo, Echoed
 
 
 async def new_code(node: InviteServices, seconds: int = 600) -> JoinCode:

@@ -48,12 +48,12 @@ from gossipchat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (
     NodeTestCase,
+    join,
     say,
     wait_for_history,
     wait_until_all_alive,
 )
 from tests.integration.support import POLL_INTERVAL, WAIT_TIMEOUT, reactor, wait_until
-from tests.integration.test_invites import join
 
 DATABASE = "gossipchat.db"
 CREDENTIALS = "credentials.json"

@@ -5,7 +5,6 @@ from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 
 import pytest
-from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
@@ -17,16 +16,9 @@ from gossipchat.node.services.team import host_requests
 from gossipchat.node.services.team.host_requests import Asker, HostRequest, HostRequests
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
+from tests.multinode.echo import Echo, Echoed
 
 T = TypeVar("T")
-
-
-class Echoed(Struct):
-    text: str
-
-
-class Echo(HostRequest[Echoed], frozen=True, kw_only=True, tag="echo"):
-    text: str
 
 
 class Unknown(HostRequest[Echoed], frozen=True, kw_only=True, tag="unknown"):

@@ -13,7 +13,7 @@ from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
-from tests.multinode.test_notifications import Phone
+from tests.multinode.phones import Phone
 from tests.unit.api.builders import InMemoryClient, items
 from tests.unit.frontends.irc.builders import Server
 

@@ -44,6 +44,7 @@ from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.statements import RosterStatement, TeamRank
 from tests.ciphers import cipher_of, readers
+from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.builders import corrupt_batches
@@ -54,17 +55,6 @@ MEMBER = TeamRank.MEMBER
 ADMIN = TeamRank.ADMIN
 
 WORK = PrivateRoom(RoomName("&work"))
-
-
-def family(script: str = "") -> list[Node]:
-    """
-    Create five nodes and Ann's private room, then run the given ``play`` steps.
-
-    Bob and Cat are invited to the room. Dan and Eve are not.
-    """
-    nodes = [Node(nick) for nick in ("ann", "bob", "cat", "dan", "eve")]
-    play(f"sync; ann found; ann invite bob; ann invite cat; sync; {script}", *nodes)
-    return nodes
 
 
 def member_ids(node: Node) -> set[PersonId]:

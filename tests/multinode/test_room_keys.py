@@ -26,9 +26,8 @@ from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.roster.changes import sign_device_list
 from gossipchat.team.roster.statements import MAX_DEVICES, TeamRank
 from testbed.team_builder import TeamBuilder
+from tests.multinode.private_rooms import Office, family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
-from tests.multinode.test_private_rooms import family
-from tests.multinode.test_team_rooms import Office
 from tests.room_statements import entry_of, sign_under
 from tests.unit.store.builders import expire_at
 

@@ -16,7 +16,6 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -26,6 +25,7 @@ from testbed.lab import Lab, NodeProcess, pause
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
 from testbed.lab.disks import fill, small_disk
 from testbed.lab.irc import connect_as_owner
+from testbed.lab.metrics import METRICS, http_request, metrics_port
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.terminal import PtyProcess
 from testbed.team_builder import TeamBuilder
@@ -40,31 +40,7 @@ fast_and_real_time = pytest.mark.parametrize(
 )
 
 DOCS = Path(__file__).parents[3] / "docs"
-METRICS = ("--metrics", "tcp:0")
 FIRING = 'ALERTS{alertstate="firing"}'
-HTTP_CLIENT_SCRIPT = (
-    r'exec 3<>/dev/tcp/127.0.0.1/$0; printf "$1 HTTP/1.0\r\n\r\n" >&3; cat <&3'
-)
-
-
-def metrics_port(node: NodeProcess) -> int:
-    return int(urlsplit(node.status()["frontends"]["metrics"]).port)
-
-
-def http_request(node: NodeProcess, path: str, method: str = "GET") -> tuple[int, str]:
-    """
-    Send a request from the node's network namespace and return the status and body.
-    """
-    command = (
-        "bash",
-        "-c",
-        HTTP_CLIENT_SCRIPT,
-        str(metrics_port(node)),
-        f"{method} {path}",
-    )
-    result = node.lab.run(*node.lab.command_prefix(node.name), *command)
-    head, _, text = result.stdout.partition("\n\n")
-    return int(head.split()[1]), text
 
 
 def parse_samples(text: str) -> dict[str, float]:

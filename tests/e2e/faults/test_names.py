@@ -10,7 +10,7 @@ from gossipchat.gossip.wire.memberlist import Dead
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.fake_member import FakeMember
 from testbed.lab.serf import SerfAgent, random_key
-from tests.e2e.usage.test_library import Program
+from tests.e2e.usage.examples import Program
 
 pytestmark = pytest.mark.processes
 

@@ -14,10 +14,10 @@ from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import click, close_dialogs
 from testbed.lab.irc import Irc, connect_as_bot, connect_as_owner
+from testbed.lab.metrics import METRICS, http_request
 from testbed.lab.node import NodeProcess
 from testbed.lab.terminal import PtyProcess, Tmux
 from testbed.team_builder import TeamBuilder
-from tests.e2e.faults.test_alerts import METRICS, http_request
 
 pytestmark = [
     pytest.mark.processes,

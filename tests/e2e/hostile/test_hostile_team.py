@@ -11,10 +11,10 @@ from gossipchat.gossip.wire import frames
 from gossipchat.team.sync.exchange import FIRST_ID, LAST_ID
 from gossipchat.team.sync.keys import ClusterKey
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.metrics import http_request
 from testbed.lab.teams import key_of, remove, wait_for_common_key
 from testbed.team_builder import TeamBuilder
 from tests.e2e.faults.attackers import in_background
-from tests.e2e.faults.test_alerts import http_request
 from tests.e2e.hostile.link import LinkClosedError
 from tests.e2e.hostile.statements import HostileSigner
 

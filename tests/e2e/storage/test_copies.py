@@ -20,7 +20,7 @@ from gossipchat.store.log.local_feed import renew_marker
 from testbed.lab import Lab, NodeProcess, loopback_host
 from testbed.lab.invites import found_team, invite
 from testbed.lab.irc import Irc
-from tests.e2e.chat.test_private_rooms import (
+from tests.e2e.chat.private_rooms import (
     ROOM,
     create_room,
     member_ranks,

@@ -14,30 +14,17 @@ import pytest
 from gossipchat.base.errors import RefusedError
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone
-from testbed.lab.servers import ServerProcess, add_server, start_server, wait_for_server
+from testbed.lab.servers import wait_for_server
 from testbed.team_builder import TeamBuilder
+from tests.e2e.team.hosting import add_hub, run
 from tests.e2e.team.phones import open_link
 from tests.unit.frontends.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
 
 
-def run(node: NodeProcess, *words: str) -> str:
-    result = node.run_in_process(*words)
-    assert result.returncode == 0, result.stderr
-    return result.stdout
-
-
 def link_for(node: NodeProcess, nick: str) -> str:
     return str(node.request("link", account=nick)["url"])
-
-
-def add_hub(admin: NodeProcess, name: str, *others: NodeProcess) -> ServerProcess:
-    server = start_server(admin.lab, name, "--no-certificate", "--web=tcp:0")
-    add_server(admin, server)
-    for node in others:
-        wait_for_server(node, server)
-    return server
 
 
 def accepts(server: NodeProcess, token: str) -> bool:

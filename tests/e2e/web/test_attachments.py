@@ -16,6 +16,7 @@ from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import click, control
 from testbed.team_builder import TeamBuilder
+from tests.e2e.web.attachments import choose, wait_for_images
 from tests.e2e.web.chat_page import (
     dismiss_toast,
     draft,
@@ -50,11 +51,6 @@ RECORD_FILE_CHOOSER = """
     };
 """
 
-SHOWN_IMAGES = """
-    return [...document.querySelectorAll(`${arguments[0]} img:not(.unchecked)`)].map(
-        (image) => [image.naturalWidth, image.naturalHeight]
-    );
-"""
 
 IS_EXTENSION_VISIBLE = """
     const extension = [...document.querySelectorAll(".file-name bdi")].at(-1);
@@ -72,14 +68,6 @@ CANCEL_NEXT_DOWNLOAD = """
     });
     observer.observe(document.body, { subtree: true, childList: true });
 """
-
-
-def choose(ui: Browser, name: str, content: bytes) -> None:
-    """Attach a file as the browser's file chooser does."""
-    path = ui.home / name
-    path.write_bytes(content)
-    ui.driver.find_element(By.CSS_SELECTOR, "input[type=file]").send_keys(str(path))
-    ui.wait_for_text(path.stem, ".attached-files")
 
 
 def transfer(
@@ -105,13 +93,6 @@ def files_in(node: NodeProcess, room: str = "lobby") -> list[tuple[str, str]]:
 
 def wait_for_files(node: NodeProcess, *expected: tuple[str, str]) -> None:
     node.lab.wait_for(lambda: files_in(node) == list(expected), f"the files {expected}")
-
-
-def wait_for_images(ui: Browser, scope: str, *sizes: list[int]) -> None:
-    ui.wait_for(
-        lambda: ui.driver.execute_script(SHOWN_IMAGES, scope) == list(sizes),
-        f"{scope} shows images of the sizes {sizes}",
-    )
 
 
 def saved_file(ui: Browser, name: str) -> bytes:

@@ -10,8 +10,8 @@ from testbed.lab.controls import activate, click, close_dialogs, fill
 from testbed.lab.servers import start_server
 from testbed.lab.webhooks import add_webhook, post
 from testbed.team_builder import TeamBuilder
+from tests.e2e.team.hosting import add_hub, run
 from tests.e2e.team.phones import open_link
-from tests.e2e.team.test_hosting import add_hub, run
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

@@ -13,7 +13,7 @@ from testbed.lab.irc import connect_as_owner
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.wine import COMMAND_TIMEOUT, GOSSIPCHAT, WindowsHost, WindowsNode
 from testbed.team_builder import TeamBuilder
-from tests.e2e.web.test_attachments import choose, wait_for_images
+from tests.e2e.web.attachments import choose, wait_for_images
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 

@@ -17,7 +17,7 @@ from testbed.simulator.delivery_scenarios import LONG_TEXT, TUNNEL_LIMIT
 from testbed.simulator.network import NetworkConditions
 from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import all_delivered, seeds, send_messages, start_cluster
-from tests.simulation.cluster.test_relays import start_team
+from tests.simulation.cluster.relays import start_team
 
 pytestmark = pytest.mark.full
 

@@ -1,7 +1,5 @@
 """Test the transfer and replication of files in simulated clusters."""
 
-from random import Random
-
 import pytest
 
 from gossipchat.chat.files import events
@@ -28,6 +26,7 @@ from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.network import Bottleneck, NetworkConditions
 from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import count_suspicions, seeds, start_cluster
+from tests.simulation.cluster.files import bystander, contents, fetches
 
 pytestmark = pytest.mark.full
 
@@ -38,22 +37,11 @@ INTERNET = NetworkConditions.uniform(latency=0.02, spread=0.002)
 FIVE_MBIT = 625_000
 
 
-def contents(size: int = 200_000) -> bytes:
-    return Random(size).randbytes(size)
-
-
 def upload_safely(node: SimulatedNode, size: int = 200_000) -> FileRef:
     """Upload a file, and wait until the uploader reports enough replicas."""
     file = node.files.upload(contents(size))
     assert node.cluster.run_until(lambda: node.files.is_safe(file), timeout=30)
     return file
-
-
-def fetches(node: SimulatedNode, file: FileRef, timeout: float = 10) -> bool:
-    """Return whether a node obtains the right contents of a file in time."""
-    node.files.want(file)
-    node.cluster.run_until(lambda: node.files.has(file), timeout)
-    return node.files.has(file) and node.files.plaintext(file) == contents(file.size)
 
 
 def holders(cluster: SimulatedCluster, file: FileRef) -> list[SimulatedNode]:
@@ -62,10 +50,6 @@ def holders(cluster: SimulatedCluster, file: FileRef) -> list[SimulatedNode]:
 
 def replicas(cluster: SimulatedCluster, file: FileRef) -> list[SimulatedNode]:
     return [node for node in holders(cluster, file) if node.key != file.uploader]
-
-
-def bystander(cluster: SimulatedCluster, file: FileRef) -> SimulatedNode:
-    return next(node for node in cluster.running_nodes if not node.files.has(file))
 
 
 def stages(node: SimulatedNode) -> list[DownloadStage]:

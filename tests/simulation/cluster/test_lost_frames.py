@@ -20,9 +20,9 @@ from tests.simulation.builders import (
     members_reported_as,
     start_cluster,
 )
-from tests.simulation.cluster.test_files import bystander, contents, fetches
-from tests.simulation.cluster.test_forks import fork_feed, wait_for_convergence
-from tests.simulation.cluster.test_relays import delivers_within, start_team
+from tests.simulation.cluster.files import bystander, contents, fetches
+from tests.simulation.cluster.forks import fork_feed, wait_for_convergence
+from tests.simulation.cluster.relays import delivers_within, start_team
 
 NOT_SIMULATED = (
     frames.Hello,

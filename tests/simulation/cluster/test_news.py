@@ -12,7 +12,7 @@ from tests.simulation.builders import (
     send_messages,
     start_cluster,
 )
-from tests.simulation.cluster.test_forks import fork_feed
+from tests.simulation.cluster.forks import fork_feed
 
 pytestmark = pytest.mark.full
 

@@ -155,3 +155,18 @@ def texts(responses: list[JsonObject]) -> list[str]:
 
 def numbered_texts(count: int) -> list[str]:
     return [f"line {number}" for number in range(count)]
+
+
+def apply(timeline: dict[str, JsonObject], messages: list[JsonObject]) -> None:
+    """
+    Apply a message from ``tail`` to a client's timeline, as the API docs describe.
+    """
+    for message in messages:
+        current = message.get("updated") if "target" in message else message
+        if current is None:
+            continue
+        quote = current.pop("as_quote", None)
+        timeline[current["id"]] = current
+        for reply in timeline.values():
+            if quote and reply.get("reply_to") == current["id"]:
+                reply["quote"] = quote

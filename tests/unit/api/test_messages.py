@@ -7,25 +7,11 @@ from gossipchat.node.times import parse_iso_time
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (
     InMemoryClient,
+    apply,
     items,
     node_with_messages,
     numbered_texts,
 )
-
-
-def apply(timeline: dict[str, JsonObject], messages: list[JsonObject]) -> None:
-    """
-    Apply a message from ``tail`` to a client's timeline, as the API docs describe.
-    """
-    for message in messages:
-        current = message.get("updated") if "target" in message else message
-        if current is None:
-            continue
-        quote = current.pop("as_quote", None)
-        timeline[current["id"]] = current
-        for reply in timeline.values():
-            if quote and reply.get("reply_to") == current["id"]:
-                reply["quote"] = quote
 
 
 def test_client_timeline_built_from_the_tail_stream_always_equals_the_history() -> None:

@@ -9,8 +9,7 @@ from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Say
 from tests.fakes import FakeNode
-from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.api.test_messages import apply
+from tests.unit.api.builders import InMemoryClient, apply, items
 
 
 def quotes(client: InMemoryClient, room: str = "lobby") -> list[str | None]:

@@ -15,8 +15,8 @@ from gossipchat.chat.model.rules import Rules, change_id
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.store.messages.conversations import read_topic, summarize_conversations
 from testbed.simulator.disk import StoredRules
+from tests.multinode.authority import Forger, Office
 from tests.multinode.room_nodes import WALL, Node, play
-from tests.multinode.test_authority import Forger, Office
 from tests.unit.chat.builders import rejection_of
 
 

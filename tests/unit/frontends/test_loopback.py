@@ -37,7 +37,7 @@ from gossipchat.frontends.socket import (
     LoopbackFrontend,
 )
 from tests.fakes import FakeNode
-from tests.unit.frontends.test_socket import permissions
+from tests.unit.frontends.builders import permissions
 
 TIMEOUT = 30.0
 

@@ -3,7 +3,6 @@
 import json
 import os
 import socket
-import stat
 from pathlib import Path
 
 import pytest
@@ -22,6 +21,7 @@ from gossipchat.frontends.socket import (
     SocketFrontend,
 )
 from tests.fakes import FakeNode
+from tests.unit.frontends.builders import permissions
 from tests.unit.frontends.conftest import ServedNode
 
 
@@ -35,10 +35,6 @@ def raw_connection(path: Path) -> socket.socket:
 def read_until_closed(sock: socket.socket) -> list[dict[str, object]]:
     with sock, sock.makefile("rb") as lines:
         return [json.loads(line) for line in lines]
-
-
-def permissions(path: Path) -> int:
-    return stat.S_IMODE(path.stat().st_mode)
 
 
 async def round_trip(served: ServedNode) -> None:

@@ -63,7 +63,7 @@ from tests.unit.store.builders import (
     open_store,
     wait_until,
 )
-from tests.unit.store.messages.test_erasure import Sender
+from tests.unit.store.messages.builders import Sender
 from tests.unit.store.reading.builders import IN_LOBBY, key_of
 from tests.unit.store.reading.builders import count as count_and_remember
 

@@ -13,8 +13,8 @@ import pytest_twisted
 from twisted.internet.threads import deferToThread
 
 from gossipchat.frontends.web.attachments import MAX_TRANSFERS_PER_PERSON
+from tests.unit.frontends.web.builders import WebServer
 from tests.unit.frontends.web.clients import WebSocketClient
-from tests.unit.frontends.web.test_server import WebServer
 
 CONTENT = Random(1).randbytes(1_200_000)
 

@@ -35,8 +35,8 @@ from gossipchat.node.services.webhooks import (
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient, stall_requests
+from tests.unit.frontends.web.builders import WebServer
 from tests.unit.frontends.web.clients import fetch, with_websocket
-from tests.unit.frontends.web.test_server import WebServer
 
 BURST = 30
 

@@ -20,7 +20,7 @@ from gossipchat.team.identity.person_records import (
 from gossipchat.team.identity.statements import NameStatement
 from gossipchat.team.person import OWNER, AccountId, PersonKind, person_id
 from tests.fakes import identity_of
-from tests.unit.node.services.test_access import SharedNode
+from tests.unit.node.services.builders import SharedNode
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 

@@ -1,14 +1,10 @@
 """Tests for erasing deleted messages from the database's rows and files."""
 
-import os
-from collections.abc import Iterator
-
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, FeedId, Reference
-from gossipchat.chat.core.deletions import DeletionHeaders
-from gossipchat.chat.core.events import SendRequest, StoredBatch
+from gossipchat.base.types import FeedId
+from gossipchat.chat.core.events import StoredBatch
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Edit,
@@ -17,21 +13,18 @@ from gossipchat.chat.model.bodies import (
     Reaction,
     Redaction,
     Say,
-    SendableBody,
     Topic,
     Void,
 )
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_SEQ, lock_of
-from gossipchat.gossip.log.feed import Author, Segment, branch_of, derive_deletion_key
+from gossipchat.gossip.log.feed import Segment, branch_of, derive_deletion_key
 from gossipchat.gossip.replication.events import BatchesErased, CorruptionFound
 from gossipchat.store.engine.database import get_mark
 from gossipchat.store.messages.amendments import read_message
 from gossipchat.store.messages.erasure import MAX_BATCHES_PER_STEP
-from gossipchat.team.person import PersonId
 from testbed.sqlite_pages import without_unused_space
-from tests.unit.gossip.replication.builders import ReplicationHarness
 from tests.unit.store.builders import (
     ANN,
     ANN_ID,
@@ -48,47 +41,10 @@ from tests.unit.store.builders import (
     stored_batch,
     wait_until,
 )
+from tests.unit.store.messages.builders import Sender, last_of
 
 SENSITIVE = "xqzvortexw"
 """A word that is stored in full wherever it is stored, even in the search index."""
-
-
-class Sender:
-    """A test author whose messages can be deleted, with real deletion keys."""
-
-    def __init__(self, author: Author | None = None, wall_ms: int = WALL) -> None:
-        self.author = author or make_author()
-        self.wall_ms = wall_ms
-        log = ReplicationHarness().core
-        self._deletion_headers = DeletionHeaders(self, log, random_bytes=os.urandom)
-
-    def current_deletion_secret(self, sender: PersonId) -> bytes:
-        return self.author.deletion_secret()
-
-    def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
-        if device == self.author.feed.author:
-            yield self.author.deletion_secret()
-
-    def send(self, *bodies: SendableBody | str) -> Batch:
-        entries = []
-        for seq, item in enumerate(bodies, start=self.author.next_seq):
-            body = Say(text=item) if isinstance(item, str) else item
-            self.wall_ms += 1
-            entry = make_entry(body=body, wall_ms=self.wall_ms)
-            entry_id = self.author.feed.entry(seq)
-            request = SendRequest(None, PersonId(""), LOBBY, body)
-            entries.append(self._deletion_headers.complete(entry, entry_id, request))
-        return self.author.compose(entries)
-
-    def delete(self, batch: Batch, kind: MessageKind = MessageKind.SAY) -> Batch:
-        """Delete the last message in a batch."""
-        return self.send(Redaction(target=last_of(batch), target_kind=kind))
-
-
-def last_of(batch: Batch) -> Reference:
-    return Reference(
-        id=batch.feed.entry(batch.last), order_key=batch.entries()[-1].order_key
-    )
 
 
 def erased_by(deletion: Batch, batch: Batch) -> Batch:
