@@ -7,7 +7,11 @@ PYTEST := tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgrou
 	--no-fold-skipped
 MAIN_SUITE := (daily or not (processes or full))
 
-.PHONY: run test test-full lint docs bench clean
+.PHONY: install run test test-full lint docs install-bench bench clean
+
+# Install gossipchat in .venv. To use it, run: source .venv/bin/activate
+install: .venv/installed
+	@echo "gossipchat is installed in .venv."
 
 # Start a node. For example: make run ARGS="--seed HOST:PORT"
 run: .venv/installed
@@ -27,6 +31,9 @@ lint: lint-web lint-python
 # Build the documentation site in build/docs. A broken link fails the build.
 docs: .venv/documented
 	$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs/site . build/docs
+
+# Install gossipchat and what the scripts in bench/ need.
+install-bench: .venv/benched
 
 # Measure recovery from a network partition. bench/README.md has the other benchmarks.
 bench: .venv/benched

@@ -35,7 +35,7 @@ def _use_venv() -> None:
         return
     python = VENV / "bin" / "python"
     if not python.exists() or Path(sys.prefix).resolve() == VENV.resolve():
-        sys.exit(f"gossipchat is not installed; run `make .venv/benched` in {CHECKOUT}")
+        sys.exit(f"gossipchat is not installed; run `make install-bench` in {CHECKOUT}")
     os.execv(python, [str(python), *sys.argv])  # noqa: S606
 
 

@@ -81,7 +81,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     if args.redraw:
         chart = real.draw_chart(args.redraw.stem, real.load_results(args.redraw))
         if chart is None:
-            sys.exit("cannot draw a chart without matplotlib; run `make .venv/benched`")
+            sys.exit("cannot draw a chart without matplotlib; run `make install-bench`")
         print(chart)
     elif args.real:
         real.run(args)

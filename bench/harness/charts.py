@@ -2,7 +2,7 @@
 Draw SVG charts into the results directory.
 
 Charts are optional. The ``draw_*`` functions do nothing unless matplotlib is installed,
-for example by ``make .venv/benched``. Each takes the name of the output file, without
+for example by ``make install-bench``. Each takes the name of the output file, without
 an extension, as its first argument.
 """
 

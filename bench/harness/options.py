@@ -314,4 +314,4 @@ def _check_installed(parser: ArgumentParser, systems: Sequence[System]) -> None:
     if SERF in systems and not shutil.which("serf"):
         parser.error("serf is not installed; run 'apt install serf'")
     if KINSHIP in systems and not find_spec("kinship"):
-        parser.error("kinship is not installed; run 'make .venv/benched'")
+        parser.error("kinship is not installed; run 'make install-bench'")
