@@ -1,5 +1,6 @@
 """Check that the code follows the import rules, and that the rules catch violations."""
 
+import re
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
@@ -46,6 +47,18 @@ def test_layers_below_the_node_do_not_use_the_global_reactor() -> None:
 
 def test_public_class_names_are_unique() -> None:
     assert list(duplicate_class_names(PACKAGE)) == []
+
+
+def test_no_module_imports_a_test_module() -> None:
+    """Put code that tests share in a helper module next to them, or in testbed/."""
+    # Parsing every test would take seconds.
+    pattern = re.compile(r"^ *(?:from|import) (?:tests)?\..*\btest_\w+", re.MULTILINE)
+    importers = [
+        each.path for each in read_sources("tests") if pattern.search(each.text)
+    ]
+
+    assert importers == []
+    assert pattern.search("from tests.unit.api.test_messages import apply")
 
 
 def test_twistd_plugin_is_one_file_that_imports_only_service_maker() -> None:
