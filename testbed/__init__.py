@@ -1,1 +1,1 @@
-"""What tests and benchmarks run nodes on. It is not part of the installed package."""
+"""What tests and benchmarks run nodes on. README.md says which harness to use."""

@@ -28,6 +28,7 @@ include_patterns = [
     "docs/**",
     "bench/README.md",
     "bench/results/*.md",
+    "testbed/README.md",
 ]
 exclude_patterns = [
     ".git",
