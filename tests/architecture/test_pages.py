@@ -21,7 +21,13 @@ from tools.generate.warnings_page import render_warnings_page
 
 PACKAGE = ROOT / "gossipchat"
 DOCS = ROOT / "docs"
-PAGE_PATTERNS = ("*.md", ".github/*.md", "docs/**/*.md", "bench/README.md", "testbed/*.md")
+PAGE_PATTERNS = (
+    "*.md",
+    ".github/*.md",
+    "docs/**/*.md",
+    "bench/README.md",
+    "testbed/*.md",
+)
 PAGES = sorted(page for pattern in PAGE_PATTERNS for page in ROOT.glob(pattern))
 
 

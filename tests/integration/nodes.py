@@ -15,6 +15,7 @@ from gossipchat.gossip.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
+from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.tap import NodeOptions, build_service
 from gossipchat.team.joining.join_code import JoinCode
 from tests.integration.support import (
@@ -125,6 +126,10 @@ async def wait_until_all_alive(*nodes: ChatNode | MemberService) -> None:
     await wait_until(
         lambda: all(names_with_status(node, Status.ALIVE) == names for node in nodes)
     )
+
+
+def owner_of(node: ChatNode) -> PersonView:
+    return node.view(node.people.owner)
 
 
 async def say(node: ChatNode, text: str) -> None:

@@ -1,5 +1,6 @@
 """The base class and helpers for tests that run on the global reactor."""
 
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -36,6 +37,17 @@ def alive_names(cluster: TwistedCluster) -> set[str]:
     return {
         member.name for member in cluster.members() if member.status is Status.ALIVE
     }
+
+
+def read_until_closed(client: socket.socket) -> bytes:
+    """Read everything that the server sends, treating a reset as the end."""
+    received = b""
+    try:
+        while data := client.recv(4096):
+            received += data
+    except ConnectionResetError:
+        pass
+    return received
 
 
 class IntegrationTestCase(TestCase):

@@ -17,14 +17,16 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.messaging.person_view import PersonView
 from testbed.attachments import read_file, send_file, stored_files
 from testbed.team_builder import TeamBuilder
-from tests.integration.nodes import LOBBY, NodeTestCase, say, wait_until_all_alive
+from tests.integration.nodes import (
+    LOBBY,
+    NodeTestCase,
+    owner_of,
+    say,
+    wait_until_all_alive,
+)
 from tests.integration.support import wait_until
 
 CONTENT = Random(1).randbytes(3 * CHUNK_BYTES + 5)
-
-
-def owner_of(node: ChatNode) -> PersonView:
-    return node.view(node.people.owner)
 
 
 def files_on(node: ChatNode) -> list[Path]:

@@ -24,6 +24,7 @@ from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.node.net.addresses import source_address_for
 from testbed.tls import unverified_context
 from tests.fakes import FakeNode
+from tests.integration.support import read_until_closed
 from tests.unit.frontends.web.clients import WebSocketClient, fetch
 
 WEBSOCKET_REQUEST = (
@@ -34,17 +35,6 @@ WEBSOCKET_REQUEST = (
 
 # Twisted's own parser of ``ssl:`` endpoints uses types that pyOpenSSL has deprecated.
 uses_twisted_ssl_endpoint = pytest.mark.filterwarnings("ignore:Passing pyOpenSSL")
-
-
-def read_until_closed(client: socket.socket) -> bytes:
-    """Read everything that the server sends, treating a reset as the end."""
-    received = b""
-    try:
-        while data := client.recv(4096):
-            received += data
-    except ConnectionResetError:
-        pass
-    return received
 
 
 class FrontendTestCase(TestCase):

@@ -28,15 +28,11 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.store.messages.written_since import WrittenSince
-from tests.integration.nodes import NodeTestCase
+from tests.integration.nodes import NodeTestCase, owner_of
 from tests.integration.support import wait_until
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 LOGS = PublicRoom(RoomName("#logs"))
-
-
-def owner_of(node: ChatNode) -> PersonView:
-    return node.view(node.people.owner)
 
 
 def add_person(node: ChatNode, handle: str) -> PersonView:

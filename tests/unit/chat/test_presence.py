@@ -5,7 +5,6 @@ from hashlib import sha256
 from random import Random
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.msgpack import encode
@@ -36,14 +35,11 @@ from gossipchat.gossip.log.feed import (
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
 from gossipchat.team.person import AccountId, PersonId
 from tests.ciphers import cipher_of
+from tests.fakes import identity_of
 
 ADDRESS = Address("127.0.0.1", 7946)
 START_MS = 1_790_000_000_000
 AWAY = SessionState(away="tea")
-
-
-def signing_key(name: str) -> Ed25519PrivateKey:
-    return Ed25519PrivateKey.from_private_bytes(sha256(name.encode()).digest())
 
 
 class RegisterLog:
@@ -107,12 +103,12 @@ class Node:
         self.name = NodeName(name)
         self.log = RegisterLog()
         self.state = ChatState(
-            Author(signing_key(name), epoch=7),
+            Author(identity_of(name), epoch=7),
             AuthorIntroduction(name),
             ChatConfig(),
             StoredChat(),
             self.log,
-            cipher=cipher_of(signing_key(name)),
+            cipher=cipher_of(identity_of(name)),
         )
         self.state.wall_ms = START_MS
         self.key = self.state.local_key
@@ -431,7 +427,7 @@ def test_malformed_presence_entry_lists_nobody_as_online(
 ) -> None:
     """A member can sign arbitrary bytes in its own registers."""
     ann.meet(bob)
-    ann.receive([register_batch(Author(signing_key("bob"), REGISTERS[0]), body)])
+    ann.receive([register_batch(Author(identity_of("bob"), REGISTERS[0]), body)])
     assert ann.online() == []
 
 
@@ -448,7 +444,7 @@ def test_presence_is_the_same_for_any_arrival_order(
     updates: list[tuple[int, Profile]], rng: Random
 ) -> None:
     writers = [
-        Author(signing_key(name), epoch)
+        Author(identity_of(name), epoch)
         for name in ("bob", "carl")
         for epoch in REGISTERS[:2]
     ]

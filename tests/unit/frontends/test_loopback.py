@@ -4,7 +4,7 @@ import json
 import os
 import socket
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -37,6 +37,7 @@ from gossipchat.frontends.socket import (
     LoopbackFrontend,
 )
 from tests.fakes import FakeNode
+from tests.integration.support import read_until_closed
 from tests.unit.frontends.builders import permissions
 
 TIMEOUT = 30.0
@@ -70,14 +71,6 @@ async def api_file(tmp_path: Path, node: FakeNode) -> AsyncIterator[Path]:
 def dial(api_file: Path) -> socket.socket:
     port = json.loads(api_file.read_bytes())["port"]
     return socket.create_connection((LOOPBACK_HOST, port), TIMEOUT)
-
-
-def read_until_closed(sock: socket.socket) -> bytes:
-    received = b""
-    with suppress(ConnectionResetError):
-        while chunk := sock.recv(4096):
-            received += chunk
-    return received
 
 
 def say_hello(api_file: Path) -> schema.Sent:
