@@ -292,11 +292,10 @@ class MemberService(Service):
         if member.settings.lacks_key:
             text = (
                 f"listening on {member.bound} without an encryption key, so anyone who"
-                " can reach that port can join the cluster and read its public rooms;"
-                " if the cluster has no key yet, give every member the same keyring"
-                " (`gossipchat keygen --write`), or pass --open to hide this warning"
+                " can reach that port can join the cluster and read its public rooms"
             )
-            self._add_warning(warnings.UNENCRYPTED.problem(text))
+            member.warnings.add(warnings.UNENCRYPTED.problem(text))
+            self._startup_warnings.append(f"{text}. {warnings.UNENCRYPTED.advice}")
 
     def _warn_if_open_to_local_users(self) -> None:
         settings = self.member.settings

@@ -121,10 +121,12 @@ def test_node_joins_a_node_on_another_host_and_they_exchange_messages(
     name, address = up_line(started)
     assert address == f"{laptop.ip}:7946"
     assert NO_KEY_WARNING in started.stderr
+    assert "keygen --write" in started.stderr
     assert len(started.stderr.splitlines()) == 1
     wired.wait_for_member([seed], name, address=address)
     laptop.wait_until_healthy_with(address, seed.address)
     assert NO_KEY_WARNING in str(laptop.status()["warnings"])
+    assert laptop.check("gossipchat status").stdout.count("keygen --write") == 1
 
     seed.say("hello from the seed")
     laptop.check("gossipchat say lobby 'hello from the laptop'")
