@@ -181,7 +181,7 @@ def restore(file: str, data_dir: Path, as_json: bool) -> None:
         for line in format_table(("KIND", "ID", "NICK", "FOR"), rows):
             print_line(line)
     else:
-        print_line("It has no sessions or webhooks.")
+        print_line("It has no sessions or webhooks. Other nodes keep their own.")
     start = command_for(data_dir, "server run" if restored.is_server else "web")
     print_wrapped(f"Make sure that the original node is stopped, then run `{start}`.")
 
