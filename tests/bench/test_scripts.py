@@ -58,7 +58,7 @@ def test_script_in_a_checkout_without_a_venv_says_how_to_create_one(
 
     assert os.access(BENCH / name, os.X_OK)
     assert result.returncode == 1
-    assert result.stderr.startswith("gossipchat is not installed; run `make .venv/")
+    assert result.stderr.startswith("gossipchat is not installed; run `make install")
 
 
 def test_published_results_are_not_overwritten_by_default(
