@@ -559,7 +559,7 @@ MUTANTS = {
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
     "streams-newest-first": Mutant(Components(chat=StreamsNewestFirst)),
     "streams-in-order-of-arrival": Mutant(
-        Components(chat=StreamsInOrderOfArrival), known_seed=5
+        Components(chat=StreamsInOrderOfArrival), known_seed=4
     ),
     "sends-receipts-before-persisting": Mutant(
         Components(chat=SendsReceiptsBeforePersisting)
