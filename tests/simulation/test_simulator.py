@@ -16,7 +16,7 @@ from testbed.simulator.experiments import LAB_NETWORK, Harness
 from testbed.simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
 from tests.simulation.builders import DEAD
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[2]
 
 CHAOS = (sys.executable, str(ROOT / "tools/chaos"), "--first=0", "--jobs=2")
 
