@@ -18,7 +18,7 @@ run: .venv/installed
 	@exec $(BIN)/gossipchat node --log-format plain $(ARGS)
 
 # Run the main test suite. For example: make test PYTEST_ARGS="-k serf"
-test: .venv/tested optional-web-tools
+test: .venv/compiled optional-web-tools
 	@$(PYTEST) -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
 # Run the slower tests.

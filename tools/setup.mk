@@ -16,7 +16,7 @@ endif
 
 .DELETE_ON_ERROR:
 .PHONY: optional-web-tools optional-windows
-.SILENT: .venv/made .venv/installed .venv/tested
+.SILENT: .venv/made .venv/installed .venv/tested .venv/compiled
 
 .venv/made:
 	tools/venv .venv $(PYTHON)
@@ -37,6 +37,12 @@ endif
 	echo "Installing the test tools in .venv."
 	$(PIP) wheel -q --use-pep517 -w .venv/wheels -r tools/requirements/test.txt
 	$(PIP) install -q --no-index -f .venv/wheels -r tools/requirements/test.txt
+	touch $@
+
+# Compile the tests once, instead of once per worker. The workers report any errors.
+.venv/compiled: .venv/tested
+	echo "Compiling the tests."
+	$(BIN)/python -m pytest --collect-only -q >/dev/null || true
 	touch $@
 
 # Few of these modules are imported, so they are not byte-compiled.
