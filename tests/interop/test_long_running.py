@@ -47,7 +47,11 @@ def start_nodes(agents: list[SerfAgent], key: str, *names: str) -> list[NodeProc
 
 
 @pytest.mark.minute
-@pytest.mark.parametrize("key", [None, random_key()], ids=["plain", "encrypted"])
+@pytest.mark.parametrize(
+    "key",
+    [pytest.param(None, marks=pytest.mark.soak), random_key()],
+    ids=["plain", "encrypted"],
+)
 def test_long_running_node_causes_no_warnings_in_the_agents_log(
     lab: Lab, key: str | None
 ) -> None:

@@ -277,8 +277,12 @@ class HonestTeam:
 
     def set_max_bytes(self, max_bytes: int) -> None:
         """Set the limit that Anna's node has from its next start."""
+        # During the attack, each check reads thousands of invented members.
+        trim_interval = 1 if max_bytes else 10
         settings = (
-            f"store.max_bytes = {max_bytes}\nstore.trim_interval = 1\nchat.say_rate = 0"
+            f"store.max_bytes = {max_bytes}\n"
+            f"store.trim_interval = {trim_interval}\n"
+            "chat.say_rate = 0"
         )
         self._annas_settings.write_text(settings, encoding="utf-8")
 
@@ -422,5 +426,6 @@ class Watchdog:
     def run(self, stop: threading.Event) -> None:
         """Poll until ``stop`` is set. This raises if the node does not answer."""
         with self._node.connect() as client:
-            while not stop.wait(0.1):
+            # A status goes through every member, so frequent polls would slow the node.
+            while not stop.wait(1):
                 assert client.request("status")["id"]
