@@ -49,8 +49,6 @@ from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play,
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.builders import corrupt_batches
 
-pytestmark = pytest.mark.full
-
 MEMBER = TeamRank.MEMBER
 ADMIN = TeamRank.ADMIN
 
@@ -247,6 +245,7 @@ def test_key_that_does_not_match_its_checksum_decrypts_nothing() -> None:
     assert ann.texts() == []
 
 
+@pytest.mark.full
 def test_malformed_entries_do_not_break_the_room() -> None:
     ann, bob, cat, *_ = family("ann promote bob; sync")
     rng = Random(1)
@@ -429,6 +428,7 @@ def give_feeds(member: Node, count: int, *nodes: Node) -> None:
         node.start()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("ending", ["ann kick bob", "bob leave"])
 @pytest.mark.parametrize("step", [1, -1])
 def test_departure_covers_more_feeds_than_fit_in_one_statement(
@@ -553,6 +553,7 @@ def test_member_who_was_offline_through_retention_still_learns_of_a_removal() ->
     assert bob.members() == "ann bob"
 
 
+@pytest.mark.full
 def test_room_has_space_for_250_members_and_then_refuses_invitations() -> None:
     ann, bob, *_ = family()
     invitations = [invite_stranger(ann) for _ in range(MAX_MEMBERS - 4)]
@@ -570,6 +571,7 @@ def test_room_has_space_for_250_members_and_then_refuses_invitations() -> None:
     assert bob.texts() == ["all here"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("memberships", [240, 260, 3000])
 def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry(
     memberships: int,
@@ -590,6 +592,7 @@ def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry(
     assert verify_batch(ann.forge(draft._replace(body=body)))
 
 
+@pytest.mark.full
 def test_twenty_years_of_one_admins_changes_survive_the_admins_removal() -> None:
     """A room of 200 people replaces a fifth of them every year."""
     ann, bob, cat, dan, _ = family("ann promote bob; sync")
@@ -818,8 +821,12 @@ def test_forged_second_invitation_does_not_hide_an_existing_members_messages() -
 
 
 @pytest.mark.promise("private-rooms")
-@pytest.mark.parametrize("role", ["demote", "promote"])
-@pytest.mark.parametrize("leaves_first", [False, True])
+@pytest.mark.parametrize(
+    "role", ["demote", pytest.param("promote", marks=pytest.mark.full)]
+)
+@pytest.mark.parametrize(
+    "leaves_first", [False, pytest.param(True, marks=pytest.mark.full)]
+)
 def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     """
     Bob is kicked twice, and tries several prepared ways to return each time.
@@ -884,6 +891,7 @@ def test_admin_cannot_hide_the_founders_messages_with_a_removal() -> None:
     assert cat.texts() == ["hello"]
 
 
+@pytest.mark.full
 def test_admin_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> None:
     """
     An admin's removal lists which of their changes stay valid, so Bob floods the
@@ -1026,6 +1034,7 @@ def keys_and_cutoffs(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
     return [entry_of(grant), key_entry, entry_of(leave)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("attack", [roles_and_removals, keys_and_cutoffs])
 def test_work_of_loading_a_room_grows_linearly_and_that_of_starting_does_not_grow(
     attack: Callable[[Node, Node, int], list[EntryDraft]],
@@ -1168,6 +1177,7 @@ def test_node_loads_earlier_kicks_from_disk_when_it_is_invited_to_a_room() -> No
     assert dan.members() == ann.members() == "ann cat dan"
 
 
+@pytest.mark.full
 @pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("attacker", ["bob", "cat", "eve"])
 def test_flood_in_a_room_does_not_stop_its_admins_from_removing_members(

@@ -17,8 +17,6 @@ from tests.multinode.private_rooms import Office
 from tests.multinode.room_nodes import ROOM, Node, play, sync
 from tests.room_statements import entry_of
 
-pytestmark = pytest.mark.full
-
 
 def snapshot_for(reader: Node, sender: Node, snapshot: RoomSnapshot) -> RoomKey:
     """
