@@ -16,6 +16,9 @@ from tests.architecture.rules import (
     read_sources,
 )
 
+# Each worker would parse the whole package again.
+pytestmark = pytest.mark.xdist_group("source rules")
+
 PACKAGE = read_sources("gossipchat")
 SIMULATOR = read_sources("testbed/simulator")
 

@@ -37,6 +37,7 @@ def test_scale_report_marks_the_best_system_and_shows_timeouts_and_failed_runs()
     assert not any("bytes/s" in line for line in lines)
 
 
+@pytest.mark.full
 def test_combined_runs_show_medians_and_timeouts_and_the_latest_of_each_column(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

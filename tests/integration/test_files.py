@@ -225,6 +225,7 @@ class FileTests(NodeTestCase):
         self.assertEqual(await read_file(view, earlier), CONTENT)
         self.assertTrue((await anna.member.status()).store.ok)
 
+    @pytest.mark.full
     async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:
         view = owner_of(await self.start_node("anna"))
         piece = bytes(4 * CHUNK_BYTES)

@@ -190,6 +190,7 @@ class WebStrangerTests(FrontendTestCase):
             client.sendall(request)
             return read_until_closed(client)
 
+    @pytest.mark.full
     @pytest.mark.promise("clients")
     async def test_anonymous_connections_neither_displace_nor_lock_out_a_signed_in_user(
         self,

@@ -598,6 +598,7 @@ class AsyncioTests(ThreadedTestCase):
         self.assertEqual(result.stdout, 2 * one_run)
         self.assertEqual(result.returncode, 0)
 
+    @pytest.mark.full
     def test_program_exits_cleanly_even_if_its_members_never_leave(self) -> None:
         result = run_python("-c", PROGRAM_THAT_EXITS_WITHOUT_LEAVING)
 

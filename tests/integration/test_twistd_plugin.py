@@ -5,6 +5,7 @@ import re
 import sys
 from typing import Any
 
+import pytest
 from twisted.application.service import IServiceMaker
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
@@ -14,6 +15,8 @@ from gossipchat.gossip.membership.events import Status
 from gossipchat.tap import Options
 from tests.integration.nodes import NodeTestCase, names_with_status
 from tests.integration.support import reactor, wait_until
+
+pytestmark = pytest.mark.full
 
 TWISTD = ("-c", "from twisted.scripts.twistd import run; run()")
 

@@ -31,6 +31,8 @@ from tests.simulation.builders import (
     start_cluster,
 )
 
+pytestmark = pytest.mark.full
+
 PARTITIONS = [
     pytest.param(1, [["n0", "n1", "n2"], ["n3", "n4", "n5"]], id="halves"),
     pytest.param(2, [["n0"], ["n1", "n2", "n3", "n4", "n5"]], id="one-isolated"),
@@ -122,7 +124,6 @@ def test_partition_heals_after_a_year_of_restarts(seed: int) -> None:
     assert cluster.run_until(cluster.membership_converged, timeout=10)
 
 
-@pytest.mark.full
 @pytest.mark.promise("partitions")
 @seeds(2)
 def test_both_sides_of_a_partition_converge_on_the_same_history(seed: int) -> None:
@@ -214,7 +215,6 @@ def test_firewalled_node_is_not_declared_dead_while_one_member_can_reach_it() ->
     assert not members_reported_as(cluster, DEAD)
 
 
-@pytest.mark.full
 def test_membership_converges_within_half_a_second_after_a_long_partition() -> None:
     """
     A member that has been dead for half a minute is dropped from the gossiped member
@@ -232,7 +232,6 @@ def test_membership_converges_within_half_a_second_after_a_long_partition() -> N
     assert cluster.run_until(cluster.membership_converged, timeout=0.5)
 
 
-@pytest.mark.full
 @pytest.mark.promise("detection")
 @pytest.mark.parametrize(
     ("seed", "duration"), [(106, 5.9231), (119, 5.2603), (101, 4.37)]
@@ -249,7 +248,6 @@ def test_short_three_way_partition_causes_no_false_positives_after_it_ends(
     heal_and_check_recovery(cluster, grace=cluster.network.conditions.slow_round_trip)
 
 
-@pytest.mark.full
 @pytest.mark.promise("detection")
 @pytest.mark.parametrize(("seed", "duration"), [(204, 4.4), (223, 4.3), (240, 4.0)])
 def test_verdicts_that_are_still_spreading_when_a_partition_ends_are_soon_undone(
@@ -275,7 +273,6 @@ def test_verdicts_that_are_still_spreading_when_a_partition_ends_are_soon_undone
     assert late <= timely
 
 
-@pytest.mark.full
 @pytest.mark.promise("partitions")
 @pytest.mark.parametrize(("seed", "duration"), [(0, 1.2), (1, 2.0), (2, 4.7), (3, 8.0)])
 def test_messages_sent_during_a_short_partition_arrive_soon_after_it_ends(
@@ -306,7 +303,6 @@ def test_messages_sent_during_a_short_partition_arrive_soon_after_it_ends(
     assert duplicate_ratio(cluster.running_nodes) <= 0.05
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     "shape", ["three", pytest.param("half", marks=pytest.mark.soak)]
 )
@@ -331,7 +327,6 @@ def test_heal_raises_each_incarnation_only_a_few_times(shape: str) -> None:
     assert sum(member.incarnation - 1 for member in members) <= 3 * len(names)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize(
     ("size", "shape", "seed", "duration"),
     [

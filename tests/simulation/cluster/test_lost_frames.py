@@ -24,6 +24,8 @@ from tests.simulation.cluster.files import bystander, contents, fetches
 from tests.simulation.cluster.forks import fork_feed, wait_for_convergence
 from tests.simulation.cluster.relays import delivers_within, start_team
 
+pytestmark = pytest.mark.full
+
 NOT_SIMULATED = (
     frames.Hello,
     frames.Close,
@@ -96,7 +98,6 @@ def assert_converges(cluster: SimulatedCluster, message_count: int) -> None:
         assert len(node.history()) == message_count
 
 
-@pytest.mark.full
 @pytest.mark.promise("durability")
 @pytest.mark.parametrize("kind", OTHER_KINDS, ids=lambda kind: kind.__name__)
 def test_cluster_converges_if_the_first_frame_of_any_one_type_is_lost(
@@ -131,7 +132,6 @@ def test_cluster_converges_if_the_first_frame_of_any_one_type_is_lost(
         assert len(delivered_texts(cluster.nodes[name])) == 17
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("kind", MEMBERSHIP_KINDS, ids=lambda kind: kind.__name__)
 def test_membership_converges_if_the_first_frame_of_any_one_type_is_lost(
     kind: type,
@@ -154,7 +154,6 @@ def test_membership_converges_if_the_first_frame_of_any_one_type_is_lost(
     assert dropper.count > 0, "the scenario does not use this kind of frame"
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("kind", ROUTING_KINDS, ids=lambda kind: kind.__name__)
 def test_relayed_members_stay_alive_if_the_first_routing_frame_of_a_kind_is_lost(
     kind: type,

@@ -5,6 +5,8 @@ import pytest
 from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import DEAD, SUSPECT, members_reported_as, seeds
 
+pytestmark = pytest.mark.full
+
 VICTIM = "n1"
 
 
@@ -52,7 +54,6 @@ def test_member_that_stays_paused_is_declared_dead_within_13_seconds(
     assert members_reported_as(cluster, DEAD) == {VICTIM}
 
 
-@pytest.mark.full
 @seeds(1)
 def test_members_that_pause_together_repeatedly_are_not_declared_dead(
     seed: int,
@@ -86,7 +87,6 @@ def test_crash_of_a_paused_member_is_detected_before_the_pause_limit(seed: int) 
     assert opinions_of_victim(cluster) == {DEAD}
 
 
-@pytest.mark.full
 @seeds(1)
 def test_pause_causes_no_false_positive_in_a_cluster_larger_than_the_accept_queue(
     seed: int,

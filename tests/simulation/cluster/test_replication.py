@@ -20,6 +20,8 @@ from tests.simulation.builders import (
     start_cluster,
 )
 
+pytestmark = pytest.mark.full
+
 
 def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
     """Return a predicate that checks if the nodes have every acknowledged message."""
@@ -38,7 +40,7 @@ def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
     "size",
     [
         5,
-        pytest.param(16, marks=pytest.mark.full),
+        16,
         pytest.param(32, marks=pytest.mark.soak),
     ],
 )
@@ -121,7 +123,6 @@ def test_late_joiner_backfills_the_history_with_few_duplicates(seed: int) -> Non
     assert duplicate_ratio([joiner]) < 0.1
 
 
-@pytest.mark.full
 @pytest.mark.promise("durability")
 @seeds(2)
 def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> None:
@@ -151,7 +152,6 @@ def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> N
     assert cluster.run_until(caught_up(cluster, "joiner"), timeout=120)
 
 
-@pytest.mark.full
 @seeds(2, in_ci=1)
 def test_node_on_a_slow_link_does_not_delay_other_nodes(seed: int) -> None:
     cluster = start_cluster(seed, size=5)
@@ -262,7 +262,6 @@ def test_truncated_batch_closes_the_link_and_is_fetched_after_reconnecting(
     assert sender.key in receiver.running_peer.replication.links()
 
 
-@pytest.mark.full
 @seeds(3)
 def test_ring_successor_behind_a_firewall_is_asked_to_dial_back(seed: int) -> None:
     """

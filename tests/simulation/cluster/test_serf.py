@@ -26,6 +26,8 @@ from tests.simulation.builders import (
     start_cluster,
 )
 
+pytestmark = pytest.mark.full
+
 OLD_KEY = bytes(32)
 NEW_KEY = b"n" * 32
 
@@ -56,7 +58,6 @@ def wait_for_result(node: SimulatedNode, request_id: object) -> object:
     return result
 
 
-@pytest.mark.full
 @seeds(5)
 def test_user_events_reach_every_node_exactly_once_despite_packet_loss(
     seed: int,
@@ -136,7 +137,6 @@ def assert_everyone_gets(cluster: SimulatedCluster, count: int) -> None:
     assert all(each == expected for each in received.values())
 
 
-@pytest.mark.full
 @seeds(1)
 @pytest.mark.parametrize(
     ("senders", "count", "name_bytes", "loss"),
@@ -159,7 +159,6 @@ def test_burst_of_events_waits_and_reaches_every_member(
     assert_everyone_gets(cluster, count)
 
 
-@pytest.mark.full
 @seeds(1)
 def test_event_that_gossip_missed_is_repaired_although_later_ones_arrived(
     seed: int,
@@ -175,7 +174,6 @@ def test_event_that_gossip_missed_is_repaired_although_later_ones_arrived(
     assert_everyone_gets(cluster, 100)
 
 
-@pytest.mark.full
 @seeds(1)
 def test_member_that_is_paused_during_a_burst_gets_every_event(seed: int) -> None:
     cluster = start_cluster(seed, size=4)
@@ -325,7 +323,6 @@ def test_running_node_that_joins_another_cluster_gets_none_of_its_past_events(
     assert user_events_at(cluster, "left") == []
 
 
-@pytest.mark.full
 @seeds(3)
 def test_node_that_missed_a_key_rotation_is_locked_out_until_it_gets_the_key(
     seed: int,
@@ -386,7 +383,6 @@ def test_tag_change_reaches_every_node_despite_packet_loss(seed: int) -> None:
         assert member.key == node.key
 
 
-@pytest.mark.full
 @seeds(3)
 def test_coordinates_estimate_round_trip_time_within_a_factor_of_three(
     seed: int,

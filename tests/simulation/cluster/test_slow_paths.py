@@ -14,6 +14,8 @@ from tests.simulation.builders import (
     seeds,
 )
 
+pytestmark = pytest.mark.full
+
 SIZE = 12
 SLOW_MEMBER = "n5"
 DELAY = 0.32
@@ -50,7 +52,6 @@ def is_declared_dead(cluster: SimulatedCluster, victim: str) -> bool:
     return all(node.status_of(victim) is DEAD for node in observers)
 
 
-@pytest.mark.full
 @pytest.mark.promise("detection")
 @seeds(1)
 @every_path_or_one_member
@@ -67,7 +68,6 @@ def test_satellite_links_cause_almost_no_suspicions(
     assert all_delivered(cluster, 1)
 
 
-@pytest.mark.full
 @seeds(1)
 @every_path_or_one_member
 def test_suspicions_stop_soon_after_paths_become_slow(
@@ -98,7 +98,6 @@ def test_slow_member_does_not_delay_the_detection_of_other_failures(seed: int) -
     assert is_declared_dead(cluster, "n8")
 
 
-@pytest.mark.full
 @seeds(1)
 def test_pauses_and_failures_are_told_apart_on_satellite_links(seed: int) -> None:
     cluster = start_slow_cluster(seed, slow_down_every_path)

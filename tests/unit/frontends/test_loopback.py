@@ -86,6 +86,7 @@ async def test_api_secret_file_is_private_and_a_client_that_can_read_it_is_serve
     assert (await deferToThread(say_hello, api_file)).id
 
 
+@pytest.mark.full
 async def test_half_closed_client_receives_all_responses(
     api_file: Path, node: FakeNode
 ) -> None:

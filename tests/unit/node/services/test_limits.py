@@ -83,6 +83,7 @@ def test_old_message_has_its_senders_name_after_years_of_other_bots() -> None:
     assert len(read_people(team.node.store.reader.database)) < MAX_REMOTE_PEOPLE
 
 
+@pytest.mark.full
 def test_list_of_an_old_team_has_the_open_and_the_recently_active_rooms() -> None:
     team = Team()
     rooms = [f"#r{number}" for number in range(MAX_UNOPENED + 10)]

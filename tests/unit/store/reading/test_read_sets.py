@@ -152,6 +152,7 @@ def test_devices_agree_on_any_set_of_messages_and_filling_the_gaps_joins_the_ran
         assert store.fetch_value("SELECT count(*) FROM read_ranges") == len(writers)
 
 
+@pytest.mark.full
 def test_counting_does_no_more_work_after_many_messages_and_threads_have_been_read(
     store: BlockingStore,
 ) -> None:
