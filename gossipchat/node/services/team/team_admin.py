@@ -37,8 +37,11 @@ from gossipchat.node.async_utils import (
 from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.node.services.durable_log.out_of_date import (
+    catch_up,
+    describe_unreachable,
+)
 from gossipchat.node.services.people.directory import PeopleService
-from gossipchat.node.services.team.out_of_date import catch_up, describe_unreachable
 from gossipchat.node.services.team.removal_text import (
     describe_consequences,
     describe_sign_ins,

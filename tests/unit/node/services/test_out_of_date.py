@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
 from gossipchat.gossip.wire.frames import Digest
-from gossipchat.node.services.team.out_of_date import CATCH_UP_TIMEOUT, catch_up
+from gossipchat.node.services.durable_log.out_of_date import CATCH_UP_TIMEOUT, catch_up
 from tests.unit.gossip.replication.builders import (
     ReplicationHarness,
     author,
