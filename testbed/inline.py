@@ -142,7 +142,6 @@ def inline_files(data_dir: Path | None, clock: Clock | None = None) -> StateFile
 class CompleteLog:
     """A stand-in for the replicated log of a node that never lacks any entries."""
 
-    last_linked = float("-inf")
     entries = 0
     is_next_push_full = False
 
@@ -172,6 +171,18 @@ class CompleteLog:
 
     def gaps(self) -> list[object]:
         return []
+
+    def offered_feeds(self) -> list[FeedId]:
+        return []
+
+    def behind(self, feeds: Sequence[FeedId]) -> dict[AuthorKey, int]:
+        return {}
+
+    def links(self) -> list[AuthorKey]:
+        return []
+
+    def compared_since(self, since: float) -> set[AuthorKey]:
+        return {AuthorKey(bytes(32))}
 
     def holds(self, entry: EntryId) -> bool:
         return any(feed.holds(entry.seq) for feed in self.feeds_of(entry.feed))

@@ -22,6 +22,7 @@ from gossipchat.base.types import Address, AuthorKey
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.client.connection import JsonObject
 from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
@@ -41,6 +42,8 @@ from tests.unit.api.builders import InMemoryClient
 
 TICK = 0.05
 """Seconds by which the clocks advance between two rounds of delivering frames."""
+
+MAX_RUNS_PER_REQUEST = 10
 
 MAX_FRAMES_PER_TICK = 20_000
 """Number of frames above which the nodes are considered to be in an endless loop."""
@@ -154,6 +157,18 @@ class InlineTeam:
         """Start a device with the team's latest roster and an empty database."""
         self.nodes[name] = TeamNode(self, name, nick)
         return self.nodes[name]
+
+    def ask(self, name: str, do: str, **fields: object) -> JsonObject:
+        """Send a request that waits for other nodes, and return the whole response."""
+        api = self[name].api
+        responses = api.request(1, do, **fields)
+        for _ in range(MAX_RUNS_PER_REQUEST):
+            if responses:
+                break
+            self.run()
+            responses = api.receive()
+        (response,) = responses
+        return response
 
     def connect(self, *names: str) -> None:
         """Link each pair of the devices, and let them exchange their logs."""

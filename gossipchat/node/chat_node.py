@@ -245,7 +245,7 @@ class ChatNode:
         self.message_service = MessageService(
             member, self._reactor, self._read_messages, storage.write
         )
-        self.room_service = RoomService(member, self.message_service, self._reactor)
+        self.room_service = RoomService(member, self.message_service)
         self.file_service = FileService(member, self._reactor, storage, new_file_worker)
         disk_effects = get_args(files.DiskEffect)
         member.driver.add_handlers(

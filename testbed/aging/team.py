@@ -543,8 +543,13 @@ class AgingTeam:
     def _kick(self, record: PrivateRoomRecord, nick: str, client: Client) -> None:
         if nick in record.members:
             kick = Kick(person=self._ids[nick])
+            # Each visit begins by catching up, and may have no other node to ask.
             self._network.wait(
-                client.view.sending.send(self._enter(client, record), kick)
+                client.view.sending.send(
+                    self._enter(client, record),
+                    kick,
+                    out_of_date=True,
+                )
             )
             self.counts["room removals"] += 1
             self._record_departure(record, nick)
@@ -552,7 +557,9 @@ class AgingTeam:
     def _leave(self, record: PrivateRoomRecord, client: Client) -> None:
         if client.nick in record.members:
             self._network.wait(
-                client.view.rooms.leave_private(self._enter(client, record))
+                client.view.rooms.leave_private(
+                    self._enter(client, record), out_of_date=True
+                )
             )
             self.counts["room departures"] += 1
             self._record_departure(record, client.nick)

@@ -306,7 +306,7 @@ async def owner(test: "RevocationTests", node: ChatNode) -> Grant:
 
 
 def send(room: Room, body: SendableBody, node: ChatNode) -> Awaitable[object]:
-    return node.view(node.people.owner).sending.send(room, body)
+    return node.view(node.people.owner).sending.send(room, body, out_of_date=True)
 
 
 async def create_room(node: ChatNode, name: str, invitee: PersonId) -> PrivateRoom:
@@ -345,7 +345,10 @@ async def own_membership(test: "RevocationTests", node: ChatNode) -> Grant:
         return view is not None and view.state is RoomState.JOINED
 
     return Grant(
-        is_member, lambda node: node.view(node.people.owner).rooms.leave_private(room)
+        is_member,
+        lambda node: node.view(node.people.owner).rooms.leave_private(
+            room, out_of_date=True
+        ),
     )
 
 

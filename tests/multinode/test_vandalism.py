@@ -378,7 +378,7 @@ def test_newcomer_reads_a_kicked_members_messages_that_a_removal_keeps() -> None
     team["laptop"].say("an early message", KICKED_ROOM)
 
     write_discarded_entry(team, partial(team["laptop"].say, "discarded"))
-    bert.call("kick", room=KICKED_ROOM, user="carl")
+    assert "ok" in team.ask("bert", "kick", room=KICKED_ROOM, user="carl")
     team.run()
     erik = admit_erik(team)
     bert.call("invite_to", room=KICKED_ROOM, user="erik", history=True)

@@ -237,7 +237,7 @@ async def leave_room(
     if isinstance(left, PublicRoom):
         await caller.view.sidebar.close(left)
     else:
-        await caller.view.rooms.leave_private(left)
+        await caller.view.rooms.leave_private(left, out_of_date=request.out_of_date)
     if caller.view.access.can_read(left):
         return await _room_details(caller, left)
     private = schema.PrivateRoomInfo(room=left.name, state=schema.MembershipState.LEFT)
@@ -387,7 +387,9 @@ async def set_room_admin(
 async def kick(caller: Caller, request: schema.KickRequest) -> schema.Sent:
     """Remove a person from a private room."""
     body = Kick(person=caller.resolve_person(request.user).id, reason=request.text)
-    return await _change_rules(caller, request, request.room, body)
+    return await _change_rules(
+        caller, request, request.room, body, out_of_date=request.out_of_date
+    )
 
 
 @HANDLERS.register
@@ -413,9 +415,16 @@ async def archive(caller: Caller, request: schema.ArchiveRequest) -> schema.Sent
 
 
 async def _change_rules(
-    caller: Caller, request: schema.WriteRequest, room_name: str, body: Action
+    caller: Caller,
+    request: schema.WriteRequest,
+    room_name: str,
+    body: Action,
+    *,
+    out_of_date: bool = False,
 ) -> schema.Sent:
     view = caller.view_as(request.nick)
     changed = view.names.resolve_room(room_name)
     await caller.node.room_service.require_existing(changed)
-    return sent(await view.sending.send(changed, body, request.token))
+    return sent(
+        await view.sending.send(changed, body, request.token, out_of_date=out_of_date)
+    )

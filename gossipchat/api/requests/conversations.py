@@ -243,6 +243,8 @@ class LeaveRoomRequest(
     access = Access.SIGNED_IN
 
     room: ConversationRef
+    out_of_date: bool = False
+    """As for ``kick``, if this node may lack messages from your other devices."""
 
 
 class PrivateRoomsRequest(
@@ -289,11 +291,18 @@ class SetRoomAdminRequest(
 
 
 class KickRequest(WriteRequest, frozen=True, kw_only=True, tag="kick"):
-    """Remove a person from a private room, with ``text`` as the reason."""
+    """
+    Remove a person from a private room, with ``text`` as the reason.
+
+    Their messages that this node has not received are discarded. If it cannot catch up,
+    the request fails with ``confirmation_needed`` unless ``out_of_date`` is set.
+    """
 
     room: ConversationRef
     user: PersonRef
     text: str = ""
+    out_of_date: bool = False
+    """Whether to remove although this node may not have caught up."""
 
 
 class InviteToRequest(WriteRequest, frozen=True, kw_only=True, tag="invite_to"):

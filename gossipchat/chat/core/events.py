@@ -378,6 +378,8 @@ class SendRequest(Struct, frozen=True):
     to read it from the history."""
     waited_ms: int | None = None
     """See ``ChatMessage.waited_ms``."""
+    out_of_date: bool = False
+    """For a removal from a private room, whether to go ahead without catching up."""
 
 
 class SharePreferences(Struct, frozen=True):

@@ -142,13 +142,13 @@ class RoomAccess:
 
     def member_nodes(self, room: PrivateRoom) -> frozenset[AuthorKey]:
         """Return the nodes of a room's members."""
-        return frozenset(
-            map(self._state.people.devices.node_of, self.member_devices(room))
-        )
+        readers = self.known(room).roster.readers
+        return frozenset(map(self._state.people.devices.node_of, readers))
 
-    def member_devices(self, room: PrivateRoom) -> frozenset[AuthorKey]:
-        """Return the devices of a room's members, including the hosted ones."""
-        return frozenset(self.known(room).roster.readers)
+    def devices_in(self, room: PrivateRoom, person: PersonId) -> frozenset[AuthorKey]:
+        """Return the devices from which a person may have written in a room."""
+        grant = self.known(room).roster.members.get(person)
+        return frozenset(() if grant is None else grant.devices(self._state.people))
 
     def view(self, room: PrivateRoom, person: PersonId) -> PrivateRoomView | None:
         """Describe a room as a local person sees it, or return None without access."""

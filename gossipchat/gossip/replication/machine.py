@@ -216,16 +216,6 @@ class Replication:
         """Return the authors whose entries this node is refusing, with the reasons."""
         return self._inventory.refusals()
 
-    @property
-    def last_linked(self) -> float | None:
-        """
-        The time at which the newest link that replicates logs was opened.
-
-        The value is None if no such link is open.
-        """
-        opening_times = (neighbor.opened_at for neighbor in self.state.neighbors)
-        return max(opening_times, default=None)
-
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of replication's tables."""
         return [*self._inventory.memory_usage(), self.state.link_memory.usage()]
@@ -299,13 +289,14 @@ class Replication:
         )
         return has_compared and not self._missing(feed, neighbors)
 
-    def has_compared_since(self, since: float) -> bool:
-        """Return whether a neighbor has answered ``CompareLogs`` for the given time."""
-        return any(
-            each.digests.is_answered and each.digests.asked_at >= since
+    def compared_since(self, since: float) -> set[AuthorKey]:
+        """Return the neighbors that have answered ``CompareLogs`` for a given time."""
+        return {
+            each.peer
             for each in self.state.neighbors
+            if each.digests.is_answered and each.digests.asked_at >= since
             if not each.is_paused
-        )
+        }
 
     def with_current_feed(self, batch: Batch) -> Batch:
         """

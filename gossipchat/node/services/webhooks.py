@@ -477,7 +477,9 @@ class Webhooks:
             if other.bot == removed.bot and self._private_room(other) == room:
                 return
         try:
-            await self._view(removed.bot).rooms.leave_private(room.room)
+            await self._view(removed.bot).rooms.leave_private(
+                room.room, out_of_date=True
+            )
         except GossipChatError as exc:
             raise RefusedError(
                 f"the webhook was removed, but its bot could not leave ({exc}); remove"

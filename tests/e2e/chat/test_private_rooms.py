@@ -110,10 +110,10 @@ def test_concurrent_removals_during_a_partition_both_take_effect(
     )
 
     wired.partition(["anna", "dan"], ["bert", "cleo"])
-    anna.run_json("kick", ROOM, "cleo")
+    anna.run_json("kick", ROOM, "cleo", "--out-of-date")
     cleo.say("unaware of removal", ROOM)
     wait_for_room_texts(wired, [bert], "unaware of removal")
-    bert.run_json("kick", ROOM, "dan")
+    bert.run_json("kick", ROOM, "dan", "--out-of-date")
     wired.heal()
     wired.wait_for_each(
         [anna, bert],
@@ -148,7 +148,10 @@ def test_kick_from_a_private_room_waits_until_the_node_has_caught_up(lab: Lab) -
 
     anna.restart()
     lab.wait_for(lambda: anna.entries() > 50, "anna has started to catch up")
-    anna.run_json("kick", ROOM, "bert")
+    lab.wait_for(
+        lambda: anna.run_in_process("kick", ROOM, "bert").returncode == 0,
+        "anna has caught up, and may remove bert",
+    )
     wait_for_replication(lab, [anna, bert])
     kinds = [row["kind"] for row in anna.messages_by_arrival(ROOM)]
     assert "void" not in kinds
@@ -402,7 +405,7 @@ def test_every_frontend_hides_what_a_member_did_after_a_kick_and_offers_to_redo_
     )
     for node in nodes[1:]:
         node.kill()
-    anna.run_json("kick", ROOM, "bert")
+    anna.run_json("kick", ROOM, "bert", "--out-of-date")
     anna.kill()
     for node in nodes[1:]:
         node.restart()

@@ -68,7 +68,8 @@ def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
     team = TeamBuilder.of("anna", "bert", "dan", admins=["bert"])
     team.invite("cara", by="bert")
     team.invite("mallory", by="bert")
-    anna, bert = lab.start_team(team, "anna", "bert", options=WEB_UI_OPTIONS)
+    # Without Cara, nobody who stays could tell Anna that she is up to date.
+    anna, bert, _ = lab.start_team(team, "anna", "bert", "cara", options=WEB_UI_OPTIONS)
     bert_number = bert.request("verify", user="anna")["own_safety_number"]
     ui.sign_in(anna)
 
@@ -445,8 +446,19 @@ def test_removal_from_a_computer_that_has_reached_nobody_needs_its_own_consent(
     lab: Lab, ui: Browser
 ) -> None:
     team = TeamBuilder.of("anna", "bert", "cara")
-    (anna,) = lab.start_team(team, "anna", options=WEB_UI_OPTIONS)
+    anna, cara = lab.start_team(team, "anna", "cara", options=WEB_UI_OPTIONS)
+    lab.wait_for_nicks([anna], "cara")
+    anna.request("create_room", room="&ops", private=True)
+    anna.request("invite_to", room="&ops", user="cara")
+    cara.kill()
     ui.sign_in(anna)
+
+    click(ui, "ops", "2 members. Show members and settings")
+    activate(ui, "Options for cara", "Remove from room")
+    ui.wait_for_text("Whatever cara wrote in &ops", "dialog")
+    click(ui, "Go ahead")
+    ui.wait_for(lambda: "cara" not in text_of(ui, ".room-member-list"), "Cara is out")
+    close_dialogs(ui)
 
     click(ui, "People", "Options for bert", "Remove from team", "Continue")
     ui.wait_for_text("has reached nobody", ".out-of-date")

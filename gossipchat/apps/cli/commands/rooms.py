@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import shlex
 import sys
+from typing import TypeVar
 
 import click
+from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.api.private_room_text import (
@@ -14,6 +16,7 @@ from gossipchat.api.private_room_text import (
 )
 from gossipchat.apps.cli.completion import complete_nicks
 from gossipchat.apps.cli.group import ROOMS, Section, command
+from gossipchat.apps.cli.out_of_date import confirm_out_of_date, out_of_date_option
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import (
     clean_text,
@@ -23,6 +26,7 @@ from gossipchat.apps.cli.parameters import (
     token_option,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
+from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.base.types import escape_invisible
 from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
@@ -36,6 +40,8 @@ from gossipchat.client.formatting import (
     escape_controls,
     rooms_table,
 )
+
+ResultT = TypeVar("ResultT", bound=schema.Result)
 
 user_argument = click.argument(
     "user", metavar="NICK", callback=clean_text, shell_complete=complete_nicks
@@ -65,6 +71,7 @@ def list_rooms(session: NodeSession, include_archived: bool) -> None:
     help="Continue a private room whose founder has left, with the same members.",
 )
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@out_of_date_option
 @pass_session
 def room(
     session: NodeSession,
@@ -75,6 +82,7 @@ def room(
     leave: bool,
     should_continue: bool,
     yes: bool,
+    out_of_date: bool,
 ) -> None:
     """
     Create, join or leave a room.
@@ -91,8 +99,10 @@ def room(
     if should_continue:
         result = client.request(schema.ContinueRoomRequest(room=room))
     elif leave:
-        _warn_founder(client, room, may_ask=not yes and not session.as_json)
-        result = client.request(schema.LeaveRoomRequest(room=room))
+        may_ask = not yes and not session.as_json
+        _warn_founder(client, room, may_ask=may_ask)
+        request = schema.LeaveRoomRequest(room=room, out_of_date=out_of_date)
+        result = _request_removal(client, request, may_ask=may_ask)
     elif join:
         client.request(schema.JoinRequest(room=room))
         result = client.request(schema.RoomRequest(room=room))
@@ -222,18 +232,26 @@ def invite_to_room(
 @user_argument
 @click.argument("reason", metavar="[REASON]", nargs=-1, callback=clean_text)
 @nick_option
+@out_of_date_option
 @pass_session
 def kick(
-    session: NodeSession, room: str, user: str, reason: str, nick: str | None
+    session: NodeSession,
+    room: str,
+    user: str,
+    reason: str,
+    nick: str | None,
+    out_of_date: bool,
 ) -> None:
     """
     Remove a person from a private room.
 
-    Only the room's admins can do this.
+    Only the room's admins can do this. The person's messages that this node has not
+    received are discarded, so you are asked first if it cannot catch up.
     """
-    result = session.client.request(
-        schema.KickRequest(room=room, user=user, text=reason, nick=nick)
+    request = schema.KickRequest(
+        room=room, user=user, text=reason, nick=nick, out_of_date=out_of_date
     )
+    result = _request_removal(session.client, request, may_ask=not session.as_json)
     session.print_result(result, escape_controls(f"Removed {user} from {room}."))
 
 
@@ -258,6 +276,17 @@ def unarchive(session: NodeSession, room: str) -> None:
     """Restore an archived room."""
     result = session.client.request(schema.ArchiveRequest(room=room, archived=False))
     session.print_result(result, f"Restored {escape_controls(room)}.")
+
+
+def _request_removal(
+    client: Client, request: schema.SingleRequest[ResultT], *, may_ask: bool
+) -> ResultT:
+    """Send a request that has an ``out_of_date`` field, and ask if that is needed."""
+    try:
+        return client.request(request)
+    except ConfirmationNeededError as exc:
+        confirm_out_of_date(str(exc), may_ask=may_ask and sys.stdin.isatty())
+    return client.request(replace(request, out_of_date=True))
 
 
 def _warn_founder(client: Client, room: str, *, may_ask: bool) -> None:

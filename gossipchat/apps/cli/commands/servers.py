@@ -12,10 +12,10 @@ from gossipchat.apps.cli.commands.launch import node_options_argument
 from gossipchat.apps.cli.commands.team import (
     ReviewOptions,
     confirm_and_remove,
-    out_of_date_option,
 )
 from gossipchat.apps.cli.completion import NodeOptionsCommand
 from gossipchat.apps.cli.group import SERVER, command
+from gossipchat.apps.cli.out_of_date import out_of_date_option
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.cli.session import NodeSession, pass_session

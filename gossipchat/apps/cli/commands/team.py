@@ -14,10 +14,11 @@ from msgspec.structs import replace
 from gossipchat.api import schema
 from gossipchat.apps.cli.completion import complete_nicks
 from gossipchat.apps.cli.group import TEAM, command
+from gossipchat.apps.cli.out_of_date import confirm_out_of_date, out_of_date_option
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.errors import ConfirmationNeededError, RefusedError, UsageError
+from gossipchat.base.errors import ConfirmationNeededError, UsageError
 from gossipchat.client.formatting import escape_controls, format_time
 from gossipchat.team.person import Role
 
@@ -48,12 +49,6 @@ RosterRequest = (
 
 nick_argument = click.argument(
     "nick", callback=clean_text, shell_complete=complete_nicks
-)
-
-out_of_date_option = click.option(
-    "--out-of-date",
-    is_flag=True,
-    help="Remove even if this computer has not caught up, which can discard messages.",
 )
 
 
@@ -213,7 +208,7 @@ def confirm_and_remove(
     if preview.out_of_date and request.out_of_date:
         _say(preview.out_of_date)
     elif preview.out_of_date:
-        _confirm_out_of_date(preview.out_of_date, options)
+        confirm_out_of_date(preview.out_of_date, may_ask=_can_ask(options))
         request = replace(request, out_of_date=True)
     unwanted = [each for each in preview.webhooks if _ask_to_revoke(each, options)]
 
@@ -330,7 +325,7 @@ def _change(
     try:
         result = session.client.request(request)
     except ConfirmationNeededError as exc:
-        _confirm_out_of_date(str(exc), options)
+        confirm_out_of_date(str(exc), may_ask=_can_ask(options))
         request = replace(request, out_of_date=True)
         result = session.client.request(request)
     if not result.is_done and request.keep is None:
@@ -374,16 +369,6 @@ def _confirm(warning: str, options: ReviewOptions) -> None:
     _say(warning)
     if _can_ask(options):
         confirm("Continue?", abort=True)
-
-
-def _confirm_out_of_date(warning: str, options: ReviewOptions) -> None:
-    if not _can_ask(options):
-        raise RefusedError(
-            f"{warning} Try again when it has caught up, or add --out-of-date if the"
-            " removal cannot wait."
-        )
-    _say(warning)
-    confirm("Go ahead without catching up?", abort=True)
 
 
 def _can_ask(options: ReviewOptions) -> bool:

@@ -1,12 +1,13 @@
 """
 Find out whether a removal would discard messages that other members have received.
 
-A removal keeps only the entries that its signer has, and cannot be undone. An open link
-does not show that this node is up to date: a laptop that has just woken still has the
-links that it had when it fell asleep. The node therefore asks its neighbors.
+A removal from the team or from a private room keeps only the entries that its signer
+has, and cannot be undone. An open link does not show that this node is up to date: a
+laptop that has just woken still has the links that it had when it fell asleep. The node
+therefore asks its neighbors.
 """
 
-from collections.abc import Set
+from collections.abc import Iterable, Set
 
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.wording import format_duration, join_with_and, pluralize
@@ -20,15 +21,22 @@ CATCH_UP_TIMEOUT = 5.0
 """Seconds to wait for a neighbor's answer, and for the entries that it offers. A stolen
 device can keep offering more, so this must not be long."""
 
-_LOSS = (
-    "A removal now would permanently discard, for everyone, whatever was sent from the"
-    " removed devices and has not arrived here, even if others have read it."
-)
 
-
-async def catch_up(member: RunningMember, departing: Set[AuthorKey]) -> str:
+async def catch_up(
+    member: RunningMember,
+    departing: Set[AuthorKey],
+    nodes: Iterable[AuthorKey],
+    *,
+    sent: str,
+) -> str:
     """
     Wait briefly for the entries of the devices that are about to be removed.
+
+    Args:
+        member: The running member.
+        departing: The devices.
+        nodes: The nodes that are expected to receive those devices' entries.
+        sent: Tells the user which messages are at stake, as in "you sent to &ops".
 
     Returns:
         A warning that says what the removal could lose, or an empty string if this node
@@ -36,7 +44,8 @@ async def catch_up(member: RunningMember, departing: Set[AuthorKey]) -> str:
     """
     replication = member.peer.replication
     started_at = member.reactor.seconds()
-    has_witnesses = bool(_witnesses(member, departing))
+    writers = _writers(member, departing)
+    has_witnesses = bool(_witnesses(member, departing, nodes))
 
     def count_missing() -> int:
         offered = replication.offered_feeds()
@@ -47,7 +56,10 @@ async def catch_up(member: RunningMember, departing: Set[AuthorKey]) -> str:
         # Without witnesses, only the departing devices themselves can have more. They
         # may be gone for good, so their silence is no reason to ask the user.
         is_expected = has_witnesses or bool(replication.links())
-        return is_expected and not replication.has_compared_since(started_at)
+        answered = replication.compared_since(started_at)
+        # A departing device speaks only for itself. It may have been off for as long as
+        # this node, while its owner wrote from another device.
+        return is_expected and not (answered - departing or answered >= writers)
 
     def is_caught_up() -> bool:
         member.driver.feed(CompareLogs(since=started_at))  # A link may have opened.
@@ -55,13 +67,16 @@ async def catch_up(member: RunningMember, departing: Set[AuthorKey]) -> str:
 
     await poll_until(member.reactor, is_caught_up, CATCH_UP_TIMEOUT)
     if has_witnesses and is_unanswered():
-        return f"This computer has reached nobody, so it may be out of date. {_LOSS}"
-    if missing := count_missing():
-        return (
-            f"This computer is still fetching up to {pluralize(missing, 'message')}"
-            f" from the devices to be removed. {_LOSS}"
-        )
-    return ""
+        state = "has reached nobody else, so it may be out of date"
+    elif missing := count_missing():
+        state = f"is still fetching up to {pluralize(missing, 'message')}"
+    else:
+        return ""
+    return (
+        f"This computer {state}. Whatever {sent} and has not arrived here would be"
+        " permanently discarded for everyone, even if others have read it. If you can,"
+        " wait until this computer has caught up."
+    )
 
 
 def describe_unreachable(
@@ -84,7 +99,7 @@ def describe_unreachable(
 
     # The devices that were online most recently are the most likely to have more.
     unreachable = sorted(
-        _witnesses(member, departing) - live,
+        _witnesses(member, departing, member.team.roster.nodes) - live,
         key=lambda device: (-lost_at.get(device, float("-inf")), device),
     )
     if not unreachable:
@@ -95,9 +110,15 @@ def describe_unreachable(
     )
 
 
-def _witnesses(member: RunningMember, departing: Set[AuthorKey]) -> set[AuthorKey]:
+def _writers(member: RunningMember, departing: Set[AuthorKey]) -> set[AuthorKey]:
+    """Return the other nodes that run the departing devices."""
+    return set(map(member.peer.chat.people.devices.node_of, departing)) - {member.key}
+
+
+def _witnesses(
+    member: RunningMember, departing: Set[AuthorKey], nodes: Iterable[AuthorKey]
+) -> set[AuthorKey]:
     """Return the remaining nodes that could have entries which this node lacks."""
-    roster = member.team.roster
-    if all(roster.hosts.get(device) == member.key for device in departing):
-        return set()  # Their entries were written on this node.
-    return set(roster.nodes) - departing - {member.key}
+    if not _writers(member, departing):
+        return set()
+    return set(nodes) - departing - {member.key}

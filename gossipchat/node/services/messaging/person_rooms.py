@@ -150,10 +150,12 @@ class PersonRooms:
             await self._sidebar.close(earlier)
 
     @deferred
-    async def leave_private(self, room: PrivateRoom) -> None:
-        """Leave a private room, or decline an invitation to it."""
+    async def leave_private(
+        self, room: PrivateRoom, *, out_of_date: bool = False
+    ) -> None:
+        """Leave a private room, or decline an invitation. See ``RoomService.leave``."""
         self._access.require(room)
-        await self._rooms.leave(self._access.person, room)
+        await self._rooms.leave(self._access.person, room, out_of_date=out_of_date)
 
     def describe_private(self, room: PrivateRoom) -> PrivateRoomView | None:
         """Describe a private room, or return None if the person may not read it."""

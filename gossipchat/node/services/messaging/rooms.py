@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
-from typing import Any
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.task import deferLater
 
-from gossipchat.base.errors import GossipChatError, RefusedError
-from gossipchat.base.types import AuthorKey, EntryId, RoomName, new_private_room_name
+from gossipchat.base.errors import (
+    ConfirmationNeededError,
+    GossipChatError,
+    RefusedError,
+)
+from gossipchat.base.types import EntryId, RoomName, new_private_room_name
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
@@ -34,6 +36,7 @@ from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
 from gossipchat.chat.private_rooms.room_actions import changes_members
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.services.durable_log.out_of_date import catch_up
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.store.messages.conversations import (
     count_room_members,
@@ -43,20 +46,6 @@ from gossipchat.store.messages.conversations import (
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.statements import TeamRank
 
-CATCH_UP_TIMEOUT = 30.0
-"""Maximum seconds that a removal from a private room waits for the members' entries.
-Without a limit, a member could postpone its removal by announcing entries and then
-withholding them."""
-
-CATCH_UP_STALL_TIMEOUT = 6.0
-"""Seconds without progress after which a removal stops waiting for entries."""
-
-POLL_INTERVAL = 0.05
-"""Seconds between progress checks while waiting for missing entries."""
-
-INVENTORY_DELAY = 2.0
-"""Seconds that a new neighbor is given to send its inventory."""
-
 
 class RoomService:
     """
@@ -65,7 +54,6 @@ class RoomService:
     Args:
         member: The running member, whose chat state machine must exist.
         messages: Reads and sends messages.
-        reactor: The reactor.
 
     Attributes:
         access: What local people can see of private rooms.
@@ -73,18 +61,15 @@ class RoomService:
         rules: The flags of all rooms, and the members of public rooms.
     """
 
-    def __init__(
-        self, member: RunningMember, messages: MessageService, reactor: Any
-    ) -> None:
+    def __init__(self, member: RunningMember, messages: MessageService) -> None:
         chat = member.peer.chat
         self.access = chat.room_access
         self.moderation = chat.moderation
         self.rules = chat.rules
         self._member = member
         self._messages = messages
-        self._reactor = reactor
-        self._started_at: float = reactor.seconds()
-        self._changes_in_progress: dict[PrivateRoom, Signal[None]] = {}
+        self._changes_in_progress: dict[PrivateRoom, Signal[PersonId | None]] = {}
+        """Each fires with the person who has yet to confirm the change, if any."""
         self._joining: dict[tuple[PublicRoom, PersonId], Signal[None]] = {}
 
     # --- Reading ----------------------------------------------------------------------
@@ -243,11 +228,20 @@ class RoomService:
         await self._member.driver.request(request)
 
     @deferred
-    async def leave(self, person: PersonId, room: PrivateRoom) -> None:
-        """Leave a private room, or decline an invitation to it."""
+    async def leave(
+        self, person: PersonId, room: PrivateRoom, *, out_of_date: bool
+    ) -> None:
+        """
+        Leave a private room, or decline an invitation to it.
+
+        Raises:
+            ConfirmationNeededError: Messages from the person's other devices could be
+                discarded, and ``out_of_date`` is not set.
+        """
         request = events.LeaveRoomRequest(request_id=object(), sender=person, room=room)
         async with self._changing(room, person):
-            await self._catch_up(room)
+            if not out_of_date and (warning := await self._catch_up(room, person)):
+                raise ConfirmationNeededError(warning)
             await self._member.driver.request(request)
 
     @deferred
@@ -349,7 +343,17 @@ class RoomService:
         change = self._changes_in_progress.get(room)
         if change is None:
             return self._messages.send_once(request)
-        return change.wait().addCallback(lambda _: self.send(request))
+        return change.wait().addCallback(self._send_after_change, request)
+
+    def _send_after_change(
+        self, unconfirmed_by: PersonId | None, request: SendRequest
+    ) -> Deferred[EntryId]:
+        if unconfirmed_by == request.sender:
+            raise RefusedError(
+                "the message was not sent, because the removal before it did not take"
+                " effect; check the room's members, and send it again"
+            )
+        return self.send(request)
 
     async def _create(
         self, person: PersonId, name: str, continues: bytes = b""
@@ -363,10 +367,18 @@ class RoomService:
     @deferred
     async def _change_members(self, room: PrivateRoom, request: SendRequest) -> EntryId:
         async with self._changing(room, request.sender):
-            if isinstance(request.body, Invitation):
-                request = replace(request, room_topic=await self.topic(room))
-            elif _removes_or_demotes(request.body):
-                await self._catch_up(room)
+            match request.body:
+                case Invitation():
+                    request = replace(request, room_topic=await self.topic(room))
+                case _ if request.out_of_date:
+                    pass
+                case Kick(person=person):
+                    if warning := await self._catch_up(room, person):
+                        raise ConfirmationNeededError(warning)
+                case RoleChange(person=person, is_admin=False):
+                    # The room lists the changes that a demotion undoes, and offers to
+                    # repeat them, so there is no need to ask.
+                    await self._catch_up(room, person)
             return await self._messages.send_once(request)
 
     @asynccontextmanager
@@ -380,71 +392,27 @@ class RoomService:
         # Someone outside the room must not be able to delay its messages.
         self.access.require_member(room, person)
         self._changes_in_progress[room] = Signal()
+        unconfirmed_by = None
         try:
             yield
+        except ConfirmationNeededError:
+            unconfirmed_by = person
+            raise
         finally:
-            self._changes_in_progress.pop(room).fire(None)
+            self._changes_in_progress.pop(room).fire(unconfirmed_by)
 
     async def _wait_for_changes(self, room: PrivateRoom) -> None:
         while room in self._changes_in_progress:
             await self._changes_in_progress[room].wait()
 
-    # --- Catching up before a removal -------------------------------------------------
-
-    async def _catch_up(self, room: PrivateRoom) -> None:
-        """
-        Wait for known gaps in the logs of a private room's members to be filled.
-
-        Removing a member requires this, because the removal lists which of that
-        member's entries remain valid. Entries that had not arrived yet would be left
-        out, and so become invalid.
-        """
-        authors = self.access.member_devices(room)
-        if self.access.member_nodes(room) - {self._member.key}:
-            await self._wait_for_inventories()
-        await self._wait_for_entries(authors)
-
-    async def _wait_for_inventories(self) -> None:
-        """Give neighbors time to announce entries after startup or a partition."""
-        replication = self._member.peer.replication
-        deadline = self._reactor.seconds() + CATCH_UP_STALL_TIMEOUT
-        while True:
-            if replication.last_linked is None:
-                expected_at = self._started_at + CATCH_UP_STALL_TIMEOUT
-            else:
-                expected_at = replication.last_linked + INVENTORY_DELAY
-            if self._reactor.seconds() >= min(expected_at, deadline):
-                return
-            await deferLater(self._reactor, POLL_INTERVAL)
-
-    async def _wait_for_entries(self, authors: frozenset[AuthorKey]) -> None:
-        """
-        Wait for missing log entries by ``authors`` that neighbors are known to have.
-        """
-        replication = self._member.peer.replication
-        # In a busy cluster some newer entry is always in transit, so only the gaps that
-        # exist now are waited for.
-        ends = {
-            gap.feed: gap.last
-            for gap in replication.gaps()
-            if gap.feed.author in authors
-        }
-        now = self._reactor.seconds()
-        deadline = now + CATCH_UP_TIMEOUT
-        stall_deadline = now + CATCH_UP_STALL_TIMEOUT
-        while now < min(deadline, stall_deadline):
-            if not any(
-                gap.first <= ends.get(gap.feed, 0) for gap in replication.gaps()
-            ):
-                return
-            entry_count = replication.entries
-            await deferLater(self._reactor, POLL_INTERVAL)
-            now = self._reactor.seconds()
-            if replication.entries != entry_count:
-                stall_deadline = now + CATCH_UP_STALL_TIMEOUT
-
-
-def _removes_or_demotes(body: SendableBody) -> bool:
-    if isinstance(body, RoleChange):
-        return not body.is_admin
-    return isinstance(body, Kick)
+    async def _catch_up(self, room: PrivateRoom, id: PersonId) -> str:
+        """Fetch what a departing member wrote, and return a warning if that fails."""
+        people = self._member.peer.chat.people
+        # A team's nodes carry each other's messages. Other nodes come and go.
+        team = people.roster
+        return await catch_up(
+            self._member,
+            self.access.devices_in(room, id),
+            self.access.member_nodes(room) if team is None else team.nodes,
+            sent=f"{people.get(id).nick} wrote in {room.name}",
+        )

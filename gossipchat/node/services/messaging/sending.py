@@ -91,6 +91,8 @@ class Sending:
         conversation: Conversation,
         body: SendableBody,
         token: str | None = None,
+        *,
+        out_of_date: bool = False,
     ) -> EntryId:
         """
         Send a message, a topic or a change to a room's rules.
@@ -100,6 +102,8 @@ class Sending:
             body: What to send. Mentions are found in the text by the node.
             token: An idempotency token. If the person has used it before, nothing is
                 sent and the result is the ID of the earlier message.
+            out_of_date: Whether to remove someone from a private room although this
+                node may lack some of their messages.
 
         Returns:
             A Deferred that fires with the message's ID once it is on the local disk, or
@@ -114,7 +118,7 @@ class Sending:
         if isinstance(body, Written) and (body.reply_to or body.thread):
             raise UsageError("send() does not accept a reply; use reply() instead")
         _reject_attachment(body)
-        return await self._send(conversation, body, token)
+        return await self._send(conversation, body, token, out_of_date=out_of_date)
 
     @deferred
     async def reply(
@@ -370,6 +374,8 @@ class Sending:
         body: SendableBody,
         token: str | None,
         target_lock: bytes | None = None,
+        *,
+        out_of_date: bool = False,
     ) -> Deferred[EntryId]:
         self._access.require(conversation)
         if isinstance(body, Action) and is_group(conversation):
@@ -390,6 +396,7 @@ class Sending:
             token=token,
             target_lock=target_lock,
             waited_ms=self._waits.pop(token, None) if token else None,
+            out_of_date=out_of_date,
         )
         return self._rooms.send(request)
 

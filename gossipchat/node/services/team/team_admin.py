@@ -479,7 +479,12 @@ class TeamAdmin:
             removal = RosterEdit(person=deposed, is_removal=True)
         devices_after = await in_thread(editor.devices_after, removal, discard)
         departing = editor.roster.devices.keys() - devices_after.keys()
-        return await catch_up(self._member, departing)
+        return await catch_up(
+            self._member,
+            departing,
+            editor.roster.nodes,
+            sent="was sent from the removed devices",
+        )
 
     async def _apply(
         self, editor: RosterEditor, edit: RosterEdit, keep: Collection[str] | None

@@ -232,7 +232,7 @@ def test_comparison_is_answered_only_after_every_difference_is_known(
     asker.open_link(1)
     other.open_link(1)
     asker.handle(CompareLogs(since=0.0))
-    assert not asker.core.has_compared_since(0.0)
+    assert not asker.core.compared_since(0.0)
 
     sender, receiver = asker, other
     for _ in range(100):
@@ -242,9 +242,9 @@ def test_comparison_is_answered_only_after_every_difference_is_known(
         for frame in frames:
             receiver.receive(1, frame)
         sender, receiver = receiver, sender
-        if asker.core.has_compared_since(0.0):
+        if asker.core.compared_since(0.0):
             break
 
-    assert asker.core.has_compared_since(0.0)
+    assert asker.core.compared_since(0.0)
     assert sum(asker.core.behind().values()) == feed_count
-    assert not asker.core.has_compared_since(3600.0)
+    assert not asker.core.compared_since(3600.0)

@@ -1,4 +1,4 @@
-"""Tests for the wait before a removal, with a real replication state machine."""
+"""Tests for the wait before a removal, with real replication state machines."""
 
 from types import SimpleNamespace
 from typing import Any
@@ -9,6 +9,8 @@ from twisted.internet.task import Clock
 
 from gossipchat.gossip.wire.frames import Digest
 from gossipchat.node.services.durable_log.out_of_date import CATCH_UP_TIMEOUT, catch_up
+from testbed.team_builder import TeamBuilder
+from tests.inline_team import InlineTeam
 from tests.unit.gossip.replication.builders import (
     ReplicationHarness,
     author,
@@ -19,6 +21,7 @@ from tests.unit.gossip.replication.builders import (
 
 DEPARTING = 5
 NEIGHBOR = 1
+ROOM = "&ops"
 
 
 @pytest.mark.parametrize(
@@ -37,17 +40,22 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
     node = ReplicationHarness()
     node.open_link(NEIGHBOR)
     clock = Clock()
+    people = SimpleNamespace(devices=SimpleNamespace(node_of=lambda device: device))
     member: Any = SimpleNamespace(
         key=node.core.local_key,
         reactor=clock,
-        peer=SimpleNamespace(replication=node.core),
+        peer=SimpleNamespace(
+            replication=node.core, chat=SimpleNamespace(people=people)
+        ),
         driver=SimpleNamespace(feed=node.handle),
-        team=SimpleNamespace(roster=SimpleNamespace(nodes=[key(NEIGHBOR)], hosts={})),
     )
     batches = make_batches(offered_author, 2)
     warnings: list[str] = []
 
-    waiting = Deferred.fromCoroutine(catch_up(member, {author(DEPARTING).feed.author}))
+    departing = {author(DEPARTING).feed.author}
+    waiting = Deferred.fromCoroutine(
+        catch_up(member, departing, [key(NEIGHBOR)], sent="was sent")
+    )
     waiting.addCallback(warnings.append)
     node.receive(NEIGHBOR, have(1, 2, feed=batches[0].feed))
     node.receive(NEIGHBOR, Digest(bytes(16)))
@@ -59,3 +67,65 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
     (warning,) = warnings
     assert expected in warning
     assert bool(warning) == bool(expected)
+
+
+def team_with_missed_note(*absent: str) -> InlineTeam:
+    """Let Cara write from her laptop to a private room, while some devices are off."""
+    builder = TeamBuilder.of("anna", "bert", "cara")
+    builder.link("laptop", to="cara")
+    team = InlineTeam(builder)
+    team["anna"].api.call("create_room", room=ROOM, private=True)
+    for name in ("bert", "cara"):
+        team["anna"].api.call("invite_to", room=ROOM, user=name)
+        team.run()
+        team[name].api.call("join", room=ROOM, accept=True)
+    team.run()
+    for name in absent:
+        team.disconnect(name)
+    team["laptop"].say("note", ROOM)
+    team.run()
+    team.disconnect("laptop")
+    assert "note" in team["bert"].texts(ROOM)
+    return team
+
+
+@pytest.mark.parametrize(
+    ("name", "do", "fields"),
+    [("anna", "kick", {"user": "cara"}), ("cara", "leave_room", {})],
+)
+def test_removal_from_a_room_waits_for_messages_that_colleagues_have_read(
+    name: str, do: str, fields: dict[str, str]
+) -> None:
+    team = team_with_missed_note(name)
+
+    refusal = team.ask(name, do, room=ROOM, **fields)["error"]
+    assert refusal["kind"] == "confirmation_needed"
+    assert "Whatever cara wrote in &ops" in refusal["text"]
+
+    team.connect(name, "bert")
+    assert "ok" in team.ask(name, do, room=ROOM, **fields)
+    team.connect(*team.nodes)
+    assert "note" in team["bert"].texts(ROOM)
+
+
+def test_departing_device_answers_only_for_its_own_messages() -> None:
+    team = team_with_missed_note("anna", "cara")
+    team.connect("anna", "cara")
+
+    assert "error" in team.ask("anna", "kick", room=ROOM, user="cara")
+
+    team.connect("anna", "laptop")
+    assert "ok" in team.ask("anna", "kick", room=ROOM, user="cara")
+    assert "note" in team["anna"].texts(ROOM)
+
+
+def test_message_behind_an_unconfirmed_removal_is_not_sent() -> None:
+    """Its author did not mean the member who is still in the room to read it."""
+    team = team_with_missed_note("anna")
+    team["anna"].api.request(1, "kick", room=ROOM, user="cara")
+
+    refusal = team.ask("anna", "say", room=ROOM, text="she is gone")
+    assert "did not take effect" in refusal["error"]["text"]
+
+    team["anna"].api.call("kick", room=ROOM, user="cara", out_of_date=True)
+    team["anna"].say("she is gone", ROOM)

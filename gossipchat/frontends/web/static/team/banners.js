@@ -21,6 +21,7 @@ import { Button, IconButton } from "../ui/button.js";
 import { formatCount, formatNames, safeName } from "../ui/format.js";
 import { showError } from "../ui/toast.js";
 import { html, signal } from "../vendor/preact.js";
+import { leaveRoom } from "./room-removal.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
 
@@ -203,7 +204,7 @@ function PrivateRoomBanner({ conversation, info }) {
   if (state === "invited") {
     const actions = html`
       <${Button} variant="primary" onClick=${() => request("join", { room }).catch(showError)}>Join<//>
-      ${action("Decline", () => request("leave_room", { room }).catch(showError))}
+      ${action("Decline", () => leaveRoom(room).catch(showError))}
     `;
     return html`<${Banner} icon="lock" isInfo class="invitation" actions=${actions}>
       <b><bdi>${safeName(inviter?.nick ?? "Someone")}</bdi> invited you to this private room.</b>

@@ -15,6 +15,7 @@ import { Menu, MenuItem } from "../ui/menu.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 import { openPerson } from "./person.js";
+import { leaveRoom, removeFromRoom } from "./room-removal.js";
 import { RoomWebhooks } from "./webhooks.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo, RoomMemberInfo } from "../api/schema.js" */
@@ -112,7 +113,7 @@ function PrivateMembers({ room, change, info, ownRank }) {
       ? member.rank !== "founder"
       : isRoomAdmin && member.rank === "member";
     const tags = [RANK_LABELS[member.rank], !member.joined && "Invited"];
-    const kick = () => change(() => request("kick", { room, user: member.id }));
+    const kick = () => change(() => removeFromRoom(room, member.id));
     const actions = html`
       ${isFounder && adminItem({ room, change }, member.id, member.rank === "admin")}
       <${MenuItem} icon="remove" isDanger onSelect=${kick}>Remove from room<//>
@@ -131,12 +132,12 @@ function PrivateMembers({ room, change, info, ownRank }) {
   }
 
   /**
-   * @param {"invite_to" | "kick"} name
+   * @param {(user: string) => Promise<unknown>} send
    * @param {string} verb
    */
-  const undone = (name, verb) => (/** @type {RoomMemberInfo} */ member) => {
-    const repeat = () => change(() => request(name, { room, user: member.id }));
-    return html`<li key="${name} ${member.id}">
+  const undone = (send, verb) => (/** @type {RoomMemberInfo} */ member) => {
+    const repeat = () => change(() => send(member.id));
+    return html`<li key="${verb} ${member.id}">
       <span class="grow">
         <bdi>${safeName(member.nick)}</bdi>
         <small>Was ${verb} by someone who no longer had permission</small>
@@ -146,8 +147,8 @@ function PrivateMembers({ room, change, info, ownRank }) {
   };
 
   const voided = [
-    ...info.voided_invites.map(undone("invite_to", "invited")),
-    ...info.voided_removals.map(undone("kick", "removed")),
+    ...info.voided_invites.map(undone((user) => request("invite_to", { room, user }), "invited")),
+    ...info.voided_removals.map(undone((user) => removeFromRoom(room, user), "removed")),
   ];
   return html`
     <${Note} icon="lock">
@@ -302,7 +303,7 @@ function RoomActions({ room, change, conversation, canArchive, onClose }) {
       action: "Leave",
     };
     if (isMember && !(await confirmAction(question))) return;
-    await request(isMember ? "leave_room" : "part", { room });
+    await (isMember ? leaveRoom(room) : request("part", { room }));
     onClose();
   }
 
