@@ -23,6 +23,7 @@ from gossipchat.node.services.messaging.outage_history import ContactChange
 from gossipchat.node.times import iso_time, parse_iso_time
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock, read_wall_clock
+from tests.multinode.phones import Phone
 
 T = TypeVar("T")
 
@@ -336,6 +337,28 @@ def test_sleep_alone_leaves_no_outage(incident: Incident, seed: int) -> None:
     )
 
 
+@pytest.mark.parametrize("was_cut_off", [False, True])
+def test_colleagues_slow_clock_neither_invents_nor_hides_an_outage(
+    incident: Incident, was_cut_off: bool
+) -> None:
+    """Bert's clock is 40 s behind. He writes before or just after he reconnects."""
+    anna = incident.anna
+    bert = incident.others[0]
+    incident.set_link(bert, is_up=False)
+    incident.wait(60)
+    bert.say(LOBBY, "back")
+    incident.wait(40 + 30 * was_cut_off)
+    anna.member.clock_offsets[bert.key] = -40.0
+    anna.set_reachable(bert, is_reachable=True)
+    anna.receive(bert.batches())
+    incident.wait(5)
+
+    entries = collect(export(anna).entries())
+    assert any(isinstance(each, ContactChange) for each in entries) == was_cut_off
+    (message,) = collect(export(anna).messages())
+    assert message.is_delayed == was_cut_off
+
+
 def change_behind_a_partition(incident: Incident, kind: str) -> None:
     """Let Bert change his advice while he is cut off, and Anna act on the advice."""
     rng = Random(0)
@@ -421,13 +444,18 @@ def test_phones_time_of_writing_is_bounded_and_only_shown(
     incident.write(anna, Random(0), "say")
     incident.wait(3)
 
+    annas_phone = Phone(anna)
     phone.note_written("token", phone.wall_ms() - 1000 * typed_seconds_ago)
-    result_of(phone.view.sending.send(LOBBY, Say(text="order"), "token"))
+    result_of(phone.view.sending.send(LOBBY, Say(text="@anna order"), "token"))
     incident.end()
+
+    prefix = "(Delayed) " if waited_seconds else ""
+    ((_, notification),) = annas_phone.after()
+    assert notification == f"{prefix}@anna order"
 
     for device in (anna, bert):
         *_, order = collect(export(device).messages())
         written_ms = parse_iso_time(order.written or order.time)
-        assert order.text == "order"
+        assert order.text == "@anna order"
         assert round((parse_iso_time(order.time) - written_ms) / 1000) == waited_seconds
         assert order.is_delayed == bool(waited_seconds)

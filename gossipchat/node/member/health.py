@@ -68,6 +68,7 @@ class ObservedMember(Protocol):
     driver: Driver
     warnings: WarningList
     memory_sources: list[Callable[[], MemoryUsage]]
+    clock_offsets: dict[AuthorKey, float]
     frontends: dict[str, str]
     is_leaving: bool
 
@@ -109,6 +110,7 @@ class Health:
             local_name=self._peer.membership.name,
             name_of=self._peer.name_of,
             on_warning=member.handle_event,
+            offsets=member.clock_offsets,
         )
         self._undecodable = UndecodablePackets(self._reactor.seconds)
         member.warnings.add_source(self._problems)

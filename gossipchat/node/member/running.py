@@ -26,7 +26,7 @@ from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.system.platforms import cpu_architecture
-from gossipchat.base.types import Address, NodeName, hash_arguments
+from gossipchat.base.types import Address, AuthorKey, NodeName, hash_arguments
 from gossipchat.gossip.effects import LeaveRequest, MemberForgotten, Started
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import KeysResult, Member, QueryReply, Status
@@ -139,6 +139,8 @@ class RunningMember:
         self.warnings = WarningList(reactor, wall_ms)
         self.warnings.add_source(self.files.warnings)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
+        self.clock_offsets: dict[AuthorKey, float] = {}
+        """The seconds by which each neighbor's clock is ahead of the local clock."""
         self.frontends = {"irc": "none", "web": "none"}
         self._storage = storage
         self._on_crash = on_crash

@@ -407,13 +407,12 @@ class ClockWarnings(Struct):
     Warn about each neighbor whose wall clock disagrees with ours.
 
     Most clocks may be wrong, so the warnings state the difference and blame nobody.
-    They affect nothing else.
     """
 
     local_name: NodeName
     name_of: Callable[[AuthorKey], NodeName | None]
     on_warning: Callable[[WarningRaised | WarningCleared], None]
-    _offsets: dict[AuthorKey, float] = field(default_factory=dict)
+    offsets: dict[AuthorKey, float] = field(default_factory=dict)
     """The seconds by which each neighbor's clock is ahead of the local clock."""
     _warnings: dict[NodeName, str] = field(default_factory=dict)
 
@@ -421,12 +420,12 @@ class ClockWarnings(Struct):
         """Update the clock warnings after a change of offsets, links or names."""
         match event:
             case ClockOffsetMeasured(peer, offset):
-                self._offsets[peer] = offset
+                self.offsets[peer] = offset
                 self._update_warnings()
-            case LinkLost(peer) if peer in self._offsets:
-                del self._offsets[peer]
+            case LinkLost(peer) if peer in self.offsets:
+                del self.offsets[peer]
                 self._update_warnings()
-            case MemberChanged(member) if member.key in self._offsets or self._warnings:
+            case MemberChanged(member) if member.key in self.offsets or self._warnings:
                 # The link to a seed opens before the member list gives its name.
                 self._update_warnings()
 
@@ -443,10 +442,10 @@ class ClockWarnings(Struct):
     def _describe_differences(self) -> dict[NodeName, str]:
         differing = {
             name: offset
-            for key, offset in self._offsets.items()
+            for key, offset in self.offsets.items()
             if abs(offset) > MAX_CLOCK_ERROR and (name := self.name_of(key))
         }
-        offsets = self._offsets.values()
+        offsets = self.offsets.values()
         if len(differing) > 1 and max(offsets) - min(offsets) <= MAX_CLOCK_ERROR:
             # The neighbors agree with each other, so one warning covers them all.
             difference = _describe_offset(-max(offsets, key=abs))

@@ -174,10 +174,11 @@ class OutageLog:
             self._save_timer.schedule(SAVE_DELAY)
             return
         absence = self._absence_of(node)
-        if self._was_held_up(message.wall_ms, absence, now_ms):
-            self._handle_held_up(message.wall_ms, absence, now_ms)
+        written_ms = self._written_ms(message, node)
+        if self._was_held_up(written_ms, absence, now_ms):
+            self._handle_held_up(written_ms, absence, now_ms)
             self._mark(message, absence.outage or NO_OUTAGE)
-        elif self._was_overtaken(message, now_ms):
+        elif self._was_overtaken(message, written_ms, now_ms):
             self._mark(message, NO_OUTAGE)
 
     def is_delayed(self, message: ChatMessage | MessageChange) -> bool:
@@ -331,6 +332,14 @@ class OutageLog:
 
     # --- Entries ----------------------------------------------------------------------
 
+    def _written_ms(self, message: ChatMessage, node: AuthorKey) -> int:
+        """Return when an entry was written, by this node's clock if that is known."""
+        offset_ms = round(1000 * self._member.clock_offsets.get(node, 0.0))
+        # A small offset may be an error of measurement, as on a congested link.
+        if abs(offset_ms) <= TRANSIT_MS or message.claimed_ms is not None:
+            return message.wall_ms
+        return message.wall_ms - offset_ms
+
     def _was_held_up(self, written_ms: int, absence: Absence, now_ms: int) -> bool:
         """Return whether a device's absence kept this node waiting for an entry."""
         back_ms = absence.back_ms or now_ms
@@ -371,16 +380,18 @@ class OutageLog:
             absence.delivered_ms = back_ms
             self._record(absence, since_ms)
 
-    def _was_overtaken(self, message: ChatMessage, now_ms: int) -> bool:
+    def _was_overtaken(
+        self, message: ChatMessage, written_ms: int, now_ms: int
+    ) -> bool:
         """Return whether a slow entry sorts above one of ours, or came out of turn."""
-        if not message.late or message.wall_ms < self._first_start_ms:
+        if not message.late or written_ms < self._first_start_ms:
             return False
         # If the sender's clock is wrong, the delay is unknown.
-        is_slow = now_ms - message.wall_ms > NOTICEABLE_DELAY_MS
+        is_slow = now_ms - written_ms > NOTICEABLE_DELAY_MS
         if not is_slow and message.claimed_ms is None:
             return False
         has_crossed = message.order_key < self._written.get(message.conversation.id, 0)
-        return has_crossed or self._run_that_awaited(message.wall_ms) is not None
+        return has_crossed or self._run_that_awaited(written_ms) is not None
 
     # --- Saving -----------------------------------------------------------------------
 
