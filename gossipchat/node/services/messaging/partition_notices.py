@@ -15,6 +15,7 @@ from gossipchat.base.errors import GossipChatError
 from gossipchat.base.types import SortPosition
 from gossipchat.base.wording import join_with_and
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.services.messaging.access import Access
@@ -31,6 +32,7 @@ from gossipchat.store.messages.reader import Reader
 from gossipchat.store.messages.rows import Level
 from gossipchat.store.reading.outages import (
     END_OF_TIME,
+    DelayedCount,
     Outage,
     count_by_sender,
     has_delayed,
@@ -226,59 +228,67 @@ class PersonPartitions:
         until_ms = outage.until_ms
         if not until_ms or (outage.id, self._access.person) in self._outages.dismissed:
             return None
-        readable = self._access.readable()
-        ignored = self._ignored_people()
+        delayed = await self._count_unmuted(outage)
         counts: Counter[Conversation] = Counter()
         changes: Counter[Conversation] = Counter()
-        writers = []
-        first_numbers = []
-        for count in await self._messages.read(
-            lambda reader: count_by_sender(
-                reader, outage.id, readable, self._access.person, ignored
-            )
-        ):
-            if not self._conversations.is_muted(count.conversation):
-                counts[count.conversation] += count.messages
-                changes[count.conversation] += count.changes
-                writers.append(count.sender)
-                first_numbers.append(count.first_n)
+        for each in delayed:
+            counts[each.conversation] += each.messages
+            changes[each.conversation] += each.changes
 
         states = await self._conversations.refresh(list(counts))
         joined = [
             state for state in states if state.is_in_sidebar or state.unread_threads
         ]
-        unread = [
-            await self._reading.query(
-                state.conversation,
-                lambda reader, query: has_unread(reader, outage.id, query),
-                level,
-            )
-            for state in joined
-            for level in Level
-            if state.unread or state.unread_threads or state.merged_into
-        ]
+        is_unread = await self._has_unread(outage, joined)
         age_ms = self._outages.wall_ms() - until_ms
-        if not joined or (age_ms > MIN_SHOWN_MS and not any(unread)):
+        if not joined or (age_ms > MIN_SHOWN_MS and not is_unread):
             return None
+        writers = [each.sender for each in delayed]
         people = tuple(dict.fromkeys([*writers, *self._people_lost_in(outage)]))
-        lost = [self._people.get(person) for person in people]
-        names = [each.nick for each in lost if each.kind is not PersonKind.BOT]
-        names += [
-            f"the {each.nick} bot" for each in lost if each.kind is PersonKind.BOT
-        ]
         return PartitionNotice(
             id=outage.id,
             since_ms=outage.since_ms,
             until_ms=until_ms,
             people=people,
-            names=tuple(names),
+            names=self._names_of(people),
             length=describe_length(outage, outage.absences, until_ms),
             was_offline=outage.was_offline,
             changes=dict(changes),
-            first_n=min(first_numbers),
+            first_n=min(each.first_n for each in delayed),
             counts=tuple(counts.items()),
-            has_unread=any(unread),
+            has_unread=is_unread,
         )
+
+    async def _count_unmuted(self, outage: Outage) -> list[DelayedCount]:
+        readable = self._access.readable()
+        ignored = self._ignored_people()
+        counts = await self._messages.read(
+            lambda reader: count_by_sender(
+                reader, outage.id, readable, self._access.person, ignored
+            )
+        )
+        is_muted = self._conversations.is_muted
+        return [each for each in counts if not is_muted(each.conversation)]
+
+    async def _has_unread(self, outage: Outage, states: list[ConversationInfo]) -> bool:
+        for state in states:
+            if not (state.unread or state.unread_threads or state.merged_into):
+                continue
+            for level in Level:
+                if await self._reading.query(
+                    state.conversation,
+                    lambda reader, query: has_unread(reader, outage.id, query),
+                    level,
+                ):
+                    return True
+        return False
+
+    def _names_of(self, people: tuple[PersonId, ...]) -> tuple[str, ...]:
+        """Name the humans, and then the bots."""
+        lost = [self._people.get(person) for person in people]
+        humans = [each.nick for each in lost if each.kind is not PersonKind.BOT]
+        bots = [f"the {each.nick} bot" for each in lost if each.kind is PersonKind.BOT]
+        return (*humans, *bots)
 
     def _people_lost_in(self, outage: Outage) -> list[PersonId]:
         """Return the other people on the lost devices. Not every device has one."""
