@@ -49,3 +49,10 @@ def format_duration(seconds: float) -> str:
 def shorten(text: str, limit: int) -> str:
     """Fit text into a number of characters, ending with an ellipsis if it is cut."""
     return text if len(text) <= limit else text[: limit - 1] + "…"
+
+
+def without_repeated_address(error: str, address: str) -> str:
+    """Say "it" in an error that follows the address with which it begins."""
+    if error.startswith(f"{address} "):
+        return "it" + error.removeprefix(address)
+    return error

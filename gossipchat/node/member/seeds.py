@@ -22,6 +22,7 @@ from gossipchat.base import warnings
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import Problem
+from gossipchat.base.wording import without_repeated_address
 from gossipchat.gossip.effects import WarningCleared, WarningRaised
 from gossipchat.gossip.membership.events import JoinClusterRequest
 from gossipchat.gossip.wire.memberlist import NO_NAME
@@ -276,7 +277,9 @@ class Seeds(Struct):
         if error is None or any(self.is_live_at(address) for address in addresses):
             self._errors.pop(seed, None)
             self.unreached.discard(seed)
-        elif self._has_joined:
+            return
+        error = without_repeated_address(error, seed)
+        if self._has_joined:
             self._errors[seed] = (
                 f"seed {seed} is unavailable, but this node has already joined: {error}"
             )

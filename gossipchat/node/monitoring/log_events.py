@@ -30,6 +30,7 @@ from zope.interface import implementer
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import LOG_LEVELS, Address, AuthorKey, NodeName
 from gossipchat.base.warnings import WarningSeverity
+from gossipchat.base.wording import without_repeated_address
 from gossipchat.gossip.effects import LinkLost, LinkMade, MemberForgotten
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
@@ -124,7 +125,8 @@ class EventLog:
             case Joined(address):
                 self._log_join(address)
             case JoinFailed(address, reason):
-                self._warn_once(_join_subject(address), f"{reason}; retrying")
+                cause = without_repeated_address(reason, str(address))
+                self._warn_once(_join_subject(address), f"{cause}; retrying")
             case ReachabilityChanged():
                 self._write(LogLevel.info, _describe_reachability(event))
             case WarningChange():

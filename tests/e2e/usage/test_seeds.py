@@ -18,7 +18,7 @@ def test_node_reports_an_unreachable_seed_and_retries_until_it_starts(lab: Lab) 
     )
     check = node.run_in_process("status", "--check")
     assert check.returncode == 1
-    assert f"cannot join through seed {address}" in check.last_line
+    assert f"cannot join through seed {address}: it refused" in check.last_line
 
     seed.restart()
     lab.wait_for_all_alive([node, seed])
