@@ -6,6 +6,7 @@ from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey, NodeName, escape_invisible
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
+from gossipchat.gossip.log.clock import clamp_to_plausible
 from gossipchat.gossip.replication.events import LinkFault
 from gossipchat.gossip.replication.health import Blockage
 from gossipchat.node.monitoring.warning_list import MAX_WARNINGS
@@ -45,12 +46,14 @@ def stuck_messages(blockages: Sequence[Blockage], wall_ms: int) -> Iterator[Prob
         summary = f"Messages are not getting through to {names}"
     else:
         summary = f"Messages are not getting through to or from {names}"
+    waited_seconds = max(each.seconds for each in blockages)
     yield warnings.NOT_DELIVERING.problem(
         LIKELY_CAUSES[max(each.fault for each in blockages)],
         summary=summary,
         members=tuple(each.name for each in blockages),
         alerts_from=tuple(each.peer for each in blockages),
-        since_ms=wall_ms - int(1000 * max(each.seconds for each in blockages)),
+        # A member can claim to have waited for so long that the date is unprintable.
+        since_ms=clamp_to_plausible(wall_ms - int(1000 * waited_seconds)),
     )
 
 

@@ -21,6 +21,10 @@ from gossipchat.node.async_utils import CoalescedCall, Watchers
 CHECK_INTERVAL = 5.0
 """Seconds between checks of the sources. Each request for the status also checks."""
 
+IDLE_CHECK_INTERVAL = 10.0
+"""Seconds between checks while nothing is wrong. A check takes about a millisecond,
+which is a noticeable part of an idle node's CPU time."""
+
 SETTLING_TIME = 2.0
 """Seconds for which a source's problem must last to be reported as a change. Without
 this, every start would log that the node has not joined yet."""
@@ -223,9 +227,11 @@ class WarningList:
         return key in self._sightings
 
     def _check(self) -> None:
-        self.check_soon(CHECK_INTERVAL)
+        self.check_soon(IDLE_CHECK_INTERVAL)
         previous = self._reported
         listed = self.list()
+        if self._sightings:
+            self.check_soon(CHECK_INTERVAL)
         current = {each.id: each for each in listed if self._has_settled(each.id)}
         if len(current) < len(listed):
             self.check_soon(SETTLING_TIME)

@@ -1,11 +1,15 @@
 """Tests for the wording of the warning about stuck messages."""
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, NodeName
+from gossipchat.gossip.log.clock import MIN_PLAUSIBLE_WALL_MS
 from gossipchat.gossip.replication.events import LinkFault
 from gossipchat.gossip.replication.health import Blockage
 from gossipchat.node.monitoring.delivery import LIKELY_CAUSES, stuck_messages
+
+NOW_MS = 1_700_000_000_000
 
 
 def blockage(name: str, *, is_incoming: bool, fault: LinkFault) -> Blockage:
@@ -35,9 +39,18 @@ def test_one_warning_gives_the_members_the_direction_and_the_best_known_cause(
     anna = blockage("anna", is_incoming=from_anna, fault=LinkFault.UNKNOWN)
     bert = blockage("bert", is_incoming=from_bert, fault=fault)
 
-    (problem,) = stuck_messages([anna, bert], wall_ms=100_000)
+    (problem,) = stuck_messages([anna, bert], wall_ms=NOW_MS)
 
     assert problem.summary == summary
     assert problem.detail == LIKELY_CAUSES[fault]
     assert problem.alerts_from == (anna.peer, bert.peer)
-    assert problem.since_ms == 60_000
+    assert problem.since_ms == NOW_MS - 40_000
+
+
+def test_member_cannot_date_a_warning_before_1970() -> None:
+    ancient = blockage("evil", is_incoming=False, fault=LinkFault.UNKNOWN)
+    ancient = replace(ancient, seconds=2**32)
+
+    (problem,) = stuck_messages([ancient], wall_ms=NOW_MS)
+
+    assert problem.since_ms == MIN_PLAUSIBLE_WALL_MS

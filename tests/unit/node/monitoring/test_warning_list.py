@@ -14,6 +14,7 @@ from gossipchat.base.warnings import (
 )
 from gossipchat.node.monitoring.warning_list import (
     CHECK_INTERVAL,
+    IDLE_CHECK_INTERVAL,
     SETTLING_TIME,
     WarningChange,
     WarningList,
@@ -83,6 +84,16 @@ def test_lost_alerts_come_before_other_critical_warnings() -> None:
     ]
 
     assert harness.codes() == ["messages_refused", "store_failing", "clocks_disagree"]
+
+
+def test_problem_on_an_idle_node_is_reported_without_a_client() -> None:
+    harness = Harness()
+    harness.advance(0)
+    harness.problems.append(warnings.STORE_FAILING.problem("full"))
+
+    harness.pump([IDLE_CHECK_INTERVAL, SETTLING_TIME])
+
+    assert [each.warning.code for each in harness.changes] == ["store_failing"]
 
 
 def test_changes_are_reported_without_a_client_and_leave_out_brief_problems() -> None:
