@@ -322,16 +322,6 @@ MEMBERS_DEAD = WarningKind(
 
 # --- Something is impaired ------------------------------------------------------------
 
-DEVICE_ADDED = WarningKind(
-    code="device_added",
-    title="A device was added to your account",
-    meaning="Another of your devices, or an admin, has linked a device to you in the"
-    " last seven days. Only you and whoever runs your node see this.",
-    advice="To remove it, run `gossipchat team remove NICK --device NAME` or ask an"
-    " admin, and tell the team's owner.",
-    severity=WarningSeverity.WARNING,
-    notifies=True,
-)
 WEBHOOK_REFUSED = WarningKind(
     code="webhook_refused",
     title="An alert was lost",
@@ -390,8 +380,10 @@ INSTALLATION_CHANGED = WarningKind(
 SERVER_WARNING = WarningKind(
     code="server_warning",
     title="A server needs attention",
-    meaning="A server has reported one of its own warnings.",
-    advice="Run `gossipchat status` on the server for the code and the advice.",
+    meaning="A server has reported one of its own warnings, whose code follows the"
+    " text.",
+    advice="Run `gossipchat status` on the server for advice, or look up that code in"
+    f" {REFERENCE_PAGE}.",
     severity=WarningSeverity.WARNING,
     audience=Audience.ADMINS,
     hidden_by=(DEVICE_REMOVED,),
@@ -573,6 +565,16 @@ MEMBER_IGNORED = WarningKind(
 
 # --- Something to know or to tidy up --------------------------------------------------
 
+DEVICE_ADDED = WarningKind(
+    code="device_added",
+    title="A device was added to your account",
+    meaning="Another of your devices, or an admin, has linked a device to you in the"
+    " last three days. Only you and whoever runs your node see this.",
+    advice="To remove it, run `gossipchat team remove NICK --device NAME` or ask an"
+    " admin, and tell the team's owner.",
+    severity=WarningSeverity.INFO,
+    notifies=True,
+)
 COMPUTERS_UNREACHABLE = WarningKind(
     code="computers_unreachable",
     title="Lost contact with several computers",

@@ -101,7 +101,8 @@ def test_certificate_is_renewed_under_a_client_and_admins_are_warned_when_it_can
 
     pebble.stop()
     warning = wait_for_warning(anna, "does not respond")
-    assert f"the server hub reports: the certificate for {DOMAIN}" in warning
+    assert warning.startswith("The server hub needs attention. Certificate problem: ")
+    assert f"the certificate for {DOMAIN}" in warning
     wait_for_warning(anna, "expired on")
     anna.say("still here")
     wired.wait_for(lambda: hub.entries() >= anna.entries(), "the server has stored it")

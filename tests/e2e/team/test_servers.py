@@ -262,7 +262,7 @@ def test_admin_is_warned_before_a_server_has_used_up_its_allowance(lab: Lab) -> 
         anna, start_server(lab, "hub", "--no-certificate", "--web=none", *config)
     )
 
-    warning = "hub reports: you have used most of your allowance"
+    warning = "hub needs attention. Storage limit: you have used most of your allowance"
     lab.wait_for(lambda: warning in str(anna.status()["warnings"]), "anna is warned")
 
 

@@ -29,14 +29,16 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         click(ui, "Add server")
         ui.wait_for_text("Added the server hub")
 
-        ui.wait_for_text("hub reports: port 443 is in use", ".server-warning-banner")
+        ui.wait_for_text("hub needs attention", ".server-warning-banner")
         activate(ui, "Connected 2 of 2 devices")
         ui.wait_for_text("server", ".device-table .owner + .dim")
         click(ui, "Lab", "Servers")
         ui.wait_for_text(f"Online · {server.address}", "dialog")
-        ui.wait_for_text("hub: port 443 is in use", "dialog")
+        ui.wait_for_text("port 443 is in use", "dialog")
         warnings = [warning["text"] for warning in anna.status()["warnings"]]
-        assert any("the server hub reports: port 443" in text for text in warnings)
+        (report,) = [text for text in warnings if "port 443 is in use" in text]
+        assert report.startswith("The server hub needs attention. Not at the usual")
+        assert report.endswith(" (port_changed).")
         close_dialogs(ui)
 
         server.kill()
@@ -44,7 +46,7 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         assert ui.texts(".status-pill.warning") == ["Server unreachable"]
         assert len(ui.texts(".banner")) == 1
         ui.click(".next-banner")
-        ui.wait_for_text("hub reports", ".banner")
+        ui.wait_for_text("hub needs attention", ".banner")
         click(ui, "Lab", "Servers")
         ui.wait_for_text("Address of a new server", "dialog")
         ui.assert_accessible()

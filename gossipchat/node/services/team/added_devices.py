@@ -13,7 +13,8 @@ from gossipchat.team.person import PersonId
 from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.sync.machine import TeamMachine
 
-SHOWN_FOR_MS = 7 * 86_400_000
+SHOWN_FOR_MS = 3 * 86_400_000
+"""Long enough for a weekend. It counts from when this node learned of the device."""
 
 
 class _Listing(NamedTuple):

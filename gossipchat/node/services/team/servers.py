@@ -15,6 +15,7 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base import warnings
 from gossipchat.base.errors import RefusedError, UsageError, short_repr
+from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import Address, AuthorKey, escape_invisible, split_host_port
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
@@ -155,7 +156,8 @@ class Servers:
             for text in server.warnings:
                 if text != STORE_WARNING:
                     yield warnings.SERVER_WARNING.problem(
-                        f"the server {server.name} reports: {text}",
+                        text,
+                        summary=f"The server {server.name} needs attention",
                         subject=f"{server.id}/{text}",
                     )
                 elif server.key != self._member.key:
@@ -198,15 +200,15 @@ class Servers:
         member = self._member
         while True:
             host = member.settings.domain or member.address.host
-            problems = member.warnings.problems()
-            reports = [each.detail for each in problems if each.kind.is_forwarded]
+            reports = [
+                _describe_for_admins(each)
+                for each in member.warnings.list()
+                if warnings.KINDS[each.code].is_forwarded
+            ]
             profile = ServerProfile(
                 address=str(Address(host, member.address.port)),
                 web_url=web_url() or "",
-                warnings=tuple(
-                    shorten(warning, MAX_SERVER_TEXT_CHARACTERS)
-                    for warning in reports[:MAX_SERVER_WARNINGS]
-                ),
+                warnings=tuple(reports[:MAX_SERVER_WARNINGS]),
                 failing_push=tuple(failing_push()[:MAX_FAILING_PUSH]),
             )
             if not self._people.table.devices.is_local_device_removed:
@@ -230,6 +232,12 @@ class Servers:
     def _member_with_key(self, key: AuthorKey) -> Member | None:
         name = self._member.peer.name_of(key)
         return None if name is None else self._member.member_named(name)
+
+
+def _describe_for_admins(warning: StatusWarning) -> str:
+    code = f" ({warning.code})."
+    room = MAX_SERVER_TEXT_CHARACTERS - len(code)
+    return shorten(warning.text.removesuffix("."), room) + code
 
 
 def _is_local(address: Address) -> bool:

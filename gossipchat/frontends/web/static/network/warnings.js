@@ -21,7 +21,7 @@ const WITH_OWN_BANNER = [
 /** The warnings that are not critical, but must not wait behind other notices. */
 const URGENT = ["device_added", "computers_unreachable"];
 
-/** The key of the added devices that were dismissed. Their warnings last for a week. */
+/** The key of the added devices that were dismissed. Their warnings last for days. */
 const KNOWN_DEVICES = "known devices";
 
 /** @returns {string[]} */
