@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.chat.files import messages as files
 from gossipchat.chat.files.reference import FileRef
-from gossipchat.chat.model.bodies import Invitation, Kick, RoleChange, RosterNotice
+from gossipchat.chat.model.bodies import Invitation, Kick, RoleChange, RosterNotice, Say
 from gossipchat.chat.model.entries import (
     BroadcastPayload,
     EntryKind,
@@ -163,6 +163,10 @@ def build_samples() -> Iterator[Capture]:
         body = msgpack.encode(MessagePayload(body=notice, room="#ops"))
         change = replace(entry, kind=EntryKind.MESSAGE, body=body)
         yield Capture.of("batch", author.compose([change]).encoded)
+
+    held = MessagePayload(body=Say(text="typed offline"), room="#ops", waited_ms=45_000)
+    from_phone = replace(entry, kind=EntryKind.MESSAGE, body=msgpack.encode(held))
+    yield Capture.of("batch", author.compose([from_phone]).encoded)
 
     profile = ServerProfile(
         address="example.com:7946", web_url="https://example.com/", warnings=("late",)
