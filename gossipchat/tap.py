@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from gossipchat.node.daemon.chat_service import ChatService
     from gossipchat.node.daemon.process import ProcessControl
     from gossipchat.node.daemon.service import MemberService
+    from gossipchat.node.net.reactor import INodeReactor
 
 CONFIG_OPTION = NodeOption(
     "config",
@@ -118,11 +119,11 @@ def makeService(options: NodeOptions) -> IService:
 
     # These imports are deferred so that --help and usage errors are fast, and so that
     # importing this module does not install a reactor.
-    from twisted.internet import reactor
-
+    from gossipchat.node.async_utils import global_reactor
     from gossipchat.node.daemon.process import ProcessControl
     from gossipchat.node.member.driver import use_monotonic_clock
 
+    reactor = global_reactor()
     use_monotonic_clock(reactor)
     try:
         return build_service(
@@ -133,7 +134,7 @@ def makeService(options: NodeOptions) -> IService:
 
 
 def build_service(
-    options: NodeOptions, reactor: Any, process: ProcessControl
+    options: NodeOptions, reactor: INodeReactor, process: ProcessControl
 ) -> MemberService:
     """
     Create the service for parsed options, with the given reactor and process.

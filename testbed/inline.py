@@ -18,6 +18,7 @@ from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.defer import Deferred, execute, fail
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
@@ -49,6 +50,7 @@ from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.monitoring.warning_list import WarningList
 from gossipchat.node.net.connections import wall_ms
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.peer import CHAT, REPLICATION, ROUTES, Peer
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.messaging.person_view import PersonView
@@ -114,7 +116,7 @@ class InlineTransport:
     links = None
     transfers = None
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: INodeReactor) -> None:
         self.reactor = reactor
 
     def call_later(
@@ -134,7 +136,9 @@ class InlineTransport:
         pass
 
 
-def inline_files(data_dir: Path | None, clock: Clock | None = None) -> StateFiles:
+def inline_files(
+    data_dir: Path | None, clock: IReactorTime | None = None
+) -> StateFiles:
     """Return the files of a directory, to be written in the calling thread."""
     return StateFiles(data_dir, clock or Clock(), execute)
 
@@ -352,11 +356,13 @@ class InlineMember(RunningMember):
 
     name = NodeName("")
 
-    def __init__(self, name: str, data_dir: Path, clock: Any) -> None:
-        super().__init__(NodeSettings(data_dir), clock, cast(Any, None), _reraise)
+    def __init__(self, name: str, data_dir: Path, clock: IReactorTime) -> None:
+        # Without sockets, a member needs only timers and ``callFromThread``.
+        reactor = cast(INodeReactor, clock)
+        super().__init__(NodeSettings(data_dir), reactor, cast(Any, None), _reraise)
         self.name = NodeName(name)
-        self.log = LogOutput(None)
-        self.transport = cast(Any, InlineTransport(clock))
+        self.log = LogOutput(reactor)
+        self.transport = cast(Any, InlineTransport(reactor))
 
     def use_identity(self, identity: Ed25519PrivateKey) -> None:
         cast(Any, self.transport).identity = identity

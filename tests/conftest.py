@@ -134,9 +134,8 @@ def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
 
 def reactor_resources() -> tuple[set[Any], set[Any]]:
     """Return the reactor's readers, except for its own wakers, and its timers."""
-    running: Any = reactor
-    readers = set(running.getReaders()) - set(getattr(running, "_internalReaders", ()))
-    return readers, set(running.getDelayedCalls())
+    readers = set(reactor.getReaders()) - set(getattr(reactor, "_internalReaders", ()))
+    return readers, set(reactor.getDelayedCalls())
 
 
 @pytest.hookimpl(tryfirst=True)

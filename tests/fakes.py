@@ -21,12 +21,13 @@ from hashlib import sha256
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
-from typing import Any
+from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
+from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError
 from gossipchat.base.status import MemoryStatus, NodeStatus, StoreStatus
@@ -308,14 +309,14 @@ class FakeNode(InlineNode):
         self,
         name: str = "alice",
         nick: str | None = "alice",
-        reactor: Any = None,
+        reactor: IReactorTime | None = None,
         config: ChatConfig = CHAT_CONFIG,
         team: TeamBuilder | None = None,
     ) -> None:
         self._nick = nick
         self._problems: list[Problem] = []
         self._log = CompleteLog()
-        self.clock: Any = reactor or InlineReactor()
+        self.clock = cast(InlineReactor, reactor or InlineReactor())
         super().__init__(
             FakeMember(self, name, Path(mkdtemp(dir=_TEMP_DIR.name))),
             identity=team.identities[name] if team else identity_of(name),

@@ -12,10 +12,10 @@ There is no central server, so any running process can serve as the seed.
 """
 
 import argparse
-from typing import Any
 
 from twisted.internet import task
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from gossipchat import ChangeKind, Status, TwistedCluster
 
@@ -51,7 +51,7 @@ async def watch(cluster: TwistedCluster, service: str) -> None:
             print(f"+ {service} {name} {endpoint}", flush=True)
 
 
-async def run(reactor: Any, options: argparse.Namespace) -> None:
+async def run(reactor: IReactorTime, options: argparse.Namespace) -> None:
     """Run a member until the lookup has finished or the process is interrupted."""
     cluster = TwistedCluster(
         options.listen,

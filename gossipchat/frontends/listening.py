@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IReactorTCP
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -17,7 +18,7 @@ log = Logger()
 
 
 def listen_for_frontend(
-    reactor: Any,
+    reactor: IReactorTCP,
     factory: Any,
     frontend: str,
     endpoint: str | None,
@@ -96,7 +97,7 @@ def _save_port(addresses: FrontendAddresses, frontend: str, port: Any) -> None:
     addresses.update(ports=addresses.saved.ports | {frontend: port.getHost().port})
 
 
-def _listen(reactor: Any, factory: Any, endpoint: str, *, label: str) -> Any:
+def _listen(reactor: IReactorTCP, factory: Any, endpoint: str, *, label: str) -> Any:
     """Listen on an endpoint, or raise a ``RefusedError`` that starts with ``label``."""
     reactor = listening_reactor(reactor)
     try:
@@ -115,7 +116,7 @@ def _listen(reactor: Any, factory: Any, endpoint: str, *, label: str) -> Any:
         ) from None
 
 
-def _listen_on_endpoint(reactor: Any, factory: Any, endpoint: str) -> Any:
+def _listen_on_endpoint(reactor: IReactorTCP, factory: Any, endpoint: str) -> Any:
     # This module is large, and most nodes use only plain TCP ports.
     from twisted.internet.endpoints import serverFromString
 

@@ -31,6 +31,7 @@ from gossipchat.frontends.listening import listen_for_frontend
 from gossipchat.frontends.preauth_limits import SlotLimits
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.net.reactor import INodeReactor
 
 log = Logger()
 
@@ -50,7 +51,9 @@ class MetricsFrontend(Service):
         reactor: The reactor.
     """
 
-    def __init__(self, node: RunningMember, endpoint: str, reactor: Any) -> None:
+    def __init__(
+        self, node: RunningMember, endpoint: str, reactor: INodeReactor
+    ) -> None:
         self._node = node
         self._endpoint = endpoint
         self._reactor = reactor

@@ -127,7 +127,9 @@ def uses_tls(transport: Any) -> bool:
 # --- Connections ----------------------------------------------------------------------
 
 
-def exceeds_socket_share(reactor: Any, count: int, max_sockets: int | None) -> bool:
+def exceeds_socket_share(
+    reactor: IReactorTime, count: int, max_sockets: int | None
+) -> bool:
     """
     Return whether a port's connections are using sockets that the cluster needs.
 

@@ -49,6 +49,7 @@ from gossipchat.frontends.preauth_limits import (
 from gossipchat.node.async_utils import call_if_overdue
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.listening import listening_reactor
+from gossipchat.node.net.reactor import INodeReactor
 
 MAX_CONNECTIONS = 128
 """Maximum number of regular connections. The limit leaves file descriptors available
@@ -110,7 +111,7 @@ class ApiFrontend(Service, ABC):
         self,
         api: LocalApi,
         path: Path,
-        reactor: Any,
+        reactor: INodeReactor,
         max_sockets: int | None = MAX_WATCHED_SOCKETS,
     ) -> None:
         self._reactor = reactor
@@ -243,7 +244,7 @@ class SocketFrontend(ApiFrontend):
         self,
         api: LocalApi,
         path: Path,
-        reactor: Any,
+        reactor: INodeReactor,
         group: str | None = None,
     ) -> None:
         super().__init__(api, path, reactor)
@@ -324,7 +325,7 @@ class LoopbackFrontend(ApiFrontend):
         self,
         api: LocalApi,
         path: Path,
-        reactor: Any,
+        reactor: INodeReactor,
         max_sockets: int | None = MAX_WATCHED_SOCKETS,
     ) -> None:
         super().__init__(api, path, reactor, max_sockets=max_sockets)

@@ -13,6 +13,8 @@ from inspect import Parameter, Signature, iscoroutinefunction, signature
 from types import NoneType, UnionType
 from typing import Any, ParamSpec, TypeVar, Union, get_args, get_type_hints
 
+from zope.interface.interface import InterfaceClass
+
 from gossipchat.base.errors import UsageError, short_repr
 
 P = ParamSpec("P")
@@ -67,6 +69,8 @@ def _matches_type(value: Any, hint: Any) -> bool:
     type_args = get_args(hint)
     if origin is Union or isinstance(hint, UnionType):
         return any(_matches_type(value, option) for option in type_args)
+    if isinstance(hint, InterfaceClass):
+        return bool(hint.providedBy(value))
     if origin is float:
         return math.isfinite(value) if isinstance(value, float) else type(value) is int
     if origin is Callable:

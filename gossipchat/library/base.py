@@ -46,6 +46,7 @@ from gossipchat.node.member.changes import LIVE_STATUSES, Change, ChangeKind, Us
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.member.saved_state import MemberFileStorage
 from gossipchat.node.net.addresses import resolve
+from gossipchat.node.net.reactor import INodeReactor
 
 if TYPE_CHECKING:
     from gossipchat.library.broadcast_log import BroadcastLog
@@ -151,7 +152,8 @@ class BaseCluster(ABC):
         else:
             _require_key_if_needed(self._settings)
 
-        self._reactor: Any = None
+        self._reactor: INodeReactor
+        """The reactor. It is set when the member starts."""
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
         self._is_started = False
@@ -663,11 +665,11 @@ class BaseCluster(ABC):
     # --- Starting and stopping --------------------------------------------------------
 
     @deferred
-    async def _start_on(self, reactor: Any) -> None:
+    async def _start_on(self, reactor: INodeReactor) -> None:
         if self._is_started or self._is_stopping:
             raise UsageError("a Cluster can be started only once: create a new one")
         self._is_started = True
-        self._reactor = reactor or import_module("twisted.internet.reactor")
+        self._reactor = reactor
         try:
             await self._start_member()
         except BaseException as exc:

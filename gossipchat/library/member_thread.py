@@ -62,7 +62,7 @@ class MemberThread:
     def __init__(
         self, leave: Callable[[], object], open_files: Callable[[], Iterable[int]]
     ) -> None:
-        self.reactor: Any = None
+        self.reactor: PrivateReactor | None = None
         """The reactor, or None before ``start``."""
         self._leave = leave
         self._open_files = open_files
@@ -81,7 +81,8 @@ class MemberThread:
             if self._thread is not None or self._is_finishing:
                 return
             self.reactor = PrivateReactor()
-            thread = _ReactorThread(target=self._run, name="gossipchat", daemon=True)
+            run = partial(self._run, self.reactor)
+            thread = _ReactorThread(target=run, name="gossipchat", daemon=True)
             thread.start()
             self._thread = thread
             self._pid = os.getpid()
@@ -125,7 +126,7 @@ class MemberThread:
             # handler that has interrupted another ``submit``.
             is_serving = self._is_running and not self._is_finishing
             if is_serving and current_thread() is not self._thread:
-                self.reactor.callFromThread(call)
+                self._call_on_thread(call)
             else:
                 call()
         return future
@@ -146,8 +147,12 @@ class MemberThread:
             else:
                 result.callback(future.result())
 
-        future.add_done_callback(lambda _: self.reactor.callFromThread(copy_result))
+        future.add_done_callback(lambda _: self._call_on_thread(copy_result))
         return result
+
+    def _call_on_thread(self, function: Callable[[], object]) -> None:
+        if self.reactor is not None:
+            self.reactor.callFromThread(function)
 
     # --- Forks and exits --------------------------------------------------------------
 
@@ -161,7 +166,7 @@ class MemberThread:
             paused.set()
             resume.wait()
 
-        self.reactor.callFromThread(hold)
+        self._call_on_thread(hold)
         paused.wait(PAUSE_TIMEOUT)
 
     def release_inherited_files(self) -> None:
@@ -169,7 +174,8 @@ class MemberThread:
         # The inherited objects still know these numbers, and may close them later.
         # Redirecting them to the null device keeps the numbers from being reused.
         null = os.open(os.devnull, os.O_RDWR)
-        for descriptor in (*self.reactor.descriptors(), *self._open_files()):
+        sockets = self.reactor.descriptors() if self.reactor is not None else []
+        for descriptor in (*sockets, *self._open_files()):
             os.dup2(null, descriptor, inheritable=False)
         os.close(null)
 
@@ -184,22 +190,22 @@ class MemberThread:
 
     # --- On the thread ----------------------------------------------------------------
 
-    def _run(self) -> None:
-        self.reactor.fireSystemEvent("startup")
+    def _run(self, reactor: "PrivateReactor") -> None:
+        reactor.fireSystemEvent("startup")
         # A member needs a worker to close its database, and Python 3.12 cannot start
         # one while the program is exiting. The workers inherit the daemon flag.
-        self.reactor.getThreadPool().adjustPoolsize(minthreads=1)
+        reactor.getThreadPool().adjustPoolsize(minthreads=1)
         while not self._is_finishing:
             with log.failuresHandled("unexpected error in the member's reactor"):
-                self.reactor.run_turn()
+                reactor.run_turn()
 
         with self._lock:
             self._is_running = False
-            self.reactor.runUntilCurrent()
+            reactor.runUntilCurrent()
             # These were waiting for a timer or a DNS lookup.
             for future in list(self._pending):
                 future.set_exception(RefusedError("this member has stopped"))
-        self.reactor.close()
+        reactor.close()
         with _registry.lock:
             _registry.threads.discard(self)
 
@@ -214,8 +220,8 @@ class MemberThread:
                 future.set_result(value)
 
         def forward_cancellation() -> None:
-            if future.cancelled() and self.reactor is not None:
-                self.reactor.callFromThread(result.cancel)
+            if future.cancelled():
+                self._call_on_thread(result.cancel)
 
         self._pending.add(future)
         result.addBoth(copy_result)

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -28,7 +27,9 @@ class ClusterService(Service):
     """
 
     @public_api
-    def __init__(self, cluster: TwistedCluster, reactor: Any = None) -> None:
+    def __init__(
+        self, cluster: TwistedCluster, reactor: IReactorTime | None = None
+    ) -> None:
         self.cluster = cluster
         self._reactor = reactor
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Self, TypeVar, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
@@ -12,7 +12,8 @@ from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.library.base import BaseCluster
 from gossipchat.library.queries import QueryHandler
 from gossipchat.library.subscriptions import PagedSource, TwistedSubscription
-from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred, global_reactor
+from gossipchat.node.net.reactor import INodeReactor
 
 T = TypeVar("T")
 
@@ -33,7 +34,7 @@ class TwistedCluster(BaseCluster):
     """
 
     @deferred
-    async def start(self, reactor: Any = None) -> None:
+    async def start(self, reactor: IReactorTime | None = None) -> None:
         """
         Start listening and begin to contact the seeds.
 
@@ -46,11 +47,13 @@ class TwistedCluster(BaseCluster):
             GossipChatError: The member could not start, for example because its port or
                 data directory is in use. Nothing is left open.
         """
-        if reactor is not None and not IReactorTime.providedBy(reactor):
+        if reactor is None:
+            reactor = global_reactor()
+        if not IReactorTime.providedBy(reactor):
             raise UsageError(
                 f"start: reactor is {short_repr(reactor)}, but must be a reactor"
             )
-        await self._start_on(reactor)
+        await self._start_on(cast(INodeReactor, reactor))
         self._leave_when_reactor_stops()
 
     async def __aenter__(self) -> Self:

@@ -7,13 +7,16 @@ merges repeated requests for the same work.
 
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from typing import Any, Generic, ParamSpec, TypeVar
+from importlib import import_module
+from typing import Any, Generic, ParamSpec, TypeVar, cast
 
 from twisted.internet.defer import Deferred, fail, succeed
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorFromThreads, IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
+
+from gossipchat.node.net.reactor import INodeReactor
 
 log = Logger()
 
@@ -157,7 +160,7 @@ def deferred(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Deferre
 
 
 async def poll_until(
-    reactor: Any, condition: Callable[[], bool], seconds: float
+    reactor: IReactorTime, condition: Callable[[], bool], seconds: float
 ) -> bool:
     """Wait for a condition, but at most for ``seconds``. Return whether it holds."""
     deadline = reactor.seconds() + seconds
@@ -167,7 +170,10 @@ async def poll_until(
 
 
 def call_if_overdue(
-    reactor: Any, awaited: Deferred[T], seconds: float, call: Callable[[], object]
+    reactor: IReactorTime,
+    awaited: Deferred[T],
+    seconds: float,
+    call: Callable[[], object],
 ) -> Deferred[T]:
     """Call a function unless a Deferred fires in time, and return that Deferred."""
     timer = reactor.callLater(seconds, call)
@@ -181,7 +187,7 @@ def call_if_overdue(
 
 
 def call_in_worker(
-    reactor: Any, submit: Callable[..., None], *args: Any
+    reactor: IReactorFromThreads, submit: Callable[..., None], *args: Any
 ) -> Deferred[Any]:
     """
     Wrap a function that reports its result by calling back from a worker thread.
@@ -201,3 +207,8 @@ def call_in_worker(
 
 def _fail_if_exception(result: object) -> object:
     return Failure(result) if isinstance(result, Exception) else result
+
+
+def global_reactor() -> INodeReactor:
+    """Return Twisted's global reactor, installing the default one if there is none."""
+    return cast(INodeReactor, import_module("twisted.internet.reactor"))

@@ -214,7 +214,7 @@ def _send_to_web_ui(reads: Iterable[bytes]) -> bytes:
     return _send(_web_ui().site.create_protocol(slot), transport, reads, _CLOCK)
 
 
-def _send(protocol: Any, transport: Any, reads: Iterable[bytes], clock: Any) -> bytes:
+def _send(protocol: Any, transport: Any, reads: Iterable[bytes], clock: Clock) -> bytes:
     """Run a connection to its end. A stranger must not be able to log an error."""
     with capturedLogs() as events:
         protocol.makeConnection(transport)

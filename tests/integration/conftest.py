@@ -8,7 +8,7 @@ import pytest_twisted
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from tests.integration.support import reactor
+from tests.reactors import reactor
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -22,9 +22,9 @@ from tests.integration.support import (
     POLL_INTERVAL,
     WAIT_TIMEOUT,
     IntegrationTestCase,
-    reactor,
     wait_until,
 )
+from tests.reactors import reactor
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 

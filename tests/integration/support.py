@@ -7,13 +7,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
-from twisted.internet import reactor as global_reactor
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
 from gossipchat import Status, TwistedCluster
-
-reactor: Any = global_reactor
+from tests.reactors import reactor
 
 WAIT_TIMEOUT = 30.0
 """Seconds to wait for a condition. This is generous because CI hosts can be slow."""

@@ -32,7 +32,7 @@ class DiscoveryTests(IntegrationTestCase):
     """Run Alice's discovery next to an observer that sends and records datagrams."""
 
     def setUp(self) -> None:
-        self.reactor: Any = MemoryReactorClock()
+        self.reactor = MemoryReactorClock()
         self.keyring = KeyRing([os.urandom(32)])
         self.live_keys: list[AuthorKey | None] = []
         self.joined: list[Address] = []

@@ -10,7 +10,6 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 from twisted.trial.unittest import SkipTest, TestCase
@@ -25,6 +24,7 @@ from gossipchat.node.net.addresses import source_address_for
 from testbed.tls import unverified_context
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
+from tests.reactors import reactor
 from tests.unit.frontends.web.clients import WebSocketClient, fetch
 
 WEBSOCKET_REQUEST = (

@@ -53,7 +53,8 @@ from tests.integration.nodes import (
     wait_for_history,
     wait_until_all_alive,
 )
-from tests.integration.support import POLL_INTERVAL, WAIT_TIMEOUT, reactor, wait_until
+from tests.integration.support import POLL_INTERVAL, WAIT_TIMEOUT, wait_until
+from tests.reactors import reactor
 
 DATABASE = "gossipchat.db"
 CREDENTIALS = "credentials.json"

@@ -16,7 +16,8 @@ from tests.integration.nodes import (
     wait_for_history,
     wait_until_all_alive,
 )
-from tests.integration.support import reactor, wait_until
+from tests.integration.support import wait_until
+from tests.reactors import reactor
 
 
 class ApiClient(LineOnlyReceiver):

@@ -14,7 +14,8 @@ from twisted.plugin import getPlugins
 from gossipchat.gossip.membership.events import Status
 from gossipchat.tap import Options
 from tests.integration.nodes import NodeTestCase, names_with_status
-from tests.integration.support import reactor, wait_until
+from tests.integration.support import wait_until
+from tests.reactors import reactor
 
 pytestmark = pytest.mark.full
 

@@ -28,6 +28,7 @@ from gossipchat.frontends.preauth_limits import (
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.connections import wall_ms
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.people.accounts import SessionKind
 
 if TYPE_CHECKING:
@@ -55,7 +56,9 @@ class IrcFrontend(Service):
         reactor: The reactor.
     """
 
-    def __init__(self, node: ChatNode, endpoint: str | None, reactor: Any) -> None:
+    def __init__(
+        self, node: ChatNode, endpoint: str | None, reactor: INodeReactor
+    ) -> None:
         self._node = node
         self._endpoint = endpoint
         self._reactor = reactor

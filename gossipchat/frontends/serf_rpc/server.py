@@ -29,6 +29,7 @@ from gossipchat.node.async_utils import call_if_overdue
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.listening import listening_reactor
+from gossipchat.node.net.reactor import INodeReactor
 
 log = Logger()
 
@@ -60,7 +61,7 @@ class SerfRpcFrontend(Service):
         node: RunningMember,
         address: tuple[str, int],
         token: str | None,
-        reactor: Any,
+        reactor: INodeReactor,
     ) -> None:
         self.node = node
         self.token = token

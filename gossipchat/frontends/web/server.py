@@ -51,6 +51,7 @@ from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import DOCUMENTATION_ADDRESSES, source_address_for
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.listening import listening_reactor
+from gossipchat.node.net.reactor import INodeReactor
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions
@@ -113,7 +114,7 @@ class WebFrontend(Service):
         self,
         node: ChatNode,
         endpoint: str | None,
-        reactor: Any,
+        reactor: INodeReactor,
         static: Path | None = None,
         public_url: str | None = None,
     ) -> None:

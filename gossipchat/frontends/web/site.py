@@ -28,6 +28,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from msgspec import msgpack
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import CACHED
@@ -153,7 +154,7 @@ class WebSite:
     def __init__(
         self,
         node: ChatNode,
-        reactor: Any,
+        reactor: IReactorTime,
         static_dir: Path = STATIC_DIR,
         public_url: str | None = None,
     ) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 from msgspec import Struct
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.protocol import ProcessProtocol
 from twisted.logger import Logger
 
@@ -31,6 +32,7 @@ from gossipchat.node.member.changes import (
 )
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.log_events import escape_unprintable
+from gossipchat.node.net.reactor import INodeReactor
 
 log = Logger()
 
@@ -93,7 +95,7 @@ class EventHandlers:
     queue, so reloading the configuration also affects events that are already queued.
     """
 
-    def __init__(self, reactor: Any, node: RunningMember) -> None:
+    def __init__(self, reactor: INodeReactor, node: RunningMember) -> None:
         self._reactor = reactor
         self._node = node
         # Query queues are keyed by handler, and the shared queue by None. A queue
@@ -260,7 +262,7 @@ class HandlerProcess(ProcessProtocol):
 
     transport: Any
 
-    def __init__(self, reactor: Any, stdin: bytes) -> None:
+    def __init__(self, reactor: IReactorTime, stdin: bytes) -> None:
         self._reactor = reactor
         self._stdin = stdin
         self.output = b""

@@ -23,7 +23,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from twisted.logger import Logger
 
@@ -35,6 +34,7 @@ from gossipchat.base.system.signals import (
 )
 from gossipchat.base.types import AWAIT_TEAM_VARIABLE, IDLE_TIMEOUT_VARIABLE
 from gossipchat.node.daemon.pid_file import lock_pid_file
+from gossipchat.node.net.reactor import INodeReactor
 
 log = Logger()
 
@@ -67,7 +67,7 @@ class ProcessControl:
             cluster key.
     """
 
-    def __init__(self, reactor: Any, pid_path: Path | None = None) -> None:
+    def __init__(self, reactor: INodeReactor, pid_path: Path | None = None) -> None:
         idle_timeout = os.environ.get(IDLE_TIMEOUT_VARIABLE)
         self.is_attended = has_terminal() or idle_timeout is not None
         self.prints_to_terminal = os.isatty(STDOUT_FD)

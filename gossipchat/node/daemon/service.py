@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import maybeDeferred
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
@@ -53,6 +54,7 @@ from gossipchat.node.monitoring.installation import Installation
 from gossipchat.node.monitoring.log_events import LogOutput, log_details
 from gossipchat.node.net.addresses import resolve_local_addresses
 from gossipchat.node.net.config import ProxyConfig
+from gossipchat.node.net.reactor import INodeReactor
 
 if TYPE_CHECKING:
     from gossipchat.node.services.team.services import TeamServices
@@ -94,7 +96,7 @@ class MemberService(Service):
     def __init__(
         self,
         settings: NodeSettings,
-        reactor: Any,
+        reactor: INodeReactor,
         process: ProcessControl,
         make_frontends: Callable[[Self], Iterable[IService]],
         reload_settings: Callable[[], NodeSettings],
@@ -524,7 +526,7 @@ def _without_network(settings: NodeSettings) -> NodeSettings:
 
 @deferred
 async def wait_until_idle(
-    reactor: Any, is_in_use: Callable[[], bool], seconds: int
+    reactor: IReactorTime, is_in_use: Callable[[], bool], seconds: int
 ) -> None:
     """Wait until the node has been unused for the given number of seconds."""
     idle_seconds = 0

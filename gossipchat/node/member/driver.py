@@ -14,11 +14,13 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from types import UnionType
-from typing import Any
+from typing import Any, cast
 
 from msgspec import Struct
 from msgspec.structs import replace
+from twisted.internet.base import DelayedCall
 from twisted.internet.defer import Deferred, fail
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
@@ -421,7 +423,9 @@ class Driver:
         self._keys.perform(task).addCallback(self.feed)
 
 
-def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:
+def use_monotonic_clock(
+    reactor: IReactorTime, clock: Callable[[], float] | None = None
+) -> None:
     """
     Make a reactor schedule its delayed calls, including pending ones, monotonically.
 
@@ -437,7 +441,7 @@ def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) 
     if clock is None:
         clock = suspend_aware_clock()
     offset = clock() - reactor.seconds()
-    reactor.seconds = clock
-    for call in reactor.getDelayedCalls():
+    reactor.seconds = clock  # type: ignore[method-assign]
+    for call in cast("list[DelayedCall]", reactor.getDelayedCalls()):
         call.time += offset
         call.seconds = clock

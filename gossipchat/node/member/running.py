@@ -56,6 +56,7 @@ from gossipchat.node.monitoring.status import StatusWatch
 from gossipchat.node.monitoring.warning_list import WarningList
 from gossipchat.node.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.node.net.proxy import Proxy
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.net.transport import Transport
 from gossipchat.node.peer import Event
 
@@ -120,7 +121,7 @@ class RunningMember:
     def __init__(
         self,
         settings: NodeSettings,
-        reactor: Any,
+        reactor: INodeReactor,
         storage: MemberStorage,
         on_crash: Callable[[], None],
         keyring: KeyRing | None = None,

@@ -17,6 +17,7 @@ from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import asdict
+from twisted.internet.interfaces import IReactorFromThreads
 from twisted.logger import (
     ILogObserver,
     LogEvent,
@@ -319,7 +320,10 @@ class LogOutput:
     """
 
     def __init__(
-        self, reactor: Any, level: str = "info", log_format: str = "text"
+        self,
+        reactor: IReactorFromThreads,
+        level: str = "info",
+        log_format: str = "text",
     ) -> None:
         self.level = level
         self._format = log_format

@@ -44,6 +44,7 @@ from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.node.net.addresses import is_on_lan
 from gossipchat.node.net.config import NetConfig
 from gossipchat.node.net.proxy import ConnectionRace, Proxy, describe_connect_error
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.peer import Event
 
 MAX_MEMBER_SITES = 10_000
@@ -130,7 +131,7 @@ class ClockOffsetMeasured(Struct, frozen=True):
 class NetContext:
     """The state shared by the packets, streams and links of one transport."""
 
-    reactor: Any
+    reactor: INodeReactor
     config: NetConfig
     on_event: Callable[[Event | ClockOffsetMeasured], None]
     """Receives every network event until the transport stops."""

@@ -8,17 +8,18 @@ checks, health checks and port scanners all make them.
 
 import errno
 import socket
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet import tcp
+from twisted.internet.interfaces import IReactorTCP
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from gossipchat.base.system.platforms import IS_WINDOWS
 
 
-def listening_reactor(reactor: Any) -> Any:
+def listening_reactor(reactor: IReactorTCP) -> IReactorTCP:
     """Return a reactor whose TCP and TLS ports are ``ResetTolerantPort``, if needed."""
-    return _ResetTolerantReactor(reactor) if IS_WINDOWS else reactor
+    return cast(IReactorTCP, _ResetTolerantReactor(reactor)) if IS_WINDOWS else reactor
 
 
 class ResetTolerantPort(tcp.Port):
@@ -54,7 +55,7 @@ class _ResetTolerantReactor:
     two methods of the reactor that they are given.
     """
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: IReactorTCP) -> None:
         self._reactor = reactor
 
     def __getattr__(self, name: str) -> Any:

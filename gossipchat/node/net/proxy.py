@@ -22,6 +22,7 @@ from gossipchat.base.errors import UnreachableError
 from gossipchat.base.types import Address, BoundedDict
 from gossipchat.node.net.addresses import resolve
 from gossipchat.node.net.config import ProxyConfig
+from gossipchat.node.net.reactor import INodeReactor
 
 HEAD_START = 0.25
 """Seconds by which the direct attempt precedes the tunnel, unless the previous
@@ -50,7 +51,7 @@ class Proxy:
             ``ConnectionRace``.
     """
 
-    def __init__(self, reactor: Any, config: ProxyConfig) -> None:
+    def __init__(self, reactor: INodeReactor, config: ProxyConfig) -> None:
         self.reactor = reactor
         self.config = config
         self.is_needed = False

@@ -14,6 +14,7 @@ from typing import Any
 
 from twisted.internet import abstract
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IReactorFDSet
 from twisted.internet.protocol import ServerFactory, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -231,7 +232,7 @@ class UdpPort(abstract.FileDescriptor):
 
     def __init__(
         self,
-        reactor: Any,
+        reactor: IReactorFDSet,
         bound: socket.socket,
         on_datagram: Callable[[bytes, Any], None],
     ) -> None:

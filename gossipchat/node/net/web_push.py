@@ -42,6 +42,7 @@ from twisted.web.http_headers import Headers
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.types import Address, escape_invisible
 from gossipchat.node.net.addresses import canonical_ip, resolve
+from gossipchat.node.net.reactor import INodeReactor
 
 TIME_TO_LIVE = 24 * 3600
 """Seconds for which the push service keeps a message for a browser that is offline."""
@@ -121,7 +122,11 @@ class PushClient:
     """
 
     def __init__(
-        self, reactor: Any, key: ec.EllipticCurvePrivateKey, *, allows_private: bool
+        self,
+        reactor: INodeReactor,
+        key: ec.EllipticCurvePrivateKey,
+        *,
+        allows_private: bool,
     ) -> None:
         self._reactor = reactor
         self._vapid = Vapid(key, conf={"no-strict": True})
@@ -264,7 +269,9 @@ class _Connection:
     that has not been checked (DNS rebinding).
     """
 
-    def __init__(self, reactor: Any, addresses: tuple[Address, ...], tls: Any) -> None:
+    def __init__(
+        self, reactor: INodeReactor, addresses: tuple[Address, ...], tls: Any
+    ) -> None:
         self._reactor = reactor
         self._addresses = addresses
         self._tls = tls

@@ -17,7 +17,7 @@ from collections.abc import Callable, Set
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -326,7 +326,7 @@ class PushSubscriptions:
             from gossipchat.node.net.web_push import PushClient
 
             allows_private = self._member.settings.allow_private_push
-            reactor: Any = self._member.reactor
+            reactor = self._member.reactor
             return PushClient(reactor, self._key, allows_private=allows_private)
 
         async with self._client_lock:

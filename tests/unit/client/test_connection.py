@@ -10,7 +10,6 @@ from selectors import EVENT_READ, DefaultSelector
 from typing import Any
 
 import pytest
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
@@ -26,6 +25,7 @@ from gossipchat.base.system.platforms import command_for, default_data_dir
 from gossipchat.chat.model.spans import Text
 from gossipchat.client.connection import Client, connect
 from tests.privileges import requires_other_users
+from tests.reactors import reactor
 from tests.unit.frontends.conftest import ServedNode
 
 NOBODY_UID = 65534
@@ -176,13 +176,12 @@ async def test_responses_that_arrive_during_send_are_reported_as_buffered(
 
 async def test_stream_raises_an_error_when_the_node_stops(served: ServedNode) -> None:
     stream_started: Deferred[None] = Deferred()
-    threaded_reactor: Any = reactor
 
     def follow() -> None:
         with connect(served.data_dir) as client:
             members = client.stream(schema.MembersRequest(follow=True))
             next(members)
-            threaded_reactor.callFromThread(stream_started.callback, None)
+            reactor.callFromThread(stream_started.callback, None)
             for _ in members:
                 client.send(schema.VersionRequest())
 

@@ -6,11 +6,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest_twisted
-from twisted.internet import reactor
 
 from gossipchat.api.chat_api import ChatApi
 from gossipchat.frontends.socket import SocketFrontend
 from tests.fakes import FakeNode
+from tests.reactors import reactor
 
 
 class ServedNode:

@@ -212,7 +212,7 @@ def test_login_of_a_closed_connection_gets_no_turn() -> None:
 def test_anonymous_connection_is_evicted_when_the_reactor_nears_its_socket_limit() -> (
     None
 ):
-    reactor: Any = MemoryReactorClock()
+    reactor = MemoryReactorClock()
     limits = SlotLimits(anonymous=100, deadline=60.0)
     slots = ConnectionSlots(limits, reactor, max_sockets=CLUSTER_SOCKET_RESERVE + 50)
     transports = [transport_from(host) for host in [COLLEAGUE] + [ATTACKER] * 50]
@@ -227,7 +227,7 @@ def test_anonymous_connection_is_evicted_when_the_reactor_nears_its_socket_limit
 def test_connection_flood_that_reaches_the_socket_limit_leaves_other_ports_usable() -> (
     None
 ):
-    reactor: Any = MemoryReactorClock()
+    reactor = MemoryReactorClock()
     for _ in range(CLUSTER_SOCKET_RESERVE):
         reactor.addReader(transport_from(ATTACKER))
     limits = SlotLimits(anonymous=100, authenticated=100, deadline=60.0)

@@ -6,12 +6,10 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
 
 import msgspec
 import pytest
 import pytest_twisted
-from twisted.internet import reactor
 from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.internet.threads import deferToThread
 
@@ -38,6 +36,7 @@ from gossipchat.frontends.socket import (
 )
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
+from tests.reactors import reactor
 from tests.unit.frontends.builders import permissions
 
 TIMEOUT = 30.0
@@ -139,7 +138,7 @@ async def test_idle_connections_are_evicted_and_do_not_lock_the_owner_out(
 def test_api_connections_are_limited_to_reserve_sockets_for_the_cluster(
     tmp_path: Path, node: FakeNode
 ) -> None:
-    busy_reactor: Any = MemoryReactorClock()
+    busy_reactor = MemoryReactorClock()
     busy_reactor.addReader(StringTransport())
     frontend = LoopbackFrontend(
         ChatApi(node),

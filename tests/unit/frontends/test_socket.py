@@ -6,7 +6,6 @@ import socket
 from pathlib import Path
 
 import pytest
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
@@ -21,6 +20,7 @@ from gossipchat.frontends.socket import (
     SocketFrontend,
 )
 from tests.fakes import FakeNode
+from tests.reactors import reactor
 from tests.unit.frontends.builders import permissions
 from tests.unit.frontends.conftest import ServedNode
 

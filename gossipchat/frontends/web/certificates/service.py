@@ -18,6 +18,7 @@ from OpenSSL import SSL, crypto
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred, maybeDeferred
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IReactorTCP
 from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -273,7 +274,7 @@ def _describe(exc: Exception) -> str:
     return "an unexpected error occurred; see the server's log"
 
 
-def _listen_for_validation(reactor: Any, factory: AnonymousHttpFactory) -> Any:
+def _listen_for_validation(reactor: IReactorTCP, factory: AnonymousHttpFactory) -> Any:
     """Listen on port 80 of every interface, with IPv6 if this host supports it."""
     for interface in ("::", ""):
         port: Any = ThrottledTcpPort(

@@ -40,6 +40,7 @@ from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.node.async_utils import CoalescedCall, Signal, Watchers, deferred
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.attachments.uploads import Upload
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.store.files.file_records import (
@@ -136,7 +137,7 @@ class FileService:
     def __init__(
         self,
         member: RunningMember,
-        reactor: Any,
+        reactor: INodeReactor,
         storage: ChatStorage,
         new_worker: Callable[[], Executor],
     ) -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore
+from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
@@ -52,7 +53,7 @@ SendAttachment = Callable[[Attachment], Awaitable[EntryId]]
 class UploadHost(Protocol):
     """The parts of ``FileService`` that an upload uses."""
 
-    reactor: Any
+    reactor: IReactorTime
     in_thread: Callable[..., Deferred[Any]]
     decoders: DeferredSemaphore
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, get_args
 
+from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from gossipchat.base.errors import GossipChatError
@@ -38,7 +39,11 @@ class ChatEffects:
     """
 
     def __init__(
-        self, driver: Driver, reactor: Any, store: Store, transfers: TransferManager
+        self,
+        driver: Driver,
+        reactor: IReactorTime,
+        store: Store,
+        transfers: TransferManager,
     ) -> None:
         self.on_delivered: Callable[[object], None] = lambda item: None
         self.commit_durations = DurationHistogram()

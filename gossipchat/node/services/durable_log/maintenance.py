@@ -27,6 +27,7 @@ from gossipchat.gossip.replication.events import (
 )
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.node.net.connections import wall_ms
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.peer import Event
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, salvage_arrivals, write_arrivals
@@ -68,7 +69,7 @@ this many times is assumed to be unusable."""
 class StoreMaintenance(Struct):
     """The database's background jobs. Each runs until it finishes or is canceled."""
 
-    reactor: Any
+    reactor: INodeReactor
     store: Store
     feed: Callable[[Event], None]
     """Passes an event to the peer."""

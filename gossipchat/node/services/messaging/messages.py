@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 
 from gossipchat.base.types import AuthorKey, BoundedDict, EntryId, FeedId, PageBound
@@ -67,7 +68,7 @@ class MessageService:
     def __init__(
         self,
         member: RunningMember,
-        reactor: Any,
+        reactor: IReactorTime,
         read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
         write: Callable[[Callable[[sqlite3.Connection], Any]], Deferred[Any]],
     ) -> None:

@@ -19,6 +19,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from twisted.internet.defer import Deferred, DeferredLock, succeed
+from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -107,7 +108,7 @@ class Revocations:
         is_restored: Whether the issuers' files may have come from a backup.
     """
 
-    def __init__(self, feed: RevocationFeed, reactor: Any) -> None:
+    def __init__(self, feed: RevocationFeed, reactor: IReactorTime) -> None:
         self._feed = feed
         self._reactor = reactor
         self._issuers: list[Issuer] = []

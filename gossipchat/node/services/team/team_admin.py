@@ -8,7 +8,7 @@ and logs to them, publishes the result, and tracks what needs an admin's attenti
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -36,6 +36,7 @@ from gossipchat.node.async_utils import (
 )
 from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.out_of_date import (
     catch_up,
@@ -134,7 +135,7 @@ class TeamAdmin:
         member: RunningMember,
         team: TeamMachine,
         people: PeopleService,
-        reactor: Any,
+        reactor: INodeReactor,
         storage: ChatStorage,
     ) -> None:
         self._store = storage.store

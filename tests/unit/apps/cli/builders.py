@@ -7,13 +7,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.protocol import ProcessProtocol
 from twisted.internet.threads import deferToThread
 from twisted.python.failure import Failure
 
 from testbed.lab.forking import run_forked
+from tests.reactors import reactor
 from tests.unit.frontends.conftest import ServedNode
 
 GOSSIPCHAT = (sys.executable, "-m", "gossipchat.apps.cli")

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from twisted.internet import reactor
 
 from gossipchat.api.chat_api import ChatApi
 from gossipchat.base.errors import RefusedError
 from gossipchat.frontends.socket import SocketFrontend
 from tests.fakes import CHAT_CONFIG, FakeNode
+from tests.reactors import reactor
 from tests.unit.api.builders import numbered_texts
 from tests.unit.apps.cli.builders import run_on, start_on
 from tests.unit.frontends.conftest import ServedNode

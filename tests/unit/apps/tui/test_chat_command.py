@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.chat_api import ChatApi
 from gossipchat.frontends.socket import SocketFrontend
 from testbed.lab import child_pids, is_running
 from tests.integration.support import wait_until
+from tests.reactors import reactor
 from tests.unit.apps.cli.builders import ENVIRONMENT, GOSSIPCHAT, Command, run
 from tests.unit.frontends.conftest import ServedNode
 

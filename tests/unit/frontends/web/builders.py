@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from twisted.internet import reactor
 from twisted.internet.threads import deferToThread
 
 from gossipchat.frontends.web.server import WebFrontend
 from gossipchat.team.person import PersonId
 from tests.fakes import FakeNode
+from tests.reactors import reactor
 from tests.unit.frontends.web.clients import WebSocketClient
 
 

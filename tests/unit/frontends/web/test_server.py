@@ -15,7 +15,6 @@ from urllib.parse import urlsplit
 
 import pytest
 import pytest_twisted
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.endpoints import quoteStringArgument
 from twisted.internet.task import deferLater
@@ -31,6 +30,7 @@ from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
 from gossipchat.node.net.addresses import source_address_for
 from testbed.tls import self_signed_pem
+from tests.reactors import reactor
 from tests.unit.frontends.web.builders import WebServer
 from tests.unit.frontends.web.clients import WebSocketClient, fetch, with_websocket
 

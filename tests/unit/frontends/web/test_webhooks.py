@@ -12,7 +12,6 @@ from urllib.parse import urlsplit
 
 import pytest
 import pytest_twisted
-from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
@@ -34,6 +33,7 @@ from gossipchat.node.services.webhooks import (
 )
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
+from tests.reactors import reactor
 from tests.unit.api.builders import InMemoryClient, stall_requests
 from tests.unit.frontends.web.builders import WebServer
 from tests.unit.frontends.web.clients import fetch, with_websocket

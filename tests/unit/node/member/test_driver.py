@@ -239,7 +239,7 @@ class WallClockReactor(SelectReactor):
 @pytest.mark.promise("clocks")
 def test_setting_the_wall_clock_does_not_affect_delayed_calls() -> None:
     """Calls scheduled before the switch to a monotonic clock are unaffected too."""
-    reactor: Any = WallClockReactor()
+    reactor = WallClockReactor()
     monotonic = Clock()
     fired: list[str] = []
     reactor.callLater(5, fired.append, "before")
