@@ -75,6 +75,8 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     """Whether a client that shows one room should leave this out in other rooms."""
     is_quiet: bool = False
     """Whether a screen should list this without a banner."""
+    is_separation: bool = False
+    """Whether this node is cut off from ``members``, although they may be running."""
 
     @property
     def is_critical(self) -> bool:

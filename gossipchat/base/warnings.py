@@ -66,6 +66,8 @@ class WarningKind(Struct, frozen=True, kw_only=True):
     """Whether screens list it without a banner, because it can be an everyday event."""
     is_room_only: bool = False
     """Whether it concerns only the rooms whose alerts have stopped."""
+    is_separation: bool = False
+    """Whether clients show its members as unreachable instead of offline."""
 
     def problem(
         self,
@@ -158,6 +160,7 @@ NOT_DELIVERING = WarningKind(
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED, STORE_FAILING),
     notifies=True,
+    is_separation=True,
 )
 SERVER_CANNOT_STORE = WarningKind(
     code="server_cannot_store",
@@ -190,6 +193,7 @@ PARTITION = WarningKind(
     " themselves.",
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
+    is_separation=True,
 )
 SERVER_UNREACHABLE = WarningKind(
     code="server_unreachable",
@@ -585,6 +589,7 @@ COMPUTERS_UNREACHABLE = WarningKind(
     " both sides catch up by themselves.",
     severity=WarningSeverity.INFO,
     hidden_by=(DEVICE_REMOVED,),
+    is_separation=True,
 )
 TEAM_CHANGE_UNDONE = WarningKind(
     code="team_change_undone",

@@ -13,9 +13,14 @@ from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
-from gossipchat.base.types import Address, NodeName
+from gossipchat.base.types import Address, EntryId, NodeName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import MemberIdentified
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    ReceiptQueryDatagram,
+    SendDatagram,
+)
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.team.host import CreateLink, require_phone_only
 from gossipchat.node.services.team.hosting import Hosting
@@ -111,7 +116,41 @@ def test_message_is_not_delivered_while_the_only_host_of_a_person_has_quit(
     team = InlineTeam(builder)
     team.host("wren", on="hub")
 
-    assert stop_and_count_recipients(team, "hub") == 4  # Wren is the fourth.
+    assert stop_and_count_recipients(team, "hub") == 4
+
+
+def test_receipt_counts_a_second_computer_and_a_server_that_have_quit(
+    builder: TeamBuilder,
+) -> None:
+    builder.link("desk", to="bert")
+    team = InlineTeam(builder)
+
+    assert stop_and_count_recipients(team, "desk") == 5
+    assert stop_and_count_recipients(team, "hub") == 5
+
+
+def test_direct_message_to_someone_without_a_computer_reaches_only_their_host(
+    builder: TeamBuilder,
+) -> None:
+    team = InlineTeam(builder)
+    team.host("wren", on="hub")
+    anna = team["anna"]
+    watcher = anna.api
+    watcher.request(1, "receipts")
+
+    for nick, node in (("@wren", team["hub"]), ("@bert", team["bert"])):
+        sent = InMemoryClient(anna).call("say", room=nick, text="hi")
+        team.run()
+        # These nodes exchange no datagrams by themselves.
+        id = EntryId.parse(sent["id"])
+        query = ReceiptQueryDatagram(id.feed, seq=id.seq, end=id.seq)
+        receipts = node.member.peer.chat.receipts
+        (answer,) = receipts.handle_datagram(DatagramMessage(anna.key, query))
+        assert isinstance(answer, SendDatagram)
+        anna.driver.feed(DatagramMessage(node.key, answer.datagram))
+
+    states = {each["id"]: each["state"] for each in items(watcher.receive())}
+    assert list(states.values()) == ["at_host", "delivered"]
 
 
 @pytest.mark.promise("admins")

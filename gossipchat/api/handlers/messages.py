@@ -1,9 +1,10 @@
 """Handle the requests that send and read messages."""
 
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -14,6 +15,7 @@ from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers.reading import page_with_unread
 from gossipchat.api.message_streams import ArrivalTail, MessagePage, Tail
 from gossipchat.api.rendering import renderer_for, sent, sent_text
+from gossipchat.api.schema import DeliveryState
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.base.errors import UsageError
 from gossipchat.base.system.local_time import parse_day
@@ -24,6 +26,7 @@ from gossipchat.base.types import (
     PageBound,
     SortPosition,
 )
+from gossipchat.base.wording import pluralize
 from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
@@ -33,7 +36,11 @@ from gossipchat.chat.model.bodies import (
     Topic,
     Written,
 )
-from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+)
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.search_query import mark_matches, parse_query
 from gossipchat.node.async_utils import Unsubscribe, deferred
@@ -373,21 +380,41 @@ async def _receipt(
     target = EntryId.parse(request.target)
     found = await caller.view.history.require_message(target)
     receipt = await caller.view.history.receipt(target)
-    return _receipt_info(caller, target, receipt, [found.conversation])
+    return _receipt_info(caller, _Tracked.of(found), receipt)
 
 
 @HANDLERS.register
 def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
-    own = _OwnReceipts(caller.view, caller.device)
     return Listing(
         no_items,
-        lambda change: _receipt_info(
-            caller, change.id, change.receipt, own.conversations
-        ),
-        watch=own.watch,
-        key=lambda change: change.id,
+        lambda change: _receipt_info(caller, change.message, change.receipt),
+        watch=_OwnReceipts(caller.view, caller.device).watch,
+        key=lambda change: change.message.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )
+
+
+class _Tracked(NamedTuple):
+    """The parts of a message that its receipt depends on."""
+
+    id: EntryId
+    conversation: Conversation
+    sender: schema.PersonId
+
+    @classmethod
+    def of(cls, message: ChatMessage) -> Self:
+        return cls(message.id, message.conversation, message.sender)
+
+    def is_covered_by(self, change: ReceiptChanged) -> bool:
+        conversation = self.conversation
+        room = conversation.name if isinstance(conversation, PrivateRoom) else None
+        is_in_range = self.id.feed == change.id.feed and self.id.seq <= change.id.seq
+        return is_in_range and room == change.receipt.room
+
+
+class _OwnReceipt(NamedTuple):
+    message: _Tracked
+    receipt: Receipt
 
 
 class _OwnReceipts:
@@ -396,23 +423,22 @@ class _OwnReceipts:
 
     The node reports a receipt under the ID of a batch's last entry. That entry can be
     someone else's direct message, so its ID must not be shown. A receipt also covers
-    all earlier entries, so this class reports it under the ID of the person's last
-    message in the batch. If the batch has no such message, the receipt is dropped.
+    all earlier entries, so this class reports it for the person's last message in each
+    of the batch's conversations.
     """
 
     def __init__(self, view: PersonView, device: AuthorKey) -> None:
         self._view = view
         self._device = device
-        self.conversations = BoundedDict[Conversation, None](MAX_TRACKED_RECEIPTS)
-        """The conversations that the person has recently written in."""
-        self._unreported: deque[EntryId] = deque(maxlen=MAX_TRACKED_RECEIPTS)
-        self._own_by_batch = BoundedDict[EntryId, EntryId](MAX_TRACKED_RECEIPTS)
+        self._unreported: deque[_Tracked] = deque(maxlen=MAX_TRACKED_RECEIPTS)
+        self._own_by_batch = BoundedDict[EntryId, dict[Conversation, _Tracked]](
+            MAX_TRACKED_RECEIPTS
+        )
 
-    def watch(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
+    def watch(self, watcher: Callable[[_OwnReceipt], None]) -> Unsubscribe:
         def handle_receipt(change: ReceiptChanged) -> None:
-            own = self._own_message(change.id)
-            if own is not None:
-                watcher(ReceiptChanged(id=own, receipt=change.receipt))
+            for message in self._own_messages(change):
+                watcher(_OwnReceipt(message=message, receipt=change.receipt))
 
         return call_all(
             self._view.streams.watch_messages(self._handle_message),
@@ -422,35 +448,75 @@ class _OwnReceipts:
     def _handle_message(self, message: ChatMessage) -> None:
         # The receipts for a message from a linked device go to that device.
         if message.sender == self._view.id and message.id.author == self._device:
-            self._unreported.append(message.id)
-            self.conversations.put(message.conversation, None)
+            self._unreported.append(_Tracked.of(message))
 
-    def _own_message(self, batch_end: EntryId) -> EntryId | None:
-        while self._unreported and self._unreported[0] <= batch_end:
-            own = self._unreported.popleft()
-            if own.feed == batch_end.feed:
-                self._own_by_batch.put(batch_end, own)
-        return self._own_by_batch.get(batch_end)
+    def _own_messages(self, change: ReceiptChanged) -> list[_Tracked]:
+        own = self._own_by_batch.get(change.id, {})
+        covered = [each for each in self._unreported if each.is_covered_by(change)]
+        for message in covered:
+            self._unreported.remove(message)
+            own[message.conversation] = message
+        if covered:
+            self._own_by_batch.put(change.id, own)
+        return list(own.values())
 
 
 def _receipt_info(
-    caller: Caller,
-    target: EntryId,
-    receipt: Receipt,
-    conversations: Iterable[Conversation],
+    caller: Caller, message: _Tracked, receipt: Receipt
 ) -> schema.ReceiptInfo:
-    nodes_in = partial(
-        caller.node.message_service.recipient_nodes, sender=caller.person.id
-    )
-    delivered = (each for each in conversations if nodes_in(each) & receipt.holders)
+    conversation = message.conversation
+    is_direct = isinstance(conversation, DirectConversation)
+    state = _delivery_state(caller, message, receipt)
+    is_complete = state in (DeliveryState.DELIVERED, DeliveryState.AT_HOST)
     return schema.ReceiptInfo(
-        id=str(target),
+        id=str(message.id),
+        conversation=conversation.id,
+        state=state,
+        is_complete=is_complete,
+        text=_describe_delivery(caller, state, receipt, is_direct=is_direct),
         have=receipt.have,
+        waiting=tuple(key.hex() for key in receipt.waiting),
         of=receipt.of,
         members=receipt.members,
         room=receipt.room,
-        delivered_in=tuple(each.id for each in delivered),
+        delivered_in=(conversation.id,) if is_direct and is_complete else (),
     )
+
+
+def _delivery_state(
+    caller: Caller, message: _Tracked, receipt: Receipt
+) -> DeliveryState:
+    if not isinstance(message.conversation, DirectConversation):
+        if receipt.members <= 1:
+            return DeliveryState.SAVED
+        return DeliveryState.PARTIAL if receipt.waiting else DeliveryState.DELIVERED
+
+    devices = caller.node.people.table.devices
+    owned = devices.of(message.conversation.other(message.sender))
+    nodes = frozenset(map(devices.node_of, owned))
+    if nodes.isdisjoint(receipt.holders):
+        return DeliveryState.SENT
+    return DeliveryState.AT_HOST if nodes.isdisjoint(owned) else DeliveryState.DELIVERED
+
+
+def _describe_delivery(
+    caller: Caller, state: DeliveryState, receipt: Receipt, *, is_direct: bool
+) -> str:
+    node = caller.node_description[0].lower() + caller.node_description[1:]
+    if state is DeliveryState.SAVED:
+        return f"Saved only on {node}"
+    if state is DeliveryState.SENT:
+        text = "Not delivered to them yet"
+    elif state is DeliveryState.AT_HOST:
+        text = "Delivered to their server, which their phone gets it from"
+    elif is_direct:
+        text = "Delivered to them"
+    else:
+        text = f"Delivered to {len(receipt.have)} of {pluralize(receipt.of, 'device')}"
+        if receipt.members > receipt.of:
+            text += f" (a sample of {receipt.members})"
+    # A phone is not a node, and knows only what its server knows.
+    return f"{text}, according to {node}" if caller.is_remote else text
 
 
 def _optional_conversation(caller: Caller, text: str | None) -> Conversation | None:

@@ -61,6 +61,7 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
         ),
         is_removed=person.is_removed,
         has_changed_key=person.is_unconfirmed_by(reader),
+        is_new_holder=person.is_new_holder_for(reader),
     )
     presence = people.presence.get(person.id)
     if presence is None:

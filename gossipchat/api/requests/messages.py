@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
 from typing import Annotated
 
 from msgspec import Meta
@@ -149,6 +150,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     ``partition_messages`` set this."""
     is_muted: bool = False
     """Whether the reader has muted the sender or the conversation."""
+    is_sender_muted: bool = False
+    """Whether the reader has muted the sender. Screens then leave the message out,
+    except in the direct conversation with the sender."""
     is_new_holder: bool = False
     """Whether the sender's nick used to be someone else's, and the reader has not yet
     confirmed that with ``verify``."""
@@ -218,26 +222,51 @@ class ThreadInfo(Result, frozen=True, kw_only=True):
     """Whether the person gets an unread count for the thread."""
 
 
+class DeliveryState(StrEnum):
+    """How far a message has got."""
+
+    SAVED = "saved"
+    """There is no other node to deliver it to."""
+    SENT = "sent"
+    """It is a direct message, and has not reached its recipient."""
+    PARTIAL = "partial"
+    """Some of the counted nodes have not confirmed it."""
+    AT_HOST = "at_host"
+    """It is a direct message to someone without a computer, and their host has it."""
+    DELIVERED = "delivered"
+    """Every counted node has it, or one of the recipient's if it is direct."""
+
+
 class ReceiptInfo(Result, frozen=True, kw_only=True):
     """
     A delivery receipt, which lists the members that have stored a message.
 
-    Those members have also stored the earlier messages from the same node.
+    Those members have also stored the earlier messages in the same conversation whose
+    IDs differ only in the last number. A client shows the receipt for such a message
+    too, if it is complete or lists more members than the message's own.
     """
 
     id: MessageId
+    conversation: ConversationId
+    state: DeliveryState
+    is_complete: bool
+    """Whether there is nothing left to wait for."""
+    text: str
+    """The state in words, such as "Delivered to 7 of 9 devices"."""
     have: tuple[str, ...]
     """The names of the members that have stored the message."""
+    waiting: tuple[str, ...] = ()
+    """The IDs of the other counted nodes."""
     of: int
-    """The number of members that were asked, which is a sample in a large cluster."""
+    """The number of counted nodes, which are a sample in a large cluster."""
     members: int
-    """The size of the cluster."""
+    """The number of nodes that should get the message. In a team, that includes the
+    computers and servers that are not running."""
     room: str | None = None
     """The name of the private room, if the receipt counts only that room's members'
     nodes."""
     delivered_in: tuple[ConversationId, ...] = ()
-    """Direct conversations whose other person is among those members. A direct message
-    is delivered once its receipt, or that of a later message, lists it here."""
+    """The conversation, if it is direct and the receipt is complete."""
 
 
 class TypingInfo(Result, frozen=True, kw_only=True):
@@ -582,8 +611,9 @@ class ReceiptsRequest(
     Follow the delivery of the messages that you send.
 
     There is an item each time another member stores a message that you have sent since
-    the stream started. Receipts are cumulative, so only your last message of each batch
-    is reported. Reports stop when every member has the message, or after 30 seconds.
+    the stream started. Receipts are cumulative, so a batch is reported only under your
+    last message in each conversation. Reports stop when every member has the message,
+    or after 30 seconds.
     """
 
     access = Access.SIGNED_IN

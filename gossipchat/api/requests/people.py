@@ -65,6 +65,8 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     is_removed: bool = False
     has_changed_key: bool = False
     """Whether direct messages are blocked until ``verify`` accepts the new key."""
+    is_new_holder: bool = False
+    """Whether their nick used to be someone else's, which ``verify`` confirms."""
     online: bool = False
     reachable: bool = False
     """Whether the person is online, and their node can be reached."""

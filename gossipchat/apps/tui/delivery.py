@@ -8,8 +8,13 @@ from gossipchat.base.types import BoundedDict, EntryId
 MAX_TRACKED = 1000
 """Maximum number of the user's messages whose delivery status is tracked."""
 
-DELIVERED_TO_EVERYONE = "✓"
-NOT_DELIVERED = "Not delivered yet"
+LABELS = {
+    schema.DeliveryState.SAVED: "Not delivered yet",
+    schema.DeliveryState.SENT: "Not delivered yet",
+    schema.DeliveryState.AT_HOST: "✓ to their server",
+    schema.DeliveryState.DELIVERED: "✓",
+}
+"""A message that only some devices have is labeled with their number instead."""
 
 
 class Deliveries:
@@ -40,7 +45,7 @@ class Deliveries:
         """The delivery count of the user's last message, or ``""`` if it is unknown."""
         if self.last_sent is None:
             return ""
-        if _is_direct(self.last_sent.conversation):
+        if self.last_sent.conversation.startswith("@"):
             return self.label(self.last_sent)
         receipt = self._receipts.get(self.last_sent.id)
         return "" if receipt is None else _format_count(receipt)
@@ -50,18 +55,14 @@ class Deliveries:
         receipt = self._receipts.get(message.id)
         if receipt is None or message.redacted:
             return ""
-        if _is_complete(receipt, message.conversation):
-            return DELIVERED_TO_EVERYONE
-        if receipt.members == 1 or _is_direct(message.conversation):
-            return NOT_DELIVERED
-        return _format_count(receipt)
+        return LABELS.get(receipt.state) or _format_count(receipt)
 
     def track(self, message: schema.Message) -> None:
         """Start to track one of the user's messages."""
         self.last_sent = message
         # The receipt can arrive before the message does.
         receipt = self._receipts.get(message.id)
-        if receipt is None or not _is_complete(receipt, message.conversation):
+        if receipt is None or not receipt.is_complete:
             self._undelivered.put(EntryId.parse(message.id), message.conversation)
 
     def handle_receipt(self, receipt: schema.ReceiptInfo) -> None:
@@ -70,22 +71,14 @@ class Deliveries:
         last = EntryId.parse(receipt.id)
         for entry, conversation in list(self._undelivered.items()):
             is_same_feed = entry.author == last.author and entry.epoch == last.epoch
-            # Each private room has its own recipients, and therefore its own receipts.
-            private_room = conversation if conversation.startswith("&") else None
-            if is_same_feed and entry.seq <= last.seq and private_room == receipt.room:
+            is_covered = is_same_feed and entry.seq <= last.seq
+            if not is_covered or conversation != receipt.conversation:
+                continue
+            own = self._receipts.get(str(entry))
+            if own is None or receipt.is_complete or len(receipt.have) > len(own.have):
                 self._receipts.put(str(entry), receipt)
-                if _is_complete(receipt, conversation):
-                    del self._undelivered[entry]
-
-
-def _is_direct(conversation: str) -> bool:
-    return conversation.startswith("@")
-
-
-def _is_complete(receipt: schema.ReceiptInfo, conversation: str) -> bool:
-    if _is_direct(conversation):
-        return conversation in receipt.delivered_in
-    return receipt.members > 1 and len(receipt.have) >= receipt.of
+            if receipt.is_complete:
+                del self._undelivered[entry]
 
 
 def _format_count(receipt: schema.ReceiptInfo) -> str:

@@ -41,6 +41,7 @@ from gossipchat.client.formatting import (
     format_moment,
     format_table,
     format_time,
+    format_unread_count,
     wrap_text,
 )
 
@@ -358,10 +359,11 @@ def _tab_row(tab: Tab) -> Row:
     number = "" if tab.number is None else f" {tab.number}"
     style = "bar current" if tab.is_current else "bar"
     row: Row = [(style, f"{number} {escape_controls(tab.conversation.name)} ")]
+    count = format_unread_count(tab.unread)
     if tab.has_mention:
-        row += [("bar mention", f"{tab.unread}!"), ("bar", " ")]
+        row += [("bar mention", f"{count}!"), ("bar", " ")]
     elif tab.unread:
-        row += [("bar unread", str(tab.unread)), ("bar", " ")]
+        row += [("bar unread", count), ("bar", " ")]
     return row
 
 
@@ -381,7 +383,7 @@ def member_table(
     members: Iterable[schema.MemberInfo],
     status: schema.NodeStatus | None,
     sent_at: str,
-    delivered_to: Sequence[str] | None,
+    receipt: schema.ReceiptInfo | None,
     columns: int,
 ) -> tuple[Row, dict[str, Row]]:
     """
@@ -391,8 +393,7 @@ def member_table(
         members: The members.
         status: The node's status, or None until it has been received.
         sent_at: The time of the user's last message, as in ``12:03``.
-        delivered_to: The names of the members that have that message, or None to omit
-            the delivery column.
+        receipt: That message's receipt, or None to omit the delivery column.
         columns: The available width. Less important columns are dropped to fit it.
 
     Returns:
@@ -403,7 +404,7 @@ def member_table(
         key=lambda member: (MEMBER_ORDER.index(member.status), member.name),
     )
     header = ["MEMBER", "STATUS", "RTT", "ADDRESS"]
-    if delivered_to is not None:
+    if receipt is not None:
         header.append(f"SENT {sent_at}")
     table = []
     for member in ordered:
@@ -411,8 +412,8 @@ def member_table(
         rtt = "-" if member.rtt_ms is None else f"{member.rtt_ms:.1f} ms"
         cells = [escape_invisible(name), _member_status(member, status), rtt]
         cells.append(format_location(member))
-        if delivered_to is not None:
-            cells.append("Delivered" if name in delivered_to else "Pending")
+        if receipt is not None:
+            cells.append(_delivery_to(member, receipt))
         table.append(cells)
 
     # Each row starts with a space.
@@ -462,6 +463,13 @@ def _fit_table(table: list[list[str]], columns: int) -> list[str]:
         table = [row[:index] + row[index + 1 :] for row in table]
         lines = format_table(table[0], table[1:])
     return lines
+
+
+def _delivery_to(member: schema.MemberInfo, receipt: schema.ReceiptInfo) -> str:
+    if member.name in receipt.have:
+        return "Delivered"
+    # A member outside a private room, or outside the sample, is not counted.
+    return "Waiting" if member.id in receipt.waiting else "-"
 
 
 def _member_status(member: schema.MemberInfo, status: schema.NodeStatus | None) -> str:

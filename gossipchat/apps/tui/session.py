@@ -32,7 +32,6 @@ from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
 from gossipchat.base.errors import GossipChatError, NodeStoppedError
 from gossipchat.base.system.local_time import local_zone_name
 from gossipchat.base.types import escape_invisible, is_blank
-from gossipchat.base.warnings import COMPUTERS_UNREACHABLE, PARTITION
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
@@ -248,7 +247,7 @@ class ChatSession(ABC):
                 partitioned={
                     name
                     for warning in self.warnings
-                    if warning.code in (PARTITION.code, COMPUTERS_UNREACHABLE.code)
+                    if warning.is_separation
                     for name in warning.members
                 },
             )
@@ -290,10 +289,7 @@ class ChatSession(ABC):
 
     def is_muted(self, message: schema.Message) -> bool:
         """Return whether a message is from a muted person, and was sent to a room."""
-        sender = self.people.by_id.get(message.sender)
-        if sender is None or not sender.is_muted:
-            return False
-        return message.conversation != sender.conversation
+        return message.is_sender_muted and not message.conversation.startswith("@")
 
     def _handle_message(self, message: schema.Message) -> None:
         self._last_message_number = message.n

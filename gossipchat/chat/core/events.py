@@ -129,15 +129,20 @@ class Receipt(Struct, frozen=True):
     """The nodes that report having an entry on disk."""
 
     have: tuple[NodeName, ...]
-    of: int
-    """The number of members whose receipts are tallied: the entry's author and at most
-    64 others."""
+    waiting: tuple[AuthorKey, ...]
+    """The counted nodes that have not confirmed the entry."""
     members: int
-    """Total number of members, excluding those that have left."""
+    """The number of nodes that should get the entry. A team's nodes count even if they
+    have left the cluster."""
     room: RoomName | None = None
     """If set, only the nodes in this private room are counted."""
     holders: frozenset[AuthorKey] = frozenset()
     """The keys of the nodes that have the entry, whether they are counted or not."""
+
+    @property
+    def of(self) -> int:
+        """The number of counted nodes. In a large cluster, they are a sample."""
+        return len(self.have) + len(self.waiting)
 
 
 class ReceiptChanged(Struct, frozen=True):

@@ -62,6 +62,10 @@ RESPONSE_TIMEOUTS = (0.3, 0.5, 1.0)
 """Seconds to wait for receipts after each round of queries. The receipt request
 completes after the last wait."""
 
+MAX_REMEMBERED = 4096
+"""Maximum number of reports that are kept, one per member and feed, to answer for
+members that have gone offline."""
+
 TIMER_SLACK = 1e-6
 """Seconds by which a timer may fire early."""
 
@@ -84,6 +88,14 @@ class _Member(NamedTuple):
     rank: bytes = b""
     """The member's ``_rank`` as a reporter to this node. It is stored because hashing
     10,000 members again after every change would take 20 ms."""
+
+
+class _Report(NamedTuple):
+    """A range of a feed that a member has confirmed."""
+
+    name: NodeName
+    first: int
+    end: int
 
 
 class Receipts:
@@ -119,7 +131,8 @@ class Receipts:
         """The keys in ``_members`` by name, except for the local one."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
         self._reports_to = lru_cache(maxsize=256)(self._is_counted)
-        self._count_absent = lru_cache(maxsize=1)(self._count_absent_people)
+        self._absent = lru_cache(maxsize=1)(self._list_absent)
+        self._reports = BoundedDict[tuple[AuthorKey, FeedId], _Report](MAX_REMEMBERED)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
         self._unconfirmed: EntryId | None = None
         """The latest local entry, until any member confirms it. Unlike a tally, this
@@ -188,6 +201,7 @@ class Receipts:
             entry = datagram.feed.entry(datagram.seq)
             return [self._send_receipt(sender, entry, datagram.end)]
         if isinstance(datagram, ReceiptDatagram):
+            self._remember(sender, datagram)
             return [
                 *self._update_tallies(sender, datagram),
                 *self._update_requests(sender, datagram),
@@ -269,6 +283,20 @@ class Receipts:
                 if feed.id == id.feed and first <= id.seq <= last:
                     return first
         return id.seq
+
+    def _remember(self, sender: AuthorKey, receipt: ReceiptDatagram) -> None:
+        """Keep a member's furthest report, which stays true after it goes offline."""
+        known = self._reports.get((sender, receipt.feed))
+        if sender not in self._members or receipt.end <= (known.end if known else 0):
+            return
+        if self._confirms(receipt, receipt.feed.entry(receipt.end)):
+            name = self._members[sender].name
+            report = _Report(name=name, first=receipt.first, end=receipt.end)
+            self._reports.put((sender, receipt.feed), report)
+
+    def _has_reported(self, key: AuthorKey, id: EntryId) -> bool:
+        report = self._reports.get((key, id.feed))
+        return report is not None and report.first <= id.seq <= report.end
 
     # --- Tracking local messages ------------------------------------------------------
 
@@ -398,12 +426,17 @@ class Receipts:
             has_entry = self._confirms(receipt, tally.id)
             if sender not in tally.has and has_entry is not None:
                 tally.has[sender] = has_entry
+                if not has_entry and self._has_reported(sender, tally.id):
+                    # The member has lost the entry, as after a restore from a backup.
+                    del self._reports[sender, tally.id.feed]
                 if not self._unresponsive(tally):
                     effects.append(self._respond(request_id))
         return effects
 
     def _respond(self, request_id: Hashable) -> RequestCompleted:
         tally = self.pending_requests.pop(request_id)
+        for key in (*self._awaited_in(tally), *tally.recipients):
+            tally.has.setdefault(key, self._has_reported(key, tally.id))
         return RequestCompleted(request_id, self._receipt(tally))
 
     # --- Choosing the members to count ------------------------------------------------
@@ -411,24 +444,24 @@ class Receipts:
     def _clear_caches(self) -> None:
         self._counted.cache_clear()
         self._reports_to.cache_clear()
-        self._count_absent.cache_clear()
+        self._absent.cache_clear()
 
-    def _count_absent_people(self) -> int:
+    def _list_absent(self) -> list[AuthorKey]:
         """
-        Count the people in a team whose computers and hosts have all been stopped.
+        Return the team's computers and servers that are not members of the cluster.
 
         A message that only the others have is still waiting for them, and must not be
         shown as delivered.
         """
         roster = self._state.people.roster
         if roster is None:
-            return 0
-        members = self._members
-        return sum(
-            all((proof.host or proof.device) not in members for proof in person.devices)
+            return []
+        nodes = {
+            proof.host or proof.device
             for person in roster.people.values()
-            if person.devices and not person.is_server
-        )
+            for proof in person.devices
+        }
+        return sorted(nodes - self._members.keys())
 
     def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
         """
@@ -478,22 +511,32 @@ class Receipts:
         members = self._members
         return [key for key in silent if key in members and members[key].is_reachable]
 
+    def _awaited_in(self, tally: Tally) -> list[AuthorKey]:
+        """Return the nodes that need an entry before it counts as delivered."""
+        absent = self._absent() if tally.room is None else ()
+        return [*self._counted_in(tally), *absent]
+
     def _receipt(self, tally: Tally) -> Receipt:
-        counted = self._counted_in(tally)
-        have = filter(tally.has.get, counted)
-        names = [self._members[key].name for key in have if key in self._members]
+        awaited = self._awaited_in(tally)
+        names = []
+        waiting = []
+        for key in awaited:
+            known = self._members.get(key) or self._reports.get((key, tally.id.feed))
+            if known is not None and tally.has.get(key):
+                names.append(known.name)
+            else:
+                waiting.append(key)
         if tally.room is None:
-            absent = self._count_absent()
             return Receipt(
                 have=tuple(names),
-                of=len(counted) + absent,
-                members=len(self._members) + absent,
+                waiting=tuple(waiting),
+                members=len(self._members) + len(self._absent()),
                 holders=frozenset(filter(tally.has.get, tally.has)),
             )
         return Receipt(
             have=tuple(sorted(names)),
-            of=len(counted),
-            members=len(counted),
+            waiting=tuple(waiting),
+            members=len(awaited),
             room=tally.room.name,
         )
 

@@ -113,7 +113,7 @@ class MessageRelay:
 
     def is_in_history(self, message: schema.Message) -> bool:
         """Return whether a stored message belongs in a page of history."""
-        is_hidden = message.redacted or self._is_sender_muted(message)
+        is_hidden = message.redacted or message.is_sender_muted
         return message.kind in WRITTEN_KINDS and not is_hidden
 
     def render_stored(self, message: schema.Message) -> list[Reply]:
@@ -188,7 +188,7 @@ class MessageRelay:
         if has_text:
             return self._render_text(message, is_old=message.arrived < self._connected)
         text = _describe_event(message)
-        if not text or self._is_sender_muted(message):
+        if not text or message.is_sender_muted:
             return []
         text = with_highlight(text, self._highlight(message))
         room = message.conversation
@@ -196,7 +196,7 @@ class MessageRelay:
         return wrap(notice._replace(tags={"time": message.time}), text)
 
     def _render_text(self, message: schema.Message, *, is_old: bool) -> list[Reply]:
-        if message.redacted or self._is_sender_muted(message):
+        if message.redacted or message.is_sender_muted:
             return []
         if is_channel(message.conversation):
             target: str = message.conversation
@@ -218,7 +218,7 @@ class MessageRelay:
         """Render a message without a channel as a notice, if it concerns the person."""
         # A room can be archived before its last messages have reached the client.
         was_missed = message.conversation in self._channels.archived
-        is_hidden = message.redacted or self._is_sender_muted(message)
+        is_hidden = message.redacted or message.is_sender_muted
         if is_hidden or not (message.is_mention or was_missed):
             return []
         note = f"in {message.room}"
@@ -243,11 +243,6 @@ class MessageRelay:
         )
         needs_label = message.is_mention and not is_bot and not is_private
         return self._output.nick if needs_label else ""
-
-    def _is_sender_muted(self, message: schema.Message) -> bool:
-        # A muted room is still relayed, as the client decides what to notify about.
-        sender = self._people.get(message.sender)
-        return message.is_muted and (sender is None or sender.is_muted)
 
     def _warn_of_new_holder(self, message: schema.Message) -> None:
         room = message.conversation

@@ -210,6 +210,7 @@ class WarningList:
             rooms=rooms,
             is_room_only=kind.is_room_only,
             is_quiet=kind.is_quiet,
+            is_separation=kind.is_separation,
         )
 
     def list(self, reader: WarningReader | None = None) -> tuple[StatusWarning, ...]:

@@ -6,11 +6,12 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from testbed.lab import NodeProcess
-from testbed.lab.browser import Browser, open_browsers
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.irc import Irc, connect_as_owner
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.terminal import Tmux
+from testbed.team_builder import TeamBuilder
 from tests.e2e.web.chat_page import badges
 
 pytestmark = [
@@ -148,6 +149,31 @@ def test_membership_and_mute_list_and_unread_counts_survive_renames_and_faults(
         )
         clients.irc.send("PRIVMSG *status :read all")
         clients.expect_nothing_unread()
+
+
+def test_every_client_counts_a_teammates_second_computer_that_is_not_running(
+    lab: Lab,
+) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("desk", to="bert")
+    (anna, _) = lab.start_team(team, "anna", "bert", options=WEB_UI_OPTIONS)
+
+    with (
+        open_browsers(anna) as (ui,),
+        closing(Tmux(lab, anna, (120, 30))) as terminal,
+    ):
+        terminal.wait_for("2 of 3 online")
+        message_id = anna.say("is everyone there?")
+
+        ui.wait_for_text("2 of 3", ".delivery")
+        terminal.wait_for("is everyone there?  2/3")
+        lab.wait_for(
+            lambda: (
+                anna.request("receipt", target=message_id)["text"]
+                == "Delivered to 2 of 3 devices"
+            ),
+            "the node gives the same count",
+        )
 
 
 def expect_everything(clients: Clients) -> None:

@@ -203,7 +203,12 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     receipt = [
         {
             "id": first,
+            "conversation": ROOM,
+            "state": "delivered",
+            "is_complete": True,
+            "text": "Delivered to 2 of 2 devices",
             "have": ["anna", "bert"],
+            "waiting": [],
             "of": 2,
             "members": 2,
             "room": ROOM,

@@ -152,9 +152,22 @@ def test_direct_message_is_delivered_only_once_its_recipient_has_it() -> None:
     client.request(1, "receipts")
     sender.call("say", room="@bob", text="hi")
 
-    for reporter, count in ((cara, 0), (bob, 1)):
+    for reporter, state in ((cara, "sent"), (bob, "delivered")):
         reporter.clock.advance(1)
-        assert len(items(client.receive())[-1]["delivered_in"]) == count
+        assert items(client.receive())[-1]["state"] == state
+
+
+def test_muting_a_room_does_not_mark_its_senders_as_muted() -> None:
+    node = FakeNode()
+    for nick in ("bob", "cara"):
+        node.receive_message("#lobby", nick, "hi")
+    client = InMemoryClient(node)
+    client.call("mute", room="#lobby")
+    client.call("mute", room="@cara")
+
+    history = client.items_of("history", room="#lobby")
+
+    assert [each.get("is_sender_muted") for each in history] == [None, True]
 
 
 def test_read_markers_are_shared_between_clients_and_never_move_back() -> None:

@@ -190,6 +190,24 @@ def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None
     assert receipts(node) == ["0/3", "0/2", "0/2"]
 
 
+def test_member_that_goes_offline_still_has_what_it_confirmed_unless_it_denies_it() -> (
+    None
+):
+    node = node_in_cluster(2)
+    node.feed(send("confirmed"))
+    confirmed = node.batches()[-1]
+    node.feed(receipt_from(1, confirmed), member(1, reachable=False), send("later"))
+    feed = confirmed.feed
+    request = ReceiptRequest("who", feed.entry(confirmed.last))
+    nothing = ReceiptDatagram(feed, first=0, end=0, tip=b"")
+
+    node.feed(request, ReceiptRequest("who", feed.entry(node.batches()[-1].last)))
+    node.feed(member(1), request, DatagramMessage(KEYS[1], nothing))
+    node.feed(member(1, reachable=False), request)
+
+    assert receipts(node)[:4] == ["0 1/2", "0/2", "0/2", "0/2"]
+
+
 def test_receipt_request_queries_unresponsive_members_three_times() -> None:
     node = node_in_cluster(3)
     batch = next_batch(Author(SIGNING_KEYS[1], 9), "hi")

@@ -333,11 +333,9 @@ def receipt(session: NodeSession, target: str) -> None:
     than 65 members, it asks only a sample.
     """
     result = session.client.request(schema.ReceiptRequest(target=target))
-    text = f"Delivered to {len(result.have)} of {result.of}"
-    if result.members > result.of:
-        text += f" (a sample of the {result.members} members)"
+    text = escape_controls(result.text) + "."
     if result.have:
-        text += f": {', '.join(map(escape_invisible, result.have))}"
+        text += f"\nStored on: {', '.join(map(escape_invisible, result.have))}"
     session.print_result(result, text)
 
 

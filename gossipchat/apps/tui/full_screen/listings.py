@@ -164,11 +164,11 @@ class ListingPanels:
         """Open a panel of members, showing which ones have the user's last message."""
         last_sent = self._session.deliveries.last_sent
         sent_at = clock_time(last_sent.time) if last_sent else ""
-        delivered_to: tuple[str, ...] | None = None
+        last_receipt: schema.ReceiptInfo | None = None
 
         def on_receipt(receipt: schema.ReceiptInfo) -> None:
-            nonlocal delivered_to
-            delivered_to = receipt.have
+            nonlocal last_receipt
+            last_receipt = receipt
 
         def get_rows(filter_text: str) -> list[PanelRow]:
             if not self._session.is_current:
@@ -182,7 +182,7 @@ class ListingPanels:
                 members,
                 self._session.node_status,
                 sent_at,
-                delivered_to,
+                last_receipt,
                 self._session.panel_columns,
             )
             member_rows = [

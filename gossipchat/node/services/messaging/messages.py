@@ -148,11 +148,11 @@ class MessageService:
             request_id=object(),
             id=message.id,
             room=room,
-            recipients=self.recipient_nodes(conversation, message.sender),
+            recipients=self._recipient_nodes(conversation, message.sender),
         )
         return self._member.driver.request(request)
 
-    def recipient_nodes(
+    def _recipient_nodes(
         self, conversation: Conversation, sender: PersonId
     ) -> frozenset[AuthorKey]:
         """Return the nodes of the other person in a conversation, if it is direct."""

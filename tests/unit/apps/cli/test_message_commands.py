@@ -186,7 +186,7 @@ async def test_receipt_lists_the_members_that_have_the_message(
     as_text = await run_on(served, "receipt", sent["id"])
 
     assert (receipt["have"], receipt["of"]) == (["alice"], 1)
-    assert as_text.lines == ["Delivered to 1 of 1: alice"]
+    assert as_text.lines == ["Saved only on this device.", "Stored on: alice"]
 
 
 # --- Reading --------------------------------------------------------------------------

@@ -3,7 +3,6 @@
 import pytest
 from urwid import ExitMainLoop
 
-from gossipchat.api import schema
 from gossipchat.apps.tui.drafts import MAX_HISTORY
 from gossipchat.apps.tui.message_rows import MAX_LINES, TRUNCATED
 from gossipchat.apps.tui.notices import CAME_ONLINE, PresenceNotice
@@ -15,6 +14,7 @@ from gossipchat.node.times import iso_time
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
+from tests.unit.apps.tui.builders import receipt_for
 from tests.unit.apps.tui.screen_driver import ScreenDriver
 from tests.unit.apps.tui.session_driver import stored_texts
 
@@ -112,14 +112,9 @@ def test_message_sent_to_a_conversation_that_is_not_loaded_is_displayed_once() -
 
     ui.type("/msg bob yes")
     sent = ui.node.stored_messages[-1]
-    receipt = schema.ReceiptInfo(
-        id=str(sent.id),
-        have=("alice", "bob"),
-        of=3,
-        members=3,
-        delivered_in=(sent.conversation.id,),
+    ui.session.deliveries.handle_receipt(
+        receipt_for(str(sent.id), sent.conversation.id, have=2, of=2)
     )
-    ui.session.deliveries.handle_receipt(receipt)
     ui.press("meta 2")
 
     assert [row for row in ui.body if "yes" in row] == ["<alice> yes  ✓"]

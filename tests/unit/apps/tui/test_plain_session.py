@@ -7,7 +7,6 @@ The slash commands themselves run in the node, and are tested in ``tests/unit/ap
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.api import schema
 from gossipchat.apps.tui.plain_session import (
     BACKLOG_SIZE,
 )
@@ -15,6 +14,7 @@ from gossipchat.base.errors import RateLimitError, RefusedError
 from gossipchat.gossip.membership.events import Status
 from tests.fakes import FakeNode
 from tests.unit.api.builders import node_with_messages
+from tests.unit.apps.tui.builders import receipt_for
 from tests.unit.apps.tui.session_driver import SessionDriver, stored_texts
 
 
@@ -224,7 +224,7 @@ def test_prompt_shows_the_delivery_count_of_the_last_message(
 ) -> None:
     chat.type("hello")
     message_id = str(chat.node.stored_messages[-1].id)
-    receipt = schema.ReceiptInfo(id=message_id, have=("a", "b"), of=3, members=3)
+    receipt = receipt_for(message_id, "#lobby", have=2, of=3)
 
     chat.session.deliveries.handle_receipt(receipt)
     assert chat.session.prompt == "#lobby 2/3> "
@@ -233,7 +233,7 @@ def test_prompt_shows_the_delivery_count_of_the_last_message(
     assert chat.session.prompt == "#lobby 2/3 of 90> "
 
 
-def test_receipt_also_marks_earlier_messages_as_delivered_except_in_private_rooms(
+def test_receipt_also_marks_earlier_messages_as_delivered_in_its_conversation(
     chat: SessionDriver,
 ) -> None:
     deliveries = chat.session.deliveries
@@ -243,11 +243,23 @@ def test_receipt_also_marks_earlier_messages_as_delivered_except_in_private_room
         if deliveries.last_sent and deliveries.last_sent.text == text:
             sent.append(deliveries.last_sent)
 
-    deliveries.handle_receipt(
-        schema.ReceiptInfo(id=sent[-1].id, have=("a", "b"), of=2, members=2)
-    )
+    deliveries.handle_receipt(receipt_for(sent[-1].id, "#lobby", have=2, of=2))
 
     assert [deliveries.label(message) == "✓" for message in sent] == [False, True, True]
+
+
+def test_receipt_of_a_later_message_never_lowers_the_count_of_an_earlier_one(
+    chat: SessionDriver,
+) -> None:
+    deliveries = chat.session.deliveries
+    sent = []
+    for count in (2, 1):
+        chat.type("hello")
+        assert deliveries.last_sent is not None
+        sent.append(deliveries.last_sent)
+        deliveries.handle_receipt(receipt_for(sent[-1].id, "#lobby", have=count, of=3))
+
+    assert list(map(deliveries.label, sent)) == ["2/3", "1/3"]
 
 
 # --- Presence -------------------------------------------------------------------------

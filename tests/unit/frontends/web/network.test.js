@@ -30,7 +30,7 @@ test("only the devices that the node reports as partitioned are unreachable", ()
 
 test("a server is listed after the people's devices, even if it has not been seen", () => {
   const devices = listDevices({
-    members: [alive("hub"), alive("laptop")],
+    members: [{ ...alive("hub"), name: "hub-3fa2" }, alive("laptop")],
     people: [person("zoe", ["laptop"])],
     servers: ["hub", "spare"].map((name) => ({ name, device: name })),
     localId: "laptop",
@@ -38,8 +38,8 @@ test("a server is listed after the people's devices, even if it has not been see
   });
 
   assert.deepEqual(
-    devices.map(({ name, isServer, state }) => `${name} ${Boolean(isServer)} ${state}`),
-    ["laptop false online", "hub true online", "spare true offline"],
+    devices.map(({ name, serverName = "-", state }) => `${name} ${serverName} ${state}`),
+    ["laptop - online", "hub-3fa2 hub online", "spare spare offline"],
   );
 });
 

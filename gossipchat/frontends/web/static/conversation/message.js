@@ -5,7 +5,7 @@ import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
 import { conversations, unreadIn } from "../state/conversations.js";
 import { openConversation, openNetworkPanel, showConversation } from "../state/navigation.js";
-import { isNewHolder, people, self } from "../state/people.js";
+import { people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { confirmAction } from "../ui/dialog.js";
@@ -107,7 +107,7 @@ export function MessageItem({
       ${file && !message.text ? file : html`<${Text} message=${message} />`}
       <${Notes} message=${message} />
       ${message.thread && !thread && html`<button type="button" class="link message-note" onClick=${() => showMessage(message)}>In a thread</button>`}
-      ${known && isNewHolder(known) && !isGrouped && html`<span class="message-note">This nick used to be someone else’s</span>`}
+      ${known?.is_new_holder && !isGrouped && html`<span class="message-note">This nick used to be someone else’s</span>`}
       ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} isLastOfFeed=${isLastOfFeed} />`}
       ${message.text && file}
       ${message.reactions && html`<${Reactions} message=${message} />`}

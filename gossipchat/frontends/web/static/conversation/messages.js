@@ -9,7 +9,7 @@ import {
   sideThread,
   timelineKey,
 } from "../state/navigation.js";
-import { onPersonChanged, people } from "../state/people.js";
+import { onPersonChanged } from "../state/people.js";
 import { showBackgroundError } from "../ui/toast.js";
 import { effect, signal, untracked } from "../vendor/preact.js";
 import { Timeline } from "./timeline.js";
@@ -186,15 +186,8 @@ const currentKey = () => timelineKey(currentConversation.peek()?.id ?? "", curre
  *
  * @param {Message} message
  */
-function isVisible(message) {
-  return untracked(() => {
-    const conversation = conversations.get(message.conversation);
-    if (conversation?.kind === "direct") return true;
-    // `is_muted` is also set for all messages in a muted room, which are shown.
-    const isSenderMuted =
-      people.get(message.sender)?.is_muted ?? (message.is_muted && !conversation?.is_muted);
-    return !isSenderMuted;
-  });
+function isVisible({ is_sender_muted, conversation }) {
+  return !is_sender_muted || conversation.startsWith("@");
 }
 
 /** Reload the open conversation, and forget the others. */

@@ -7,9 +7,9 @@
  *
  * @typedef {object} Device
  * @property {string} key The device's ID, or the name of a Serf agent.
- * @property {string} name
+ * @property {string} name Its name in the member list.
  * @property {PersonInfo} [person] Undefined for a server, a Serf agent or a library's node.
- * @property {boolean} [isServer]
+ * @property {string} [serverName] What people call it, if it is a server.
  * @property {MemberInfo} [member] Undefined if the node has not seen the device.
  * @property {boolean} isLocal Whether this is the node that serves the web UI.
  * @property {DeviceState} state
@@ -52,7 +52,7 @@ export function listDevices({ members, people, servers = [], localId, isTeam, pa
     }
   }
   for (const { device: key, name } of servers) {
-    roster.set(key, { key, name, isServer: true, isLocal: key === localId, state: "offline" });
+    roster.set(key, { key, name, serverName: name, isLocal: key === localId, state: "offline" });
   }
 
   const devices = new Map(isTeam ? roster : []);
@@ -66,7 +66,7 @@ export function listDevices({ members, people, servers = [], localId, isTeam, pa
       key,
       name: member.name,
       person: roster.get(key)?.person,
-      isServer: roster.get(key)?.isServer,
+      serverName: roster.get(key)?.serverName,
       member,
       isLocal: key === localId,
       state: partitioned.includes(member.name) ? "unreachable" : stateOf(member),

@@ -7,19 +7,11 @@ import {
   isNetworkPanelOpen,
   openNetworkPanel,
 } from "../state/navigation.js";
-import { nodeDescription } from "../state/own-computer.js";
-import { formatCount } from "../ui/format.js";
+import { safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
-import {
-  hasOnlyPhone,
-  hasOwnReceipt,
-  isComplete,
-  isDirect,
-  receiptOf,
-  useReceiptPolling,
-} from "./receipts.js";
+import { hasOwnReceipt, receiptOf, useReceiptPolling } from "./receipts.js";
 import {
   connectedCount,
   devices,
@@ -36,6 +28,13 @@ import {
 const MAX_SEGMENTS = 12;
 
 const GAUGE_RADIUS = 7.6;
+
+const DELIVERY_LABELS = {
+  saved: "Saved",
+  sent: "Sent",
+  at_host: "Delivered to their server",
+  delivered: "Delivered",
+};
 
 /** A backfill of fewer entries is over before its banner could be read. */
 const MIN_SHOWN_BACKFILL = 1000;
@@ -85,33 +84,24 @@ export function DeliveryStatus({ message, isLatest, isLastOfFeed }) {
   if (!isLatest && !isInspected && !hasOwnReceipt(message)) return null;
   const receipt = receiptOf(message);
   if (!receipt) return null;
-  const isDelivered = isComplete(receipt, message);
-  const isUnderway = receipt.members > 1 && !isDelivered;
+  const { state, is_complete: isComplete } = receipt;
+  const isUnderway = !isComplete && state !== "saved";
   if (!isLatest && !isInspected && !isUnderway) return null;
   // "Delivered" stays true, but a count that cannot be updated would look like a stuck message.
-  if (!isDelivered && !isCurrent.value) return null;
+  if (!isComplete && !isCurrent.value) return null;
 
   const count = receipt.have.length;
-  let title = `Delivered to ${count} of ${formatCount(receipt.of, "device")}`;
-  let content = html`<${Icon} name="delivered" class="ok" />Delivered`;
-  if (isDirect(message) && !isDelivered) {
-    title = "Delivery will be confirmed when they’re reachable";
-    content = html`<${Icon} name="check" />Sent`;
-  } else if (isDirect(message) && hasOnlyPhone(message)) {
-    title = "Their phone shows it once it is connected to that server";
-    content = html`<${Icon} name="delivered" class="ok" />Delivered to their server`;
-  } else if (isDirect(message)) {
-    title = "It has reached them";
-  } else if (receipt.members <= 1) {
-    title = `Saved only on ${nodeDescription.value}`;
-    content = html`<${Icon} name="check" />Saved`;
-  } else if (isUnderway) {
-    content = html`<${Gauge} count=${count} total=${receipt.of} />${count} of ${receipt.of}`;
-  }
+  const icon = isComplete
+    ? html`<${Icon} name="delivered" class="ok" />`
+    : html`<${Icon} name="check" />`;
+  const content =
+    state === "partial"
+      ? html`<${Gauge} count=${count} total=${receipt.of} />${count} of ${receipt.of}`
+      : html`${icon}${DELIVERY_LABELS[state]}`;
   return html`<button
     type="button"
     class="delivery"
-    title=${title}
+    title=${safeText(receipt.text)}
     tabindex=${isLatest ? 0 : -1}
     aria-expanded=${isInspected}
     onClick=${() => (isInspected ? closeNetworkPanel() : openNetworkPanel(message))}

@@ -2,6 +2,7 @@
 
 import { conversations } from "../state/conversations.js";
 import { closeNetworkPanel, inspectedMessage, isPhone } from "../state/navigation.js";
+import { nodeDescription } from "../state/own-computer.js";
 import { people } from "../state/people.js";
 import { IconButton } from "../ui/button.js";
 import { formatCount, formatTime, safeName, safeText } from "../ui/format.js";
@@ -9,7 +10,7 @@ import { Icon } from "../ui/icons.js";
 import { isComposing, SearchField } from "../ui/text-field.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
-import { receiptOf, recipientsOf, useReceiptPolling } from "./receipts.js";
+import { receiptOf, useReceiptPolling } from "./receipts.js";
 import { DeviceCircle, DeviceLabel, Ring, routeLabel } from "./ring.js";
 import {
   connectedCount,
@@ -91,6 +92,7 @@ export function NetworkPanel({ banner }) {
 
 /** @param {{message: Message}} props */
 function MessagePreview({ message }) {
+  const receipt = isCurrent.value && receiptOf(message);
   const sender = message.is_own ? "Your" : `${safeName(message.nick)}’s`;
   const room = safeName(conversations.get(message.conversation)?.name ?? message.room);
   return html`<div class="message-preview">
@@ -98,6 +100,7 @@ function MessagePreview({ message }) {
       <bdi>${sender}</bdi> message in <bdi>${room}</bdi> · ${formatTime(message.time)}
     </div>
     <div class="truncate">${safeText(message.text.slice(0, MAX_PREVIEW_LENGTH) || (message.attachment?.name ?? ""))}</div>
+    ${receipt && html`<div class="small dim">${safeText(receipt.text)}</div>`}
   </div>`;
 }
 
@@ -105,14 +108,17 @@ function MessagePreview({ message }) {
 function Overview({ message }) {
   const receipt = message ? receiptOf(message) : undefined;
   const holders = receipt ? new Set(receipt.have) : null;
-  const shown = message ? recipientsOf(message) : devices.value;
+  const shown = devices.value.filter(
+    ({ key, name, isLocal }) =>
+      !receipt || isLocal || holders?.has(name) || receipt.waiting.includes(key),
+  );
   const lost = shown.filter(({ state }) => state === "unreachable");
   const absent = shown.filter(({ state }) => state === "offline");
   // Unlike a laptop, a server is never meant to be offline.
   const servers = absent
-    .filter(({ isServer }) => isServer)
+    .filter(({ serverName }) => serverName)
     .map((device) => ({ ...device, state: "unreachable" }));
-  const offline = absent.filter(({ isServer }) => !isServer);
+  const offline = absent.filter(({ serverName }) => !serverName);
   const hasPhones = people.values().some((person) => person.devices?.some(({ host }) => host));
   const since = lost.length > 0 && formatTime(separations.value[0].since_ms);
   return html`
@@ -217,8 +223,7 @@ function Delivery({ device, receipt }) {
   if (receipt.have.includes(device.name)) {
     return html`<span class="row dim"><${Icon} name="check" class="ok" />Delivered</span>`;
   }
-  const mayNotBeAsked = receipt.members > receipt.of;
-  if (mayNotBeAsked) return "Unknown";
+  if (!receipt.waiting.includes(device.key)) return "Unknown";
   return html`<span class="row"><${Icon} name="clock" />Waiting</span>`;
 }
 
@@ -229,9 +234,9 @@ function Backfill() {
 }
 
 /** @param {Device} device */
-function latencyText({ state, isLocal, isServer, member }) {
+function latencyText({ state, isLocal, serverName, member }) {
   if (isLocal) return "–";
-  if (isServer && state === "offline") return DEVICE_STATE_LABELS.unreachable;
+  if (serverName && state === "offline") return DEVICE_STATE_LABELS.unreachable;
   if (state !== "online" || !member?.rtt_ms) return DEVICE_STATE_LABELS[state];
   return member.rtt_ms < 1 ? "<1 ms" : `${Math.round(member.rtt_ms)} ms`;
 }
@@ -242,9 +247,15 @@ function detailsOf(device) {
   if (!member) return [safeName(name), "Not seen since this node started."];
   const lines = [`${name} · ${member.relayed ? "accepts no connections" : member.address}`];
   if (!isConnected(device)) lines.push(`Last seen: ${formatTime(member.since)}`);
-  if (member.via.length > 0) lines.push(`Relayed by ${member.via.join(", ")}`);
-  if (nodeStatus.value?.linked.includes(name)) lines.push("Linked directly to this device");
+  if (member.via.length > 0) lines.push(`Relayed by ${member.via.map(labelOfMember).join(", ")}`);
+  if (nodeStatus.value?.linked.includes(name))
+    lines.push(`Linked directly to ${nodeDescription.value}`);
   return [...lines, ...tagsOf(member)].map(safeName);
+}
+
+/** @param {string} name */
+function labelOfMember(name) {
+  return devices.value.find((device) => device.name === name)?.serverName ?? name;
 }
 
 /** @param {MemberInfo} member */

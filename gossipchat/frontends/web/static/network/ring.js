@@ -73,9 +73,9 @@ export function DeviceCircle({ device, holders }) {
 
 /** @param {{device: Device}} props */
 export function DeviceLabel({ device }) {
-  const { person, name, isLocal, isServer } = device;
-  if (isServer)
-    return html`<bdi class="owner">${safeName(name)}</bdi> <span class="dim">server</span>`;
+  const { person, name, isLocal, serverName } = device;
+  if (serverName)
+    return html`<bdi class="owner">${safeName(serverName)}</bdi> <span class="dim">server</span>`;
   if (!person) return html`<bdi class="owner">${safeName(name)}</bdi>`;
   const you = isLocal && person.is_self ? " (you)" : "";
   return html`<bdi class="owner">${safeName(person.nick)}${you}</bdi>${" "}

@@ -31,13 +31,9 @@ export const nodeStatus = computed(() => (isCurrent.value ? lastStatus.value : n
 export const warnings = computed(() => nodeStatus.value?.warnings ?? []);
 
 /** The warnings that name members from which this node is cut off, though they may be running. */
-export const separations = computed(() =>
-  warnings.value.filter(({ code }) =>
-    ["partition", "computers_unreachable", "not_delivering"].includes(code),
-  ),
-);
+export const separations = computed(() => warnings.value.filter((each) => each.is_separation));
 
-export const devices = computed(() =>
+const knownDevices = computed(() =>
   listDevices({
     members: members.values(),
     people: people.values(),
@@ -48,8 +44,13 @@ export const devices = computed(() =>
   }),
 );
 
+/** The devices that should be connected. Outside a team, a member that has left is gone. */
+export const devices = computed(() =>
+  knownDevices.value.filter(({ member }) => isTeam.value || member?.status !== "left"),
+);
+
 export const devicesById = computed(
-  () => new Map(devices.value.map((device) => [device.key, device])),
+  () => new Map(knownDevices.value.map((device) => [device.key, device])),
 );
 
 export const connectedCount = computed(() => devices.value.filter(isConnected).length);
@@ -74,7 +75,7 @@ export function presenceOf(person) {
 export function hostName(person) {
   if (person.host) return safeName(person.host);
   const device = devicesById.value.get(person.devices[0]?.id);
-  if (device?.isServer) return `the server ${safeName(device.name)}`;
+  if (device?.serverName) return `the server ${safeName(device.serverName)}`;
   return device?.person ? safeName(device.person.nick) : "someone else";
 }
 

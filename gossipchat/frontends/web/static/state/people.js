@@ -30,15 +30,6 @@ onConnect(() => {
 });
 
 /**
- * Whether a person has a nick that used to be someone else's, and the user has not confirmed that.
- *
- * @param {PersonInfo} person
- */
-export function isNewHolder(person) {
-  return Boolean(person.has_changed_key) && !person.is_removed && person.nick === person.handle;
-}
-
-/**
  * Return whether someone in a team has no computer, but only hosted devices.
  *
  * @param {PersonInfo} person

@@ -13,7 +13,7 @@ import { devices, hasMembers, hostName } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone, openConversation } from "../state/navigation.js";
 import { endAutostartOffer, isAutostartOffered, setAutostart } from "../state/own-computer.js";
-import { isNewHolder, isPhoneOnly, people, self } from "../state/people.js";
+import { isPhoneOnly, people, self } from "../state/people.js";
 import { load, store } from "../state/storage.js";
 import { canInvite, canManage, canSign, isTeam, runsNode, team } from "../state/team.js";
 import { Banner } from "../ui/banner.js";
@@ -63,7 +63,8 @@ export function decisionBanners(conversation) {
 export function teamBanners(conversation) {
   const info = conversation && privateRoomOf(conversation);
   const isMember = conversation && info?.state === "joined";
-  const newHolder = conversation && !conversation.person && people.values().find(isNewHolder);
+  const newHolder =
+    conversation && !conversation.person && people.values().find((each) => each.is_new_holder);
   return [
     isMember && RemovedInviterBanner({ conversation, info }),
     isMember && PrivateRoomBanner({ conversation, info }),
@@ -172,7 +173,7 @@ export function setupBanners() {
     <//>`,
     canInvite.value &&
       hasMembers.value &&
-      devices.value.filter(({ isServer }) => !isServer).length === 1 &&
+      devices.value.filter(({ serverName }) => !serverName).length === 1 &&
       !people.values().some(isPhoneOnly) &&
       html`<${Banner} icon="people" isInfo actions=${action("Invite someone", inviteSomeone)}>
       <b>Your team is ready.</b> You’re the only one here so far.
