@@ -25,7 +25,7 @@ from twisted.internet.interfaces import (
     IReactorTime,
     ISSLTransport,
 )
-from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.protocol import Protocol, ServerFactory
 from zope.interface import implementer
 
 from gossipchat.base.system.platforms import MAX_WATCHED_SOCKETS
@@ -71,7 +71,7 @@ always offer some, and Twisted fails the handshake unless one of them is accepte
 
 
 @implementer(IProtocolNegotiationFactory)
-class FrontendFactory(Factory):
+class FrontendFactory(ServerFactory):
     """
     A factory that browsers can also connect to through an ``ssl:`` endpoint.
 

@@ -48,7 +48,7 @@ from gossipchat.frontends.preauth_limits import (
 )
 from gossipchat.node.async_utils import call_if_overdue
 from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.listening import listening_reactor
+from gossipchat.node.net.listening import bound_address, listening_reactor
 from gossipchat.node.net.reactor import INodeReactor
 
 MAX_CONNECTIONS = 128
@@ -344,7 +344,7 @@ class LoopbackFrontend(ApiFrontend):
         )
         self._port = port
         secret = os.urandom(SECRET_BYTES)
-        self._endpoint = ApiEndpoint(port=port.getHost().port, secret=secret)
+        self._endpoint = ApiEndpoint(port=bound_address(port).port, secret=secret)
         # A client that reads the file too early finds it invalid, and tries again.
         with open(self._path, "xb", opener=open_private) as file:
             file.write(msgspec.json.encode(self._endpoint))

@@ -2,9 +2,11 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from typing import cast
 
 import pytest
 import pytest_twisted
+from twisted.internet.base import ReactorBase
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
@@ -41,4 +43,4 @@ def lend_reactor_to_trial(request: pytest.FixtureRequest) -> Iterator[None]:
     pytest_twisted.blockon(deferLater(reactor, 0))
     reactor.crash()
     yield
-    reactor.startRunning()
+    cast(ReactorBase, reactor).startRunning()

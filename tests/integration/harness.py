@@ -6,7 +6,7 @@ import socket
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from OpenSSL import SSL
@@ -34,6 +34,7 @@ from gossipchat.node.net.links.handshake import (
     hello_mac,
     make_tls_context,
 )
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.net.transport import Transport
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 
@@ -108,7 +109,7 @@ class RecordingTransport(Transport):
         clock_offset: Seconds by which this transport's wall clock is ahead.
     """
 
-    reactor: ManualReactor
+    reactor: ManualReactor  # type: ignore[assignment]
 
     def __init__(
         self,
@@ -119,7 +120,7 @@ class RecordingTransport(Transport):
         config: NetConfig,
     ) -> None:
         super().__init__(
-            reactor=reactor,
+            reactor=cast(INodeReactor, reactor),
             config=config,
             on_event=self._record,
             identity=Ed25519PrivateKey.generate(),

@@ -4,7 +4,7 @@ import contextlib
 import os
 import select
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.testing import MemoryReactorClock
@@ -21,6 +21,7 @@ from gossipchat.node.net.discovery import (
     group_address,
     join_group,
 )
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.net.transport import UdpPort
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 
@@ -41,7 +42,9 @@ class DiscoveryTests(IntegrationTestCase):
 
         (loopback,) = interfaces_for("127.0.0.1")
         self.group = group_address(loopback)
-        self.observer = UdpPort(self.reactor, join_group(loopback), self.observe)
+        self.observer = UdpPort(
+            cast(INodeReactor, self.reactor), join_group(loopback), self.observe
+        )
         net: Any = SimpleNamespace(
             reactor=self.reactor,
             key=ALICE.key,

@@ -7,17 +7,19 @@ so that all of its incoming traffic passes through a point that the test can blo
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred, gatherResults, maybeDeferred
 from twisted.internet.error import CannotListenError
-from twisted.internet.protocol import DatagramProtocol
+from twisted.internet.interfaces import IReactorUDP
+from twisted.internet.protocol import DatagramProtocol, ServerFactory
 from twisted.protocols.policies import WrappingFactory
 from twisted.protocols.portforward import ProxyFactory
 
 from gossipchat.base.types import Address
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.net.listening import bound_address
 from tests.integration.nodes import (
     NodeTestCase,
     names_with_status,
@@ -29,6 +31,8 @@ from tests.integration.support import wait_until
 from tests.reactors import reactor
 
 LOOPBACK = "127.0.0.1"
+
+MAX_DATAGRAM_BYTES = 8192
 
 
 class DatagramCallback(DatagramProtocol):
@@ -51,7 +55,7 @@ class Relay(WrappingFactory):
         # As in a NAT, each sender gets a socket of its own for replies from the node.
         self._upstream_ports: dict[Any, Any] = {}
         self._tcp_port, self._udp_port = self._listen()
-        self.address = Address(LOOPBACK, self._tcp_port.getHost().port)
+        self.address = Address(LOOPBACK, bound_address(self._tcp_port).port)
 
     def forward_to(self, port: int) -> None:
         self._proxy.port = port
@@ -76,11 +80,15 @@ class Relay(WrappingFactory):
     def _listen(self) -> tuple[Any, Any]:
         """Find a port number that is free for both TCP and UDP."""
         while True:
-            tcp_port = reactor.listenTCP(0, self, interface=LOOPBACK)
+            tcp_port = reactor.listenTCP(
+                0, cast(ServerFactory, self), interface=LOOPBACK
+            )
             protocol = DatagramCallback(self._forward_to_node)
             try:
-                port = tcp_port.getHost().port
-                return tcp_port, reactor.listenUDP(port, protocol, interface=LOOPBACK)
+                port = bound_address(tcp_port).port
+                return tcp_port, IReactorUDP(reactor).listenUDP(
+                    port, protocol, LOOPBACK, MAX_DATAGRAM_BYTES
+                )
             except CannotListenError:
                 tcp_port.stopListening()
 
@@ -89,7 +97,9 @@ class Relay(WrappingFactory):
             return
         if sender not in self._upstream_ports:
             protocol = DatagramCallback(partial(self._forward_reply, sender))
-            upstream = reactor.listenUDP(0, protocol, interface=LOOPBACK)
+            upstream = IReactorUDP(reactor).listenUDP(
+                0, protocol, LOOPBACK, MAX_DATAGRAM_BYTES
+            )
             self._upstream_ports[sender] = upstream
         self._upstream_ports[sender].write(datagram, (LOOPBACK, self._proxy.port))
 

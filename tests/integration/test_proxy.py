@@ -5,7 +5,7 @@ Tests for the race between a direct connection and a proxy, and for proxies that
 """
 
 import socket
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.protocol import Protocol, ServerFactory
 
@@ -14,6 +14,7 @@ from gossipchat.gossip.membership.events import OpenStream, StreamFailed
 from gossipchat.gossip.wire.memberlist import Ping
 from gossipchat.node.net.config import ProxyConfig
 from gossipchat.node.net.proxy import HEAD_START, MAX_RESPONSE_BYTES, Proxy
+from gossipchat.node.net.reactor import INodeReactor
 from tests.integration.harness import KEY, RecordingTransport, TransportTestCase
 
 
@@ -48,7 +49,9 @@ class ProxyTests(TransportTestCase):
         self.reactor.cleanups.callback(port.stopListening)
         url = f"http://al:secret@127.0.0.1:{port.getHost().port}"
         client = self.start_transport(KEY)
-        client.proxy = LoopbackProxy(self.reactor, ProxyConfig.parse(url, {}))
+        client.proxy = LoopbackProxy(
+            cast(INodeReactor, self.reactor), ProxyConfig.parse(url, {})
+        )
         return client, client.proxy
 
     def ping_closed_port(self, client: RecordingTransport) -> StreamFailed:
@@ -100,7 +103,7 @@ class ProxyTests(TransportTestCase):
 
     def test_proxy_applies_only_to_public_addresses_that_are_not_excluded(self) -> None:
         config = ProxyConfig.parse("proxy", {"no_proxy": "203.0.113.2,example.com"})
-        proxy = Proxy(self.reactor, config)
+        proxy = Proxy(cast(INodeReactor, self.reactor), config)
         proxy.record_name("seed.example.org", [Address("203.0.113.1", 443)])
         proxy.record_name("seed.example.com", [Address("203.0.113.3", 443)])
 

@@ -6,6 +6,7 @@ import select
 import socket
 import sys
 import tracemalloc
+from typing import cast
 
 import pytest
 
@@ -32,6 +33,7 @@ from gossipchat.gossip.wire.memberlist import (
 )
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.node.net.connections import MAX_REPORTS_PER_SECOND
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.net.transport import UdpPort
 from tests.integration.harness import (
     IPV4,
@@ -208,7 +210,11 @@ class PacketTests(TransportTestCase):
         udp = WindowsSocket(socket.AF_INET, socket.SOCK_DGRAM)
         udp.bind(IPV4)
         received: list[bytes] = []
-        port = UdpPort(self.reactor, udp, lambda data, source: received.append(data))
+        port = UdpPort(
+            cast(INodeReactor, self.reactor),
+            udp,
+            lambda data, source: received.append(data),
+        )
         self.reactor.cleanups.callback(port.close)
         udp.sendto(b"ack", udp.getsockname())
         select.select([udp], [], [], WAIT_TIMEOUT)

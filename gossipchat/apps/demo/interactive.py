@@ -11,9 +11,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from types import FrameType
-from typing import Any
+from typing import Any, cast
 
 import urwid
+from twisted.internet.base import ReactorBase
 from twisted.internet.error import ReactorNotRunning
 
 from gossipchat.apps.demo.experiment import Experiment, TimelineEntry, TimelineKind
@@ -282,7 +283,7 @@ class _TerminalLoop:
             self._widget,
             _palette(),
             handle_mouse=False,
-            event_loop=urwid.TwistedEventLoop(reactor),
+            event_loop=urwid.TwistedEventLoop(cast(ReactorBase, reactor)),
         )
         # Raised once the terminal has been restored. Inside the loop, urwid or Twisted
         # would print a traceback for it.

@@ -28,7 +28,7 @@ from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
 from gossipchat.node.async_utils import call_if_overdue
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.listening import listening_reactor
+from gossipchat.node.net.listening import bound_address, listening_reactor
 from gossipchat.node.net.reactor import INodeReactor
 
 log = Logger()
@@ -88,8 +88,8 @@ class SerfRpcFrontend(Service):
         except CannotListenError as exc:
             reason = getattr(exc.socketError, "strerror", None) or exc.socketError
             raise RefusedError(f"--rpc-addr {Address(host, port)}: {reason}") from None
-        bound = self._port.getHost()
-        self.node.frontends["rpc"] = str(Address(bound.host, bound.port))
+        bound = bound_address(self._port)
+        self.node.frontends["rpc"] = str(bound)
         if self.token is None and not is_loopback(bound.host):
             log.warn(
                 "anyone who can reach the RPC port can control this node and read its"
@@ -100,7 +100,7 @@ class SerfRpcFrontend(Service):
         """Stop listening, and close the connections once they have their responses."""
         super().stopService()  # type: ignore[no-untyped-call]
         self.logins.cancel()
-        closing = [maybeDeferred(self._port.stopListening)]
+        closing: list[Deferred[Any]] = [maybeDeferred(self._port.stopListening)]
         closing += [connection.close() for connection in list(self.connections)]
         closed = DeferredList(closing)
         call_if_overdue(self.reactor, closed, CLOSE_GRACE_PERIOD, self.slots.abort_all)

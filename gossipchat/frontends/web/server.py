@@ -50,7 +50,7 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import DOCUMENTATION_ADDRESSES, source_address_for
 from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.listening import listening_reactor
+from gossipchat.node.net.listening import bound_address, listening_reactor
 from gossipchat.node.net.reactor import INodeReactor
 
 if TYPE_CHECKING:
@@ -354,7 +354,7 @@ class WebFrontend(Service):
                 raise RefusedError(
                     f"cannot open a port for the web UI: {exc.socketError}"
                 ) from None
-        actual = port.getHost().port
+        actual = bound_address(port).port
         self._warnings.pop("lan", None)
         if usual is None:
             self._addresses.update(lan_port=actual)

@@ -44,7 +44,7 @@ from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.node.net.addresses import is_on_lan
 from gossipchat.node.net.config import NetConfig
 from gossipchat.node.net.proxy import ConnectionRace, Proxy, describe_connect_error
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.node.net.reactor import INodeReactor, connect_tcp
 from gossipchat.node.peer import Event
 
 MAX_MEMBER_SITES = 10_000
@@ -365,8 +365,7 @@ class TcpConnection(Protocol, ClientFactory):
         elif proxy is not None and proxy.applies_to(self.address):
             self._connector = ConnectionRace(proxy, self.address, factory=self)
         else:
-            host, port = self.address
-            self._connector = self.net.reactor.connectTCP(host, port, self, timeout)
+            self._connector = connect_tcp(self.net.reactor, self.address, self, timeout)
 
     def set_timer(self, delay: float, function: Callable[..., Any], *args: Any) -> None:
         """

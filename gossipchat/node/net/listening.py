@@ -11,15 +11,23 @@ import socket
 from typing import Any, cast
 
 from twisted.internet import tcp
-from twisted.internet.interfaces import IReactorTCP
+from twisted.internet.address import IPv4Address, IPv6Address
+from twisted.internet.interfaces import IListeningPort, IReactorTCP
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from gossipchat.base.system.platforms import IS_WINDOWS
+from gossipchat.base.types import Address
 
 
 def listening_reactor(reactor: IReactorTCP) -> IReactorTCP:
     """Return a reactor whose TCP and TLS ports are ``ResetTolerantPort``, if needed."""
     return cast(IReactorTCP, _ResetTolerantReactor(reactor)) if IS_WINDOWS else reactor
+
+
+def bound_address(port: IListeningPort) -> Address:
+    """Return the address that a TCP port listens on."""
+    bound = cast(IPv4Address | IPv6Address, port.getHost())
+    return Address(bound.host, bound.port)
 
 
 class ResetTolerantPort(tcp.Port):

@@ -22,7 +22,7 @@ from gossipchat.base.errors import UnreachableError
 from gossipchat.base.types import Address, BoundedDict
 from gossipchat.node.net.addresses import resolve
 from gossipchat.node.net.config import ProxyConfig
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.node.net.reactor import INodeReactor, connect_tcp
 
 HEAD_START = 0.25
 """Seconds by which the direct attempt precedes the tunnel, unless the previous
@@ -137,7 +137,7 @@ class ConnectionRace(ClientFactory):
 
         head_start = 0 if proxy.is_needed else HEAD_START
         self._timer = proxy.reactor.callLater(head_start, self._tunnel.open)
-        self._direct = proxy.reactor.connectTCP(address.host, address.port, self, None)
+        self._direct = connect_tcp(proxy.reactor, address, self, timeout=None)
 
     def disconnect(self) -> None:
         """Cancel both the direct connection attempt and the proxied attempt."""
@@ -264,7 +264,7 @@ class _Tunnel(Protocol, ClientFactory):
         if not self._is_finished:
             self._proxy_address = address
             reactor = self._proxy.reactor
-            self._connector = reactor.connectTCP(address.host, address.port, self, None)
+            self._connector = connect_tcp(reactor, address, self, timeout=None)
 
     def _fail(self, problem: str) -> None:
         if not self._is_finished:

@@ -14,7 +14,6 @@ from typing import Any
 
 from twisted.internet import abstract
 from twisted.internet.error import CannotListenError
-from twisted.internet.interfaces import IReactorFDSet
 from twisted.internet.protocol import ServerFactory, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
@@ -34,6 +33,7 @@ from gossipchat.node.net.connections import NODE_STOPPED, NetContext, TcpConnect
 from gossipchat.node.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
 from gossipchat.node.net.links.manager import LinkManager
 from gossipchat.node.net.listening import ResetTolerantPort
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.net.streams import MessageStream
 
 TLS_HANDSHAKE = 0x16
@@ -232,7 +232,7 @@ class UdpPort(abstract.FileDescriptor):
 
     def __init__(
         self,
-        reactor: IReactorFDSet,
+        reactor: INodeReactor,
         bound: socket.socket,
         on_datagram: Callable[[bytes, Any], None],
     ) -> None:

@@ -388,7 +388,7 @@ def test_leaving_node_passes_the_liveness_probe_but_fails_the_readiness_probe() 
     member = FakeNode().member
     member.is_leaving = True
 
-    frontend = MetricsFrontend(member, "tcp:0", None)
+    frontend = MetricsFrontend(member, "tcp:0", member.reactor)
     responses: list[object] = []
     for path in (b"/readyz", b"/livez"):
         Deferred.fromCoroutine(frontend.respond(b"GET", path)).addBoth(responses.append)

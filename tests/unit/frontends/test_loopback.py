@@ -6,6 +6,7 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import ExitStack
 from pathlib import Path
+from typing import cast
 
 import msgspec
 import pytest
@@ -34,6 +35,7 @@ from gossipchat.frontends.socket import (
     OVERFLOW_TIMEOUT,
     LoopbackFrontend,
 )
+from gossipchat.node.net.reactor import INodeReactor
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
 from tests.reactors import reactor
@@ -143,7 +145,7 @@ def test_api_connections_are_limited_to_reserve_sockets_for_the_cluster(
     frontend = LoopbackFrontend(
         ChatApi(node),
         tmp_path / "api.json",
-        busy_reactor,
+        cast(INodeReactor, busy_reactor),
         max_sockets=CLUSTER_SOCKET_RESERVE,
     )
     frontend.startService()
@@ -154,7 +156,9 @@ def test_api_connections_are_limited_to_reserve_sockets_for_the_cluster(
     clients = [StringTransport() for _ in range(MAX_HANDSHAKES)]
 
     for stranger, client in zip(strangers, clients, strict=True):
-        factory.buildProtocol(None).makeConnection(stranger)
+        handshake = factory.buildProtocol(stranger.getPeer())
+        assert handshake is not None
+        handshake.makeConnection(stranger)
         frontend.connect().makeConnection(client)
 
     def count_open(transports: list[StringTransport]) -> int:

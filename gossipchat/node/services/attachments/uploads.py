@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore
-from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
@@ -25,6 +24,7 @@ from gossipchat.chat.model.attachments import (
 )
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.store.files.file_store import FileDraft, FileStore
 from gossipchat.team.person import PersonId
 
@@ -53,7 +53,7 @@ SendAttachment = Callable[[Attachment], Awaitable[EntryId]]
 class UploadHost(Protocol):
     """The parts of ``FileService`` that an upload uses."""
 
-    reactor: IReactorTime
+    reactor: INodeReactor
     in_thread: Callable[..., Deferred[Any]]
     decoders: DeferredSemaphore
 

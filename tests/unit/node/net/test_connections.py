@@ -1,6 +1,7 @@
 """Tests for the quota on unauthenticated connections."""
 
 from collections.abc import Iterable
+from typing import cast
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -9,6 +10,7 @@ from twisted.internet.task import Clock
 from gossipchat.base.types import Address
 from gossipchat.node.net.config import NetConfig
 from gossipchat.node.net.connections import NetContext, TcpConnection
+from gossipchat.node.net.reactor import INodeReactor
 
 MEMBER_HOST = "203.0.113.1"
 OTHER_HOST = "203.0.113.2"
@@ -21,7 +23,7 @@ def surviving_connections(hosts: Iterable[str]) -> list[int]:
     Return the indexes of the connections that were not evicted.
     """
     net = NetContext(
-        reactor=Clock(),
+        reactor=cast(INodeReactor, Clock()),
         config=NetConfig(max_unauthenticated_connections=16),
         on_event=lambda event: None,
         identity=Ed25519PrivateKey.generate(),

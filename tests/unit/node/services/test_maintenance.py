@@ -1,7 +1,7 @@
 """Tests for the background jobs that trim and salvage the database."""
 
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -10,6 +10,7 @@ from gossipchat.base.errors import StoreError
 from gossipchat.base.types import EntryId
 from gossipchat.gossip.membership.events import PersistCounter
 from gossipchat.gossip.replication.events import Salvaged, UptimeCounted
+from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.maintenance import (
     FIRST_CHECK_DELAY,
     MAX_LOG_BYTES,
@@ -45,7 +46,7 @@ class Harness(Reactor):
         self.trimmer = self
         store: Any = self
         self.maintenance = StoreMaintenance(
-            reactor=self,
+            reactor=cast(INodeReactor, self),
             store=store,
             feed=self.fed.append,
         )
