@@ -108,8 +108,8 @@ PLANTED_BUGS = {
     "lies_in_receipts": PlantedBug(
         SourceEdit(
             "chat/delivery/receipts.py",
-            "have = filter(tally.has.get, counted)",
-            "have = counted",
+            "if known is not None and tally.has.get(key):",
+            "if known is not None:",
         ),
         caught_by=("receipts_are_honest",),
     ),

@@ -296,7 +296,10 @@ class Receipts:
 
     def _has_reported(self, key: AuthorKey, id: EntryId) -> bool:
         report = self._reports.get((key, id.feed))
-        return report is not None and report.first <= id.seq <= report.end
+        if report is None or self._keys_by_name.get(report.name, {key}) != {key}:
+            # A reinstalled node takes over the name, but not the entries.
+            return False
+        return report.first <= id.seq <= report.end
 
     # --- Tracking local messages ------------------------------------------------------
 

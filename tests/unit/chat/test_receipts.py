@@ -208,6 +208,18 @@ def test_member_that_goes_offline_still_has_what_it_confirmed_unless_it_denies_i
     assert receipts(node)[:4] == ["0 1/2", "0/2", "0/2", "0/2"]
 
 
+def test_reinstalled_member_is_not_credited_with_what_its_predecessor_had() -> None:
+    node = node_in_cluster(2)
+    node.feed(send("hi"))
+    batch = node.batches()[-1]
+    successor = MemberIdentified(NodeName("1"), KEYS[2], ADDRESS, reachable=False)
+    node.feed(receipt_from(1, batch), member(1, reachable=False), successor)
+
+    node.feed(ReceiptRequest("who", batch.feed.entry(batch.last)))
+
+    assert receipts(node)[0] == "0/3"
+
+
 def test_receipt_request_queries_unresponsive_members_three_times() -> None:
     node = node_in_cluster(3)
     batch = next_batch(Author(SIGNING_KEYS[1], 9), "hi")

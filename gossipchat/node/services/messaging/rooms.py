@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager, suppress
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import (
     ConfirmationNeededError,
