@@ -276,6 +276,10 @@ class DeliveryHealth:
     def _next_turns(self) -> list[_Contact]:
         """Choose the members to start a question with, longest unasked first."""
         contacts = self._contacts.values()
+        important = self.servers | self.alert_hosts
+        limit = self._question_limit()
+        if not limit and not important:
+            return []
         # A node that lacks entries asks even if it has nothing to confirm. That makes
         # the members that have them ask back, and so find out too.
         is_lacking = any(each.incoming_seconds >= REPAIR_DELAY for each in contacts)
@@ -286,7 +290,6 @@ class DeliveryHealth:
             and (self._has_unconfirmed(contact) or (is_lacking and not contact.wait))
         ]
         local_key = self._state.local_key
-        important = self.servers | self.alert_hosts
 
         def place_in_line(contact: _Contact) -> tuple[int, bool, AuthorKey]:
             # Each node starts after its own key, so that not all ask the same member.
@@ -296,7 +299,7 @@ class DeliveryHealth:
         others = [each for each in due if each.member.key not in important]
         return [
             *(each for each in due if each.member.key in important),
-            *nsmallest(self._question_limit(), others, key=place_in_line),
+            *nsmallest(limit, others, key=place_in_line),
         ]
 
     def _question_limit(self) -> int:
