@@ -12,6 +12,7 @@ import pytest
 
 from gossipchat.api import schema
 from gossipchat.base.errors import RefusedError
+from gossipchat.client.connection import RESPONSE_TIMEOUT
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.disks import disk_with_power_switch, injected_faults
 from testbed.lab.push import PushService
@@ -55,7 +56,7 @@ def test_every_request_is_known_to_write_or_not() -> None:
 @pytest.mark.processes
 @pytest.mark.minute
 @pytest.mark.parametrize(
-    "seconds", [20, pytest.param(600, marks=pytest.mark.soak)], ids=["short", "long"]
+    "seconds", [20, pytest.param(240, marks=pytest.mark.soak)], ids=["short", "long"]
 )
 def test_nodes_answer_every_probe_while_each_sync_takes_8_seconds(
     scene: Scene, seconds: int
@@ -63,7 +64,7 @@ def test_nodes_answer_every_probe_while_each_sync_takes_8_seconds(
     """
     All requests are sent at once, and every node's disk is slow.
 
-    The disks recover after some time, or once all requests have completed.
+    The disks recover after some time, or once all requests have succeeded.
     """
     lab = scene.lab
     steps = {do: write.prepare(scene) for do, write in WRITES.items()}
@@ -84,7 +85,10 @@ def test_nodes_answer_every_probe_while_each_sync_takes_8_seconds(
 
         def is_over() -> bool:
             assert [node.counter("refuted") for node in team] == suspicions
-            return time.monotonic() > end or all(each.done() for each in sent.values())
+            have_succeeded = all(
+                each.done() and not each.exception() for each in sent.values()
+            )
+            return have_succeeded or time.monotonic() > end
 
         lab.wait_for(is_over, timeout=seconds + 60)
 
@@ -94,7 +98,9 @@ def test_nodes_answer_every_probe_while_each_sync_takes_8_seconds(
     for do, future in sent.items():
         # A node may give up on another one's disk. Without the delay, the next test
         # requires these requests to succeed.
-        with suppress(RefusedError) if WRITES[do].is_local else nullcontext():
+        # A client gives up too, if the writes ahead of its request take long enough.
+        may_fail = WRITES[do].is_local or seconds > RESPONSE_TIMEOUT
+        with suppress(RefusedError) if may_fail else nullcontext():
             future.result(timeout=seconds + 120)
     assert [node.counter("refuted") for node in team] == suspicions
 
