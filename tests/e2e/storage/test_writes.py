@@ -54,7 +54,7 @@ def test_every_request_is_known_to_write_or_not() -> None:
 
 @requires_strace
 @pytest.mark.processes
-@pytest.mark.minute
+@pytest.mark.exclusive  # A traced node with this many requests needs a CPU to itself.
 @pytest.mark.parametrize(
     "seconds", [20, pytest.param(240, marks=pytest.mark.soak)], ids=["short", "long"]
 )
