@@ -179,7 +179,7 @@ class MessageRenderer:
             is_own=sender.id == view.id,
             is_mention=view.mutes.is_mention(message),
             is_muted=view.mutes.is_muted(message),
-            is_sender_muted=view.mutes.is_sender_muted(message),
+            is_sender_muted=view.mutes.is_person_muted(message.sender),
             is_new_holder=sender.is_new_holder_for(view.id),
             edited=message.edited,
             redacted=message.redacted or isinstance(message.body, Void),

@@ -78,6 +78,7 @@ def public_view(node: TeamNode) -> View:
         if person["handle"] == "erik":
             # Only the nodes that saw Carl use this nick announce that it has moved.
             del person["has_changed_key"]
+            del person["is_new_holder"]
     for name, room in rooms.items():
         view[name] = [room]
         view[f"{name} history"] = api.items_of("history", room=name, all=True)

@@ -24,8 +24,6 @@ from gossipchat.apps.demo.tour import TourError, TourRunner, tour_steps
 from gossipchat.base.errors import GossipChatError
 from gossipchat.base.system.platforms import TERMINATION_SIGNALS
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
-from gossipchat.node.async_utils import global_reactor
-from gossipchat.node.net.reactor import INodeReactor
 
 MAX_TIMELINE_ENTRIES = 100
 
@@ -65,7 +63,10 @@ def run_interactive(cluster: DemoCluster) -> None:
         GossipChatError: A node failed to start.
         SystemExit: The demo was stopped by a signal.
     """
-    _TerminalLoop(InteractiveDemo(cluster), global_reactor()).run()
+    # This import installs the reactor, so it is deferred until the reactor is needed.
+    from twisted.internet import reactor
+
+    _TerminalLoop(InteractiveDemo(cluster), cast(ReactorBase, reactor)).run()
 
 
 class InteractiveDemo:
@@ -275,7 +276,7 @@ class _DemoWidget(urwid.Widget):
 class _TerminalLoop:
     """An event loop that runs the demo's UI on the Twisted reactor."""
 
-    def __init__(self, demo: InteractiveDemo, reactor: INodeReactor) -> None:
+    def __init__(self, demo: InteractiveDemo, reactor: ReactorBase) -> None:
         self._demo = demo
         self._reactor = reactor
         self._widget = _DemoWidget(demo, on_quit=self._stop)
@@ -283,7 +284,7 @@ class _TerminalLoop:
             self._widget,
             _palette(),
             handle_mouse=False,
-            event_loop=urwid.TwistedEventLoop(cast(ReactorBase, reactor)),
+            event_loop=urwid.TwistedEventLoop(reactor),
         )
         # Raised once the terminal has been restored. Inside the loop, urwid or Twisted
         # would print a traceback for it.

@@ -90,10 +90,6 @@ class PersonMutes:
         is_muted = self._preferences.is_muted
         return is_muted(message.sender) or is_muted(message.conversation)
 
-    def is_sender_muted(self, message: ChatMessage) -> bool:
-        """Return whether a message's sender is muted."""
-        return self._preferences.is_muted(message.sender)
-
     def is_mention(self, message: ChatMessage) -> bool:
         """
         Return whether a message should alert the person.
