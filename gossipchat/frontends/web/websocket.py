@@ -246,6 +246,8 @@ class ApiSocket:
         link = accounts.redeem_link(sign_in.link or "")
         # A browser that is already signed in as the link's person keeps its session.
         if link is not None and (login is None or login.person != link.person):
+            # The link is used up, so a slow disk must not run out the sign-in deadline.
+            self._slot.authenticate()
             token = await accounts.create_browser_token(
                 link.person, self._label, creator=link.creator, is_local=self._is_local
             )
