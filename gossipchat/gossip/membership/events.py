@@ -156,6 +156,15 @@ class SyncRequest(Struct, frozen=True):
     address: Address
 
 
+class RelayCongested(Struct, frozen=True):
+    """A relay is running, but is behind with the packets that it has to forward."""
+
+    seconds: float
+    """How long this node has waited for a relay since the previous report."""
+    has_detour: bool
+    """Whether another relay keeps up. If not, a late ack proves nothing."""
+
+
 class IdentityChecked(Struct, frozen=True):
     """The TLS handshake that was requested with ``CheckIdentity`` has finished."""
 
@@ -591,6 +600,7 @@ Event = (
     | AddressEvent
     | JoinClusterRequest
     | SyncRequest
+    | RelayCongested
     | ForgetMemberRequest
     | ForceLeaveRequest
     | DevicesChanged

@@ -478,6 +478,9 @@ class Membership:
             case shared.Stalled(gap):
                 suspicion.discount_stall(state, gap, now)
                 return push_pull.catch_up_after_stall(state, gap, now)
+            case events.RelayCongested():
+                probe.relieve_relay(state, event, now)
+                return []
             case events.JoinClusterRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
             case events.SyncRequest(address):

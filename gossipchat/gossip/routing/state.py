@@ -203,6 +203,10 @@ class RoutingState:
     had_relay_at: float = 0.0
     announced: AddressChanged | None = None
 
+    # Used by ``congestion``.
+    congested_at: float = -inf
+    """When a congested relay was last reported to membership."""
+
     # Used by ``departed``.
     moved_at: float = -inf
     """When this host's address last changed."""

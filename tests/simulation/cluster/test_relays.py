@@ -374,3 +374,34 @@ def test_relayed_members_on_a_slow_lossy_network_have_no_false_positives(
         rate = (relay.bytes_sent - before) / seconds
         print(f"{relay.name} sent {rate / 1000:.1f} kB/s")
     print(f"{count_suspicions(cluster)} suspicions")
+
+
+@pytest.mark.promise("nat")
+@seeds(1)
+def test_busy_relays_catch_up_after_a_partition_and_cause_no_false_positives(
+    seed: int,
+) -> None:
+    """
+    Each process has a tenth of a CPU, of which an idle relay needs a quarter.
+
+    The partition makes every probe late. If failure detection responded with more
+    pings, the relays' queues would grow for as long as the cluster runs.
+    """
+    cluster = SimulatedCluster(seed, NetworkConditions.uniform(0.001, spread=0.0005))
+    names = [f"n{number}" for number in range(16)]
+    for number, name in enumerate(names):
+        home = cluster.add_site(name) if number >= 4 else None
+        cluster.start(name, ["n0"] if number else [], site=home)
+    assert cluster.run_until(cluster.membership_converged, timeout=30)
+    for name in names:
+        cluster.limit_cpu(name, 0.1)
+    cluster.run(10)
+
+    cluster.partition(names[::2], names[1::2])
+    cluster.run(30)
+    cluster.heal()
+    healed_at = cluster.scheduler.now
+
+    assert cluster.run_until(cluster.membership_converged, timeout=10)
+    assert delivers_within(cluster, 5, "n15")
+    assert not members_reported_as(cluster, DEAD, since=healed_at)

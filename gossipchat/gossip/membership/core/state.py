@@ -70,7 +70,7 @@ DETECTION_PERIOD = 10.0
 """Seconds after a death during which the rest of a partition may yet be detected."""
 
 QUIET_PERIOD = 1.5
-"""Seconds for which a large heal interrupts failure detection."""
+"""Seconds for which a large heal or a congested relay interrupts failure detection."""
 
 MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
@@ -260,7 +260,7 @@ class ProbeState(Struct):
     background: dict[NodeName, ProbeRound] = msgspec.field(default_factory=dict)
     """The background probes in progress."""
     interrupted_at: float = NEVER
-    """When a large heal last interrupted failure detection."""
+    """When a large heal or a congested relay last interrupted failure detection."""
     last_silent: ProbeRound | None = None
     """The latest probe whose TCP ping was accepted but not answered (see ``pause``)."""
     turns: int = 0
@@ -523,7 +523,7 @@ class MembershipState:
         return HEAL_DURATION * self.pace.slowdown(now)
 
     def is_quiet(self, now: float) -> bool:
-        """Return whether failure detection is interrupted, to make way for a heal."""
+        """Return whether failure detection is interrupted, because acks are late."""
         duration = QUIET_PERIOD * self.pace.slowdown(now)
         return now < self.probing.interrupted_at + duration
 

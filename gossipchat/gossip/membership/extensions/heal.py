@@ -43,7 +43,7 @@ from gossipchat.gossip.membership.events import Effect, SendPacket, Status
 from gossipchat.gossip.membership.extensions import flood
 from gossipchat.gossip.membership.extensions.check_pings import check_on_suspect
 from gossipchat.gossip.membership.extensions.push_pull import Purpose, start_push_pull
-from gossipchat.gossip.membership.swim.probe import cancel_probes
+from gossipchat.gossip.membership.swim.probe import interrupt_detection
 from gossipchat.gossip.membership.swim.refutation import raise_incarnation
 from gossipchat.gossip.wire.memberlist import State, encode
 
@@ -356,8 +356,7 @@ def _interrupt_detection(state: MembershipState, size: int, now: float) -> bool:
     earliest = state.probing.interrupted_at + QUIET_INTERVAL * state.pace.slowdown(now)
     if size <= LARGE_HEAL_SIZE or now < earliest:
         return False
-    state.probing.interrupted_at = now
-    cancel_probes(state)
+    interrupt_detection(state, now)
     return True
 
 

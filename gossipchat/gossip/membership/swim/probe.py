@@ -25,12 +25,17 @@ from gossipchat.gossip.membership.core.state import (
     ProbeRound,
     after,
 )
-from gossipchat.gossip.membership.events import Effect, OpenStream, SendPacket
+from gossipchat.gossip.membership.events import (
+    Effect,
+    OpenStream,
+    RelayCongested,
+    SendPacket,
+)
 from gossipchat.gossip.membership.swim.dissemination import (
     with_gossip,
     without_spreading,
 )
-from gossipchat.gossip.membership.swim.suspicion import apply_suspect
+from gossipchat.gossip.membership.swim.suspicion import apply_suspect, discount_stall
 from gossipchat.gossip.wire.memberlist import (
     NO_NAME,
     Ack,
@@ -349,8 +354,16 @@ def probe_doubtful_members(state: MembershipState, now: float) -> list[Effect]:
     return effects
 
 
-def cancel_probes(state: MembershipState) -> None:
-    """Abandon the probes in progress, whose pings were lost in a partition."""
+def relieve_relay(state: MembershipState, event: RelayCongested, now: float) -> None:
+    """Slow down as if this node had stalled, and wait if no ack can arrive in time."""
+    discount_stall(state, event.seconds, now)
+    if not event.has_detour:
+        interrupt_detection(state, now)
+
+
+def interrupt_detection(state: MembershipState, now: float) -> None:
+    """Start a quiet period, and abandon the probes whose pings are lost or held up."""
+    state.probing.interrupted_at = now
     for probe in list(state.probing.rounds.values()):
         _end_probe(state, probe)
 
