@@ -3,9 +3,9 @@
 import re
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -52,56 +52,79 @@ def test_every_request_is_known_to_write_or_not() -> None:
     assert sorted(listed) == sorted(schema.REQUESTS)
 
 
-@requires_strace
-@pytest.mark.processes
-@pytest.mark.exclusive  # A traced node with this many requests needs a CPU to itself.
-@pytest.mark.parametrize(
-    "seconds", [20, pytest.param(240, marks=pytest.mark.soak)], ids=["short", "long"]
-)
-def test_nodes_answer_every_probe_while_each_sync_takes_8_seconds(
-    scene: Scene, seconds: int
-) -> None:
+@contextmanager
+def all_requests_on_slow_disks(
+    scene: Scene, delay: str
+) -> Iterator[Callable[[], bool]]:
     """
-    All requests are sent at once, and every node's disk is slow.
+    Send all requests at once, while each sync of every node is delayed.
 
-    The disks recover after some time, or once all requests have succeeded.
+    Afterward the disks recover, and the requests must finish.
+
+    Yields:
+        A function that returns whether all requests have succeeded.
     """
     lab = scene.lab
     steps = {do: write.prepare(scene) for do, write in WRITES.items()}
-    team = [scene.anna, scene.bert, scene.hub]
     running = [node for node in lab.nodes if node.process.poll() is None]
-    lab.wait_for_all_alive(team)
-    suspicions = [node.counter("refuted") for node in team]
+    lab.wait_for_all_alive([scene.anna, scene.bert, scene.hub])
 
     with ExitStack() as slow_disks:
         traces = {
             node: slow_disks.enter_context(
-                injected_faults(node, SYNCS, "delay_enter=8s")
+                injected_faults(node, SYNCS, f"delay_enter={delay}")
             )
             for node in running
         }
+        started_at = time.monotonic()
         sent = {do: scene.threads.submit(step.send) for do, step in steps.items()}
-        end = time.monotonic() + seconds
+        yield lambda: all(
+            each.done() and not each.exception() for each in sent.values()
+        )
+        has_timed_out = time.monotonic() - started_at > RESPONSE_TIMEOUT
 
-        def is_over() -> bool:
-            assert [node.counter("refuted") for node in team] == suspicions
-            have_succeeded = all(
-                each.done() and not each.exception() for each in sent.values()
-            )
-            return have_succeeded or time.monotonic() > end
-
-        lab.wait_for(is_over, timeout=seconds + 60)
-
-    assert "(DELAYED)" in traces[scene.anna].read_text()
+    assert "sync(" in traces[scene.anna].read_text()
     for node, trace in traces.items():
         assert not syncs_on_reactor(node, trace), node.name
     for do, future in sent.items():
-        # A node may give up on another one's disk. Without the delay, the next test
-        # requires these requests to succeed.
+        # A node may give up on another one's disk. Without the delay, the test of power
+        # cuts requires these requests to succeed.
         # A client gives up too, if the writes ahead of its request take long enough.
-        may_fail = WRITES[do].is_local or seconds > RESPONSE_TIMEOUT
+        may_fail = WRITES[do].is_local or has_timed_out
         with suppress(RefusedError) if may_fail else nullcontext():
-            future.result(timeout=seconds + 120)
+            future.result(timeout=360)
+
+
+@requires_strace
+@pytest.mark.processes
+@pytest.mark.exclusive  # It starts a dozen nodes, and restarts five of them at once.
+def test_nodes_keep_probing_each_other_while_no_sync_finishes(scene: Scene) -> None:
+    """A node whose reactor waited for the disk would never get there."""
+    with all_requests_on_slow_disks(scene, "3600s"):
+        team = [scene.anna, scene.bert, scene.hub]
+        goals = {node: node.counter("probes") + 10 for node in team}
+        scene.lab.wait_for(
+            lambda: all(node.counter("probes") >= goal for node, goal in goals.items())
+        )
+        scene.lab.wait_for_all_alive(team)
+
+
+@requires_strace
+@pytest.mark.processes
+@pytest.mark.exclusive  # A traced node with this many requests needs a CPU to itself.
+@pytest.mark.soak
+def test_nodes_answer_every_probe_while_each_sync_takes_8_seconds(scene: Scene) -> None:
+    """The disks recover after four minutes, or once all requests have succeeded."""
+    with all_requests_on_slow_disks(scene, "8s") as have_succeeded:
+        team = [scene.anna, scene.bert, scene.hub]
+        suspicions = [node.counter("refuted") for node in team]
+        end = time.monotonic() + 240
+
+        def is_over() -> bool:
+            assert [node.counter("refuted") for node in team] == suspicions
+            return have_succeeded() or time.monotonic() > end
+
+        scene.lab.wait_for(is_over, timeout=300)
     assert [node.counter("refuted") for node in team] == suspicions
 
 
