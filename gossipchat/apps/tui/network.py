@@ -2,31 +2,56 @@
 Summarize the state of the network and the team, for the status bar and the banner.
 
 None of this is posted into a conversation. It describes the present, so it disappears
-as soon as it is no longer true. The web UI's ``network/devices.js`` is its counterpart.
+as soon as it is no longer true. The web UI's ``network/devices.js`` is its counterpart,
+and must list the same devices in the same states.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
+from enum import StrEnum
 from typing import NamedTuple
 
 from gossipchat.api import schema
 from gossipchat.apps.tui.views import ALIVE, LEFT, SUSPECT
 
 
-class Device(NamedTuple):
-    """A team device or cluster member that is counted in the status bar."""
+class DeviceState(StrEnum):
+    """How a device is shown. Lists use this order, which puts problems first."""
 
+    UNREACHABLE = "unreachable"
+    OFFLINE = "offline"
+    NOT_RESPONDING = "not responding"
+    ONLINE = "online"
+
+
+class Device(NamedTuple):
+    """A team's computer or server, or a member of a shared-key cluster."""
+
+    id: str | None
+    """The node's ID, or None for a Serf agent."""
     name: str
-    owner: schema.PersonInfo | None
-    """The person who runs the device, or None for a server or a node without chat."""
-    member: schema.MemberInfo | None
+    member: schema.MemberInfo | None = None
     """The device's entry in the member list, or None if the node has not seen it."""
+    is_server: bool = False
+    is_partitioned: bool = False
 
     @property
     def is_connected(self) -> bool:
         """Whether the device is online, or has only just stopped responding."""
         return self.member is not None and self.member.status in (ALIVE, SUSPECT)
+
+    @property
+    def state(self) -> DeviceState:
+        """The state to show for the device."""
+        if self.is_partitioned:
+            return DeviceState.UNREACHABLE
+        if self.member is not None and self.member.status == ALIVE:
+            return DeviceState.ONLINE
+        if self.is_connected:
+            return DeviceState.NOT_RESPONDING
+        # Unlike a laptop, a server is never meant to be offline.
+        return DeviceState.UNREACHABLE if self.is_server else DeviceState.OFFLINE
 
 
 class NetworkSummary:
@@ -42,9 +67,8 @@ class NetworkSummary:
         partitioned: The names of the members that the node's partition warning lists.
 
     Attributes:
-        devices: The devices, including those that are offline, but not the servers.
-        servers: The team's servers.
-        partitioned: The members behind a partition.
+        devices: The devices, including servers and those that are offline.
+        partitioned: The devices behind a partition.
     """
 
     def __init__(
@@ -56,19 +80,10 @@ class NetworkSummary:
         is_team: bool,
         partitioned: Container[str] = (),
     ) -> None:
-        # Bots list the device of the person who hosts them.
-        self._owners = [each for each in people if each.kind is schema.PersonKind.OWNER]
-        server_names = {server.device: server.name for server in servers}
-        roster = _roster_devices(self._owners, server_names)
-        devices = _match_members(roster, members, is_team=is_team)
-        server_ids = server_names.keys()
-        self.devices = [each for key, each in devices.items() if key not in server_ids]
-        self.servers = [each for key, each in devices.items() if key in server_ids]
-        self.partitioned = [
-            each.member
-            for each in devices.values()
-            if each.member is not None and each.name in partitioned
-        ]
+        roster = _roster_devices(people, servers)
+        self._by_id = _match_members(roster, members, partitioned, is_team=is_team)
+        self.devices = list(self._by_id.values())
+        self.partitioned = [each for each in self.devices if each.is_partitioned]
 
     @property
     def members(self) -> list[schema.MemberInfo]:
@@ -86,28 +101,38 @@ class NetworkSummary:
         return sorted(each.name for each in self.members if each.status == SUSPECT)
 
     def is_partitioned(self, person: schema.PersonInfo) -> bool:
-        """Return whether any of a person's devices is behind a partition."""
-        lost = {member.id for member in self.partitioned}
-        return any((device.host or device.id) in lost for device in person.devices)
+        """Return whether a person has a device behind a partition, and none online."""
+        ids = (device.host or device.id for device in person.devices)
+        devices = [self._by_id[id] for id in ids if id in self._by_id]
+        if any(device.state is DeviceState.ONLINE for device in devices):
+            return False
+        return any(device.is_partitioned for device in devices)
 
 
 def _roster_devices(
-    owners: Iterable[schema.PersonInfo], server_names: Mapping[str, str]
+    people: Iterable[schema.PersonInfo], servers: Iterable[schema.ServerInfo]
 ) -> dict[str, Device]:
     """Return the computers and servers by their IDs, without their member records."""
+    # Bots list the device of the person who hosts them.
+    owners = (each for each in people if each.kind is schema.PersonKind.OWNER)
     devices = {
-        device.id: Device(name=device.name or device.id, owner=person, member=None)
+        device.id: Device(id=device.id, name=device.name or device.id[:8])
         for person in owners
         for device in person.devices
         if device.host is None
     }
-    for id, name in server_names.items():
-        devices[id] = Device(name=name, owner=None, member=None)
+    for server in servers:
+        id = server.device
+        devices[id] = Device(id=id, name=server.name, is_server=True)
     return devices
 
 
 def _match_members(
-    roster: Mapping[str, Device], members: Iterable[schema.MemberInfo], *, is_team: bool
+    roster: Mapping[str, Device],
+    members: Iterable[schema.MemberInfo],
+    partitioned: Container[str],
+    *,
+    is_team: bool,
 ) -> dict[str, Device]:
     """Return the devices that exist by their IDs, each with its member record."""
     devices = dict(roster) if is_team else {}
@@ -117,6 +142,11 @@ def _match_members(
         # A device that was restarted under another name is listed twice.
         if is_absent or (key in devices and devices[key].is_connected):
             continue
-        owner = roster[key].owner if key in roster else None
-        devices[key] = Device(name=member.name, owner=owner, member=member)
+        devices[key] = Device(
+            id=member.id,
+            name=member.name,
+            member=member,
+            is_server=key in roster and roster[key].is_server,
+            is_partitioned=member.name in partitioned,
+        )
     return devices

@@ -25,11 +25,11 @@ from gossipchat.apps.tui.message_rows import (
     single_row,
     source_text,
 )
-from gossipchat.apps.tui.network import NetworkSummary
+from gossipchat.apps.tui.network import Device, DeviceState, NetworkSummary
 from gossipchat.apps.tui.notices import PresenceNotice
 from gossipchat.apps.tui.reading import Shown
 from gossipchat.apps.tui.timeline import RenderedItem, SortKey, Timeline, TimelineItem
-from gossipchat.apps.tui.views import ALIVE, DEAD, LEFT, SUSPECT
+from gossipchat.apps.tui.views import LEFT
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.wording import list_names, pluralize
 from gossipchat.client.formatting import (
@@ -47,13 +47,14 @@ from gossipchat.client.formatting import (
 
 MAX_BANNER_ROWS = 2
 
-MEMBER_ORDER = (DEAD, SUSPECT, ALIVE, LEFT)
-"""The order of the member table, which puts the members with problems first."""
-
 OPTIONAL_MEMBER_COLUMNS = ("ADDRESS", "RTT")
 """The columns of the member table to drop on a narrow screen, in that order."""
 
-MEMBER_STYLES = {DEAD: "error", SUSPECT: "mention"}
+MEMBER_STYLES = {
+    DeviceState.UNREACHABLE: "error",
+    DeviceState.OFFLINE: "error",
+    DeviceState.NOT_RESPONDING: "mention",
+}
 
 INVITE_HINT = "No one else is here yet. Run `gossipchat invite` to invite someone."
 
@@ -319,14 +320,12 @@ def cluster_status(network: NetworkSummary, missing_count: int, columns: int) ->
         return [("bar unread", _list_suspects(network.suspect_names, columns))]
     if missing_count:
         return [("bar unread", f"Syncing {pluralize(missing_count, 'message')}… ")]
-    servers = sum(server.is_connected for server in network.servers)
-    suffix = f" + {pluralize(servers, 'server')}" if servers else ""
     total = len(network.devices)
     if total <= 1:
-        return [("bar", f"Only you{suffix} ")]
+        return [("bar", "Only you ")]
     if network.connected_count < total:
-        return [("bar", f"{network.connected_count} of {total} online{suffix} ")]
-    return [("bar", f"{total} online{suffix} ")]
+        return [("bar", f"{network.connected_count} of {total} online ")]
+    return [("bar", f"{total} online ")]
 
 
 def banner_rows(banners: Sequence[str], columns: int) -> list[Row]:
@@ -380,63 +379,59 @@ def _row_width(row: Row) -> int:
 
 
 def member_table(
-    members: Iterable[schema.MemberInfo],
+    devices: Iterable[Device],
     status: schema.NodeStatus | None,
     sent_at: str,
     receipt: schema.ReceiptInfo | None,
     columns: int,
-) -> tuple[Row, dict[str, Row]]:
+) -> tuple[Row, list[tuple[Device, Row]]]:
     """
     Render the members of the cluster as a table.
 
     Args:
-        members: The members.
+        devices: The devices to list.
         status: The node's status, or None until it has been received.
         sent_at: The time of the user's last message, as in ``12:03``.
         receipt: That message's receipt, or None to omit the delivery column.
         columns: The available width. Less important columns are dropped to fit it.
 
     Returns:
-        The header row, and each member's row by name, in display order.
+        The header row, and each device with its row, in display order.
     """
-    ordered = sorted(
-        members,
-        key=lambda member: (MEMBER_ORDER.index(member.status), member.name),
-    )
+    states = list(DeviceState)
+    ordered = sorted(devices, key=lambda each: (states.index(each.state), each.name))
     header = ["MEMBER", "STATUS", "RTT", "ADDRESS"]
     if receipt is not None:
         header.append(f"SENT {sent_at}")
     table = []
-    for member in ordered:
-        name = member.name
-        rtt = "-" if member.rtt_ms is None else f"{member.rtt_ms:.1f} ms"
-        cells = [escape_invisible(name), _member_status(member, status), rtt]
-        cells.append(format_location(member))
+    for device in ordered:
+        cells = [escape_invisible(device.name), _member_status(device, status)]
+        cells += _connection_cells(device.member)
         if receipt is not None:
-            cells.append(_delivery_to(member, receipt))
+            cells.append(_delivery_to(device, receipt))
         table.append(cells)
 
     # Each row starts with a space.
     header_line, *lines = _fit_table([header, *table], columns - 1)
-    rows: dict[str, Row] = {
-        member.name: [(MEMBER_STYLES.get(member.status, ""), f" {line}")]
-        for member, line in zip(ordered, lines, strict=True)
-    }
+    rows: list[tuple[Device, Row]] = [
+        (device, [(MEMBER_STYLES.get(device.state, ""), f" {line}")])
+        for device, line in zip(ordered, lines, strict=True)
+    ]
     return [("meta", f" {header_line}")], rows
 
 
 def member_table_title(
-    members: Iterable[schema.MemberInfo], status: schema.NodeStatus | None
+    devices: Iterable[Device], status: schema.NodeStatus | None
 ) -> str:
     """Summarize the cluster, as in ``9 members, 2 offline · 3 links · Up to date``."""
-    statuses = [member.status for member in members]
-    if len(statuses) == 1:
+    states = [device.state for device in devices]
+    if len(states) == 1:
         return INVITE_HINT
-    member_count = pluralize(len(statuses) - statuses.count(LEFT), "member")
+    member_count = pluralize(len(states), "member")
     problems = [
-        f"{statuses.count(problem)} {label}"
-        for problem, label in ((DEAD, "offline"), (SUSPECT, "not responding"))
-        if problem in statuses
+        f"{states.count(state)} {state}"
+        for state in DeviceState
+        if state in states and state is not DeviceState.ONLINE
     ]
     availability = ", ".join(problems) or "all online"
     links = pluralize(status.links if status else 0, "link")
@@ -465,21 +460,30 @@ def _fit_table(table: list[list[str]], columns: int) -> list[str]:
     return lines
 
 
-def _delivery_to(member: schema.MemberInfo, receipt: schema.ReceiptInfo) -> str:
-    if member.name in receipt.have:
+def _connection_cells(member: schema.MemberInfo | None) -> list[str]:
+    """Return a member's round-trip time and address."""
+    if member is None:
+        return ["-", "-"]
+    rtt = "-" if member.rtt_ms is None else f"{member.rtt_ms:.1f} ms"
+    return [rtt, format_location(member)]
+
+
+def _delivery_to(device: Device, receipt: schema.ReceiptInfo) -> str:
+    if device.name in receipt.have:
         return "Delivered"
     # A member outside a private room, or outside the sample, is not counted.
-    return "Waiting" if member.id in receipt.waiting else "-"
+    return "Waiting" if device.id in receipt.waiting else "-"
 
 
-def _member_status(member: schema.MemberInfo, status: schema.NodeStatus | None) -> str:
-    if member.status == ALIVE:
-        if status is not None and member.name == status.name:
+def _member_status(device: Device, status: schema.NodeStatus | None) -> str:
+    if device.state is DeviceState.ONLINE:
+        if status is not None and device.name == status.name:
             return "This node"
-        is_linked = status is not None and member.name in status.linked
+        is_linked = status is not None and device.name in status.linked
         return "Online, linked" if is_linked else "Online"
-    if member.status == SUSPECT:
-        return "Not responding"
+    member = device.member
+    if member is None or device.state is not DeviceState.OFFLINE:
+        return device.state.capitalize()
     since = format_time(member.since)
     if member.status == LEFT:
         return f"Left at {since}"

@@ -277,13 +277,15 @@ class ChatSession(ABC):
 
     def as_displayed(self, person: schema.PersonInfo) -> schema.PersonInfo:
         """
-        Return a person's details for display, marked offline if they are unreachable.
+        Return a person's details for display.
 
-        People who are behind a partition retain their last known presence.
+        The node lists the people of a dead member as unreachable at first, and then as
+        offline. Like the web UI, show them as unreachable for as long as a partition
+        lasts, and otherwise as offline.
         """
-        if person.reachable or self.network.is_partitioned(person):
+        if person.reachable:
             return person
-        return replace(person, online=False)
+        return replace(person, online=self.network.is_partitioned(person))
 
     # --- The node's streams -----------------------------------------------------------
 
@@ -328,6 +330,29 @@ class ChatSession(ABC):
         """Record a member's current state."""
         self.members[member.name] = member
         self._network = None
+
+    def refresh_members(self) -> None:
+        """Reload the members. The stream omits new latencies and forgotten members."""
+        known = set(self.members)
+        listed: set[str] = set()
+
+        def record(member: schema.MemberInfo) -> None:
+            listed.add(member.name)
+            self.handle_member(member)
+
+        def drop_forgotten() -> None:
+            if not listed:
+                return  # The request has failed, because a node always lists itself.
+            for name in known - listed:
+                self.members.pop(name, None)
+            self._network = None
+
+        self.requests.call(
+            schema.MembersRequest(),
+            "Could not list the members",
+            record,
+            on_end=drop_forgotten,
+        )
 
     def _handle_status(self, status: schema.NodeStatus) -> None:
         self.node_status = status

@@ -318,7 +318,9 @@ class FullScreenApp:
         self._after_event()
 
     def _show_invite_hint_if_alone(self, *alarm_args: object) -> None:
-        if len(self.session.network.devices) == 1 and not self.session.is_removed:
+        devices = self.session.network.devices
+        computers = [device for device in devices if not device.is_server]
+        if len(computers) == 1 and not self.session.is_removed:
             self.session.show_notice(INVITE_HINT)
 
     def _retry(self, *alarm_args: object) -> None:

@@ -10,6 +10,7 @@ from gossipchat.apps.tui.full_screen.navigation import Navigation
 from gossipchat.apps.tui.full_screen.panel import Panel, PanelRow, matching_rows
 from gossipchat.apps.tui.full_screen.session import FullScreenSession
 from gossipchat.apps.tui.message_rows import Row, clock_time, message_rows
+from gossipchat.apps.tui.network import Device
 from gossipchat.apps.tui.reading import Shown
 from gossipchat.apps.tui.render import member_table, member_table_title
 from gossipchat.base.wording import pluralize
@@ -173,34 +174,29 @@ class ListingPanels:
         def get_rows(filter_text: str) -> list[PanelRow]:
             if not self._session.is_current:
                 return [OUTDATED_ROW]
-            members = [
-                member
-                for member in self._session.network.members
-                if filter_text.casefold() in member.name.casefold()
+            devices = [
+                device
+                for device in self._session.network.devices
+                if filter_text.casefold() in device.name.casefold()
             ]
             header, rows = member_table(
-                members,
+                devices,
                 self._session.node_status,
                 sent_at,
                 last_receipt,
                 self._session.panel_columns,
             )
             member_rows = [
-                PanelRow(row, partial(self._go_to_owner, name))
-                for name, row in rows.items()
+                PanelRow(row, partial(self._go_to_owner, device))
+                for device, row in rows
             ]
             return [PanelRow(header), *member_rows]
 
-        # List the members again to get their current round-trip times.
-        self._session.requests.call(
-            schema.MembersRequest(),
-            "Could not list the members",
-            self._session.handle_member,
-        )
+        self._session.refresh_members()
         if last_sent is not None:
             self._session.request_receipt(last_sent.id, on_receipt)
         title = member_table_title(
-            self._session.network.members, self._session.node_status
+            self._session.network.devices, self._session.node_status
         )
         self._session.panel = Panel(
             title=title if self._session.is_current else "Members",
@@ -209,14 +205,13 @@ class ListingPanels:
             selected_index=1,  # Skip the header.
         )
 
-    def _go_to_owner(self, member_name: str) -> None:
-        key = self._session.members[member_name].id
+    def _go_to_owner(self, device: Device) -> None:
         for person in self._session.people.by_id.values():
             is_owner = person.kind is schema.PersonKind.OWNER
-            if is_owner and any(device.id == key for device in person.devices):
+            if is_owner and any(each.id == device.id for each in person.devices):
                 self._navigation.go_to_person(person)
                 return
-        self._session.show_notice(f"Nobody chats on {member_name}.")
+        self._session.show_notice(f"Nobody chats on {device.name}.")
 
     def open_warnings(self) -> None:
         """

@@ -329,8 +329,7 @@ class FullScreenSession(ChatSession):
             return
         self.reading.handle_shown(shown if self.has_focus else [], self.current.read)
         self.reading.count_skipped(self.current, self.thread, shown)
-        servers = sum(server.is_connected for server in self.network.servers)
-        self.timeline.update_outages(self.network.connected_count + servers)
+        self.timeline.update_outages(self.network.connected_count)
 
     def handle_panel_shown(self, rows: list[PanelRow]) -> None:
         """Record which of the panel's rows have just been drawn."""

@@ -9,6 +9,7 @@ from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.team.servers import Server
+from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
@@ -209,3 +210,66 @@ def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> No
     assert "Lost contact with cleo, the server hub, wren." in str(
         SessionDriver(node).first_output
     )
+
+
+def listed_states(ui: ScreenDriver) -> dict[str, str]:
+    """Open the member panel, and return the first word of each device's status."""
+    ui.press("meta c")
+    rows = [row.split() for row in ui.body]
+    first = [row[0] for row in rows].index("MEMBER") + 1
+    return {row[0]: row[1].rstrip(",") for row in rows[first:]}
+
+
+def test_servers_are_counted_and_listed_like_other_devices() -> None:
+    team = TeamBuilder.of("anna")
+    team.add_server("hub")
+    node = node_with_server(team, "anna")
+    report_members(node, Status.ALIVE, anna=team.device("anna"), hub=team.device("hub"))
+    ui = ScreenDriver(node, size=(100, 24))
+
+    assert ui.status_bar == "1 #lobby 2 online"
+    assert listed_states(ui) == {"anna": "This", "hub": "Online"}
+
+    ui.press("esc")
+    report_members(node, Status.DEAD, hub=team.device("hub"))
+    ui.refresh()
+    assert listed_states(ui) == {"anna": "This", "hub": "Unreachable"}
+    assert "2 members, 1 unreachable" in ui.title_bar
+
+
+def test_member_panel_lists_every_device_that_the_status_bar_counts() -> None:
+    """Bert's node has exited, and this node has not seen Cleo's since it started."""
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    team.add_server("hub")
+    node = node_with_server(team, "anna")
+    report_members(node, Status.ALIVE, anna=team.device("anna"), hub=team.device("hub"))
+    report_members(node, Status.LEFT, bert=team.device("bert"))
+    ui = ScreenDriver(node, size=(100, 24))
+    assert ui.status_bar == "1 #lobby 2 of 4 online"
+
+    states = listed_states(ui)
+
+    assert sorted(states.values()) == ["Left", "Offline", "Online", "This"]
+    assert "4 members, 2 offline" in ui.title_bar
+
+
+def test_devices_and_people_stay_unreachable_while_a_partition_lasts() -> None:
+    """The node lists the people of a dead member as offline after half a minute."""
+    ui = ui_with_colleagues("bob", "carol", "dave")
+    set_status(ui, Status.DEAD, "bob", "carol")
+    ui.node.clock.advance(60)
+    ui.refresh()
+
+    ui.type("/query bob")
+    assert ui.title_bar == " @bob  unreachable"
+    assert listed_states(ui)["bob-pc"] == "Unreachable"
+    assert "4 members, 2 unreachable" in ui.title_bar
+
+
+def test_member_panel_drops_a_member_that_the_node_has_forgotten() -> None:
+    ui = ui_with_colleagues("bob", "carol")
+    set_status(ui, Status.DEAD, "bob")
+    result_of(ui.node.member.forget("bob-pc"))
+
+    assert "bob-pc" not in listed_states(ui)
+    assert ui.status_bar == "1 #lobby 2 online"

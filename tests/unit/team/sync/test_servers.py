@@ -6,8 +6,6 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.apps.tui.network import NetworkSummary
-from gossipchat.apps.tui.render import cluster_status
 from gossipchat.base.errors import RefusedError, UnknownPersonError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.files.members import rank_members
@@ -124,20 +122,6 @@ def test_servers_are_asked_first_to_keep_every_file(team: TeamBuilder) -> None:
     for number in range(20):
         file: Any = SimpleNamespace(id=bytes([number]), uploader=team.device("anna"))
         assert rank_members(members, file, 2)[0] == hub
-
-
-def test_terminal_counts_a_server_apart_from_people(
-    team: TeamBuilder,
-) -> None:
-    def summarize(status: str) -> NetworkSummary:
-        id = team.device("hub").hex()
-        member: Any = SimpleNamespace(id=id, name="hub", status=status, cause=None)
-        server: Any = SimpleNamespace(device=id, name="hub")
-        return NetworkSummary([member], [], [server], is_team=True)
-
-    assert cluster_status(summarize("alive"), 0, 80) == [
-        ("bar", "Only you + 1 server ")
-    ]
 
 
 def test_only_a_server_has_a_profile_and_it_outlives_the_removal(
