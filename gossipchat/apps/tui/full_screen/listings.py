@@ -80,9 +80,11 @@ class ListingPanels:
             if filter_text.casefold() in f"{person.nick} {person.name}".casefold()
         ]
         header, *lines = people_table(people)
+        # Each of a person's devices has a line of its own.
+        owners = [each for each in people for _ in range(max(1, len(each.devices)))]
         rows = [
             PanelRow([("", f" {line}")], partial(self._navigation.go_to_person, person))
-            for person, line in zip(people, lines, strict=True)
+            for person, line in zip(owners, lines, strict=True)
         ]
         return [PanelRow([("meta", f" {header}")]), *rows]
 

@@ -273,3 +273,13 @@ def test_member_panel_drops_a_member_that_the_node_has_forgotten() -> None:
 
     assert "bob-pc" not in listed_states(ui)
     assert ui.status_bar == "1 #lobby 2 online"
+
+
+def test_people_panel_has_a_row_for_each_of_a_persons_devices() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("desk", to="bert")
+    ui = ScreenDriver(InlineTeam(team)["anna"], size=(100, 24))
+
+    ui.press("meta p", "down", "enter")
+
+    assert ui.input_box == "@bert>"
