@@ -14,15 +14,17 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
 from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.base.errors import RefusedError
-from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery
+from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
 from gossipchat.node.net.joins import send_invite_query
 from gossipchat.node.services.people.accounts import SessionKind
+from gossipchat.node.services.team.add_server import add_server
 from gossipchat.node.services.team.cluster_kind import admission_mode_of
 from gossipchat.node.services.team.host_requests import Asker
 from gossipchat.node.services.team.join_relay import JoinRelay, RequestLimiter
+from gossipchat.node.services.team.new_server import NewServer
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.joining.join_code import JoinCode
 from gossipchat.team.joining.join_messages import (
@@ -79,6 +81,33 @@ class InviteTests(NodeTestCase):
         with self.assertRaises(RefusedError) as caught:
             await request
         self.assertIn(text, str(caught.exception))
+
+    async def test_server_is_added_even_if_its_confirmation_never_arrives(self) -> None:
+        """A server whose disk is slow confirms only after the admin's timeout."""
+        anna = await self.start_device(TeamBuilder(), "anna")
+        hub = await self.start_service("hub")
+        saved: Deferred[None] = Deferred()
+        server = NewServer(hub.member, restart=lambda is_alone: saved.callback(None))
+        respond = hub.member.transport.on_invite_query
+        assert respond is not None
+
+        def withhold_confirmation(
+            site: str, query: InviteQuery
+        ) -> Deferred[InviteReply]:
+            return respond(site, query).addCallback(
+                lambda reply: Deferred() if server.has_joined else reply
+            )
+
+        hub.member.transport.on_invite_query = withhold_confirmation
+        code = server.instructions()[-1]
+        adding = Deferred.fromCoroutine(add_server(anna.member, code))
+        await saved
+        hub = await self.restart(hub)
+
+        added = await adding
+
+        self.assertEqual(anna.member.team.roster.servers, {hub.member.key: added})
+        await wait_until_all_alive(anna, hub)
 
     @pytest.mark.promise("invites")
     async def test_code_is_used_only_if_it_does_what_its_preview_said(self) -> None:

@@ -40,6 +40,11 @@ RESTART_TIMEOUT = 30.0
 
 RESTART_POLL_INTERVAL = 0.5
 
+UNCONFIRMED = (
+    "the server is on the team's roster, but has not confirmed it ({problem}); use the"
+    " code again, or remove the server"
+)
+
 STALE_CODE = (
     "this server code is no longer valid, because it has been used or the server has"
     " restarted; paste the last code that `gossipchat server run` printed. If it prints"
@@ -74,8 +79,15 @@ async def add_server(member: RunningMember, text: str) -> PersonId:
     )
     application = await addition.request_application(offer)
     server = await addition.admit(application)
-    await addition.approve(offer, application)
-    await addition.connect(application.device)
+    try:
+        await addition.approve(offer, application)
+    except PeerError as exc:
+        # The server answers only once it has saved the team, which a slow disk delays.
+        # Its code is used up by then, and it cannot contact us, so keep looking for it.
+        if not await addition.connect(application.device):
+            raise RefusedError(UNCONFIRMED.format(problem=exc)) from None
+    else:
+        await addition.connect(application.device)
     return server
 
 
@@ -127,31 +139,23 @@ class _Addition:
         return team.roster.servers[application.device]
 
     async def approve(self, offer: JoinOffer, application: JoinApplication) -> None:
+        """Send the approval, and raise ``PeerError`` if the server does not respond."""
         statements = self._member.team.evidence_for(application.device)
         approval = JoinApproval(statements=statements, handle="", addresses=())
-        try:
-            response = await self._request(
-                ServerApproval(offer=offer, approval=approval)
-            )
-        except PeerError as exc:
-            problem = str(exc)
-        else:
-            if isinstance(response, ServerJoined):
-                return
-            problem = _explain(response)
-        raise RefusedError(
-            f"the server is on the team's roster, but has not confirmed it ({problem});"
-            " use the code again, or remove the server"
-        )
+        response = await self._request(ServerApproval(offer=offer, approval=approval))
+        if not isinstance(response, ServerJoined):
+            raise RefusedError(UNCONFIRMED.format(problem=_explain(response)))
 
-    async def connect(self, key: AuthorKey) -> None:
+    async def connect(self, key: AuthorKey) -> bool:
+        """Try to reach the restarted server, and return whether it came online."""
         member = self._member
         deadline = member.reactor.seconds() + RESTART_TIMEOUT
         while key not in member.peer.membership.live_keys():
             if member.reactor.seconds() > deadline or member.is_leaving:
-                return
+                return False
             await deferLater(member.reactor, RESTART_POLL_INTERVAL)
             await member.joining.seeds.join(self._address)
+        return True
 
     async def _request(self, message: ServerRequest) -> ServerResponse:
         """Return the server's verified response, or raise ``PeerError``."""
