@@ -13,7 +13,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
 from gossipchat.api.cluster_caller import InviteServices
+from gossipchat.api.handlers.invites import describe_code
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import Address
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
@@ -108,6 +110,15 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(anna.member.team.roster.servers, {hub.member.key: added})
         await wait_until_all_alive(anna, hub)
+
+    async def test_code_of_a_node_on_loopback_is_for_this_computer_only(self) -> None:
+        anna = await self.start_device(TeamBuilder(), "anna")
+        invite, code = await anna.node.invites.create(seconds=600, is_for_device=False)
+        caller: Any = SimpleNamespace(member=anna.member)
+        on_lan = replace(code, addresses=(*code.addresses, Address("10.0.0.2", 7946)))
+
+        self.assertTrue(describe_code(caller, invite, code).is_loopback)
+        self.assertFalse(describe_code(caller, invite, on_lan).is_loopback)
 
     @pytest.mark.promise("invites")
     async def test_code_is_used_only_if_it_does_what_its_preview_said(self) -> None:

@@ -62,6 +62,7 @@ def describe_code(
         qr=tuple(qr_rows(text)),
         addresses=tuple(map(str, code.addresses)),
         is_local=all(item.is_private or item.is_loopback for item in code.addresses),
+        is_loopback=all(item.is_loopback for item in code.addresses),
         ends_at_restart=caller.member.settings.no_chat,
     )
 

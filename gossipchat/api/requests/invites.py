@@ -45,6 +45,9 @@ class InviteCode(Result, frozen=True, kw_only=True):
     is_local: bool
     """Whether all of those addresses are private, so that the code works only on this
     network."""
+    is_loopback: bool = False
+    """Whether all of those addresses are loopback addresses, so that the code works
+    only on this computer. ``is_local`` is then true as well."""
     ends_at_restart: bool = False
     """Whether restarting the node cancels the invite, as it does with ``--no-chat``."""
 

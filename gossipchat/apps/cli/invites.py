@@ -52,6 +52,11 @@ LOCAL_CODE = (
     " (`gossipchat server run`), or check that yours is online."
 )
 
+LOOPBACK_CODE = (
+    "The code works only on this computer. To invite someone on another one, restart"
+    " the node with a network address for --listen, and create a new code."
+)
+
 LEAVE_TEAM = (
     "This device will leave the team, and you'll need a new invite to rejoin. Its"
     " messages are moved aside, not deleted."
@@ -104,7 +109,9 @@ def explain_invite(invite: schema.InviteCode, *, is_for_device: bool) -> None:
     if invite.ends_at_restart:
         _tell("Restarting this node cancels the code, because it runs with --no-chat.")
     _tell(f"It points to {', '.join(invite.addresses)} (TCP and UDP).")
-    if invite.is_local:
+    if invite.is_loopback:
+        _tell(LOOPBACK_CODE)
+    elif invite.is_local:
         _tell(LOCAL_CODE)
 
 

@@ -21,6 +21,9 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/pr
 const LOCAL_CODE =
   "Works only on this network. To invite someone elsewhere, add a server to the team.";
 
+const LOOPBACK_CODE =
+  "Works only on this computer, because gossipchat is not listening on the network.";
+
 /** The node does not stream its invites, so they are polled while they are on the screen. */
 const POLL_INTERVAL_MS = 1500;
 
@@ -106,7 +109,7 @@ function Ticket({ invite, onCancel }) {
       </div>
     </div>
     <${Note}>
-      ${invite.is_local && LOCAL_CODE} Keep this computer on until the code is used.
+      ${describeReach(invite)} Keep this computer on until the code is used.
     <//>`;
 }
 
@@ -122,6 +125,12 @@ function OpenInvites({ invites, onCancel }) {
     <h4 class="small dim">Open invites</h4>
     <ul class="item-list">${invites.map(row)}</ul>
   </div>`;
+}
+
+/** @param {InviteCode} invite */
+function describeReach({ is_local, is_loopback }) {
+  if (is_loopback) return LOOPBACK_CODE;
+  return is_local ? LOCAL_CODE : "";
 }
 
 /** @param {{expires: string}} invite */
