@@ -243,7 +243,8 @@ class Webhooks:
         await self._join_if_invited(webhook)
         if webhook not in self._by_hash.values():
             raise RefusedError("the webhook was removed while the alert was waiting")
-        await self._view(webhook.bot).sending.send(self._require_room(webhook), alert)
+        room = self._require_room(webhook)
+        await self._view(webhook.bot).sending.send(room, alert)
 
     # --- Refusals ---------------------------------------------------------------------
 
