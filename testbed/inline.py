@@ -319,11 +319,18 @@ class LogPeer:
 
 
 class FakeDriver(Driver):
-    """A driver that can be made to fail the next message, or to stall."""
+    """A driver that can be made to fail the next message, to stall, or to record."""
 
     next_error: GossipChatError | None = None
     stalled: list[Deferred[Any]] | None = None
     """If set, requests are not carried out, and their results are added here."""
+    recorded: list[object] | None = None
+    """If set, each event for the peer is also added here."""
+
+    def feed(self, event: Any) -> None:
+        if self.recorded is not None:
+            self.recorded.append(event)
+        super().feed(event)
 
     def request(
         self, request: Any, on_reply: Callable[[QueryReply], None] | None = None

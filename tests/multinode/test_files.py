@@ -10,12 +10,27 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import RateLimitError, RefusedError, UsageError
-from gossipchat.base.types import EntryId, RoomName
-from gossipchat.chat.files.events import FinishDownload, OpenDownload, WriteBlocks
+from gossipchat.base.errors import RateLimitError, RefusedError, StoreError, UsageError
+from gossipchat.base.types import EntryId, RoomName, batched
+from gossipchat.chat.files.events import (
+    CloseDownload,
+    DownloadFailed,
+    DownloadOpened,
+    DownloadProgress,
+    DownloadStage,
+    FileDamaged,
+    FileUnwanted,
+    FinishDownload,
+    OpenDownload,
+    ReplicasChanged,
+    WriteBlocks,
+)
 from gossipchat.chat.files.reference import MAX_FILE_BYTES, FileRef
+from gossipchat.chat.model.attachments import FileRecord
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind
@@ -23,17 +38,25 @@ from gossipchat.chat.model.file_status import Availability
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Text
 from gossipchat.gossip.effects import ValidEntriesChanged
+from gossipchat.gossip.log.entry import SALT_BYTES, Entry
 from gossipchat.node.services.attachments.file_service import (
     MAX_UPLOADS_PER_PERSON,
+    MAX_WANTED_FILES,
     ORPHAN_GRACE,
+    RECHECK_INTERVAL,
+    UNAVAILABLE,
+    FileService,
 )
 from gossipchat.node.services.attachments.uploads import IDLE_TIMEOUT, Upload
+from gossipchat.node.services.messaging.person_files import FileReader
 from gossipchat.store.config import StoreConfig
+from gossipchat.store.files.file_records import PersistEviction
 from gossipchat.store.messages.amendments import read_message
 from testbed.attachments import photo, read_file, send_file, stored_files
 from testbed.deferreds import result_of
+from testbed.inline import InlineExecutor
 from tests.multinode.devices import Device, Devices
-from tests.unit.node.builders import outcome
+from tests.unit.node.builders import logging_failures, outcome
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 CONTENT = Random(1).randbytes(200_000)
@@ -368,3 +391,237 @@ def test_uploads_are_limited_in_size_number_and_time(devices: Devices) -> None:
     assert count_files(anna) == 0
     assert anna.file_service.usage().used_bytes == 0
     assert "has ended" in str(outcome(uploads[0].write(b"a"))[0])
+
+
+# --- Downloads that do not succeed ----------------------------------------------------
+
+
+class RemoteFile:
+    """
+    A file of Anna's, of which Bert's device has only the message.
+
+    Attributes:
+        events: What Bert's node has told its transfer state machine since.
+    """
+
+    def __init__(self, devices: Devices) -> None:
+        self.id = result_of(send_file(devices.laptop.owner, LOBBY, CONTENT))
+        devices.bert.pull(devices.laptop)
+        self.ref = file_of(devices.bert, self.id)
+        self.events: list[object] = []
+        devices.bert.driver.recorded = self.events
+
+
+@pytest.fixture
+def remote(devices: Devices) -> RemoteFile:
+    return RemoteFile(devices)
+
+
+@pytest.mark.parametrize(
+    ("stage", "state", "reason"),
+    [
+        (DownloadStage.UNAVAILABLE, Availability.UNAVAILABLE, UNAVAILABLE),
+        (DownloadStage.FAILED, Availability.FAILED, "the disk is full"),
+        (DownloadStage.CANCELED, Availability.REMOTE, ""),
+    ],
+    ids=["unavailable", "failed", "canceled"],
+)
+def test_reader_stops_waiting_and_learns_why_when_a_download_cannot_finish(
+    devices: Devices,
+    remote: RemoteFile,
+    stage: DownloadStage,
+    state: Availability,
+    reason: str,
+) -> None:
+    bert = devices.bert
+    opened = outcome(bert.owner.files.open(remote.id))
+    bert.file_service.handle_event(
+        DownloadProgress(remote.ref, DownloadStage.RECEIVING)
+    )
+    assert opened == []
+
+    given = reason if stage is DownloadStage.FAILED else ""
+    bert.file_service.handle_event(DownloadProgress(remote.ref, stage, reason=given))
+
+    assert list(map(str, opened)) == [reason or "the download has been canceled"]
+    status = bert.owner.files.status(message_on(bert, remote.id))
+    assert (status.state, status.reason) == (state, reason)
+
+
+@pytest.mark.parametrize("other_request", [None, "earlier fetch", "later reader"])
+def test_reader_that_gives_up_stops_the_download_unless_someone_else_wants_it(
+    devices: Devices, remote: RemoteFile, other_request: str | None
+) -> None:
+    files = devices.bert.owner.files
+    if other_request == "earlier fetch":
+        result_of(files.fetch(remote.id))
+    opening = files.open(remote.id)
+    outcome(opening)
+    if other_request == "later reader":
+        outcome(files.open(remote.id))
+
+    opening.cancel()
+
+    assert (FileUnwanted(remote.ref) in remote.events) == (other_request is None)
+
+
+def announce_files(receiver: Device, uploader: Device, count: int) -> list[FileRef]:
+    """Deliver only the records of some files, which is faster than sending them."""
+    files = [FileRef(uploader.key, size, bytes(32)) for size in range(1, count + 1)]
+    author = uploader.author
+    entries = [
+        Entry(
+            order_key=uploader.wall_ms << 16,
+            wall_ms=uploader.wall_ms,
+            kind=EntryKind.FILE,
+            body=msgpack.encode(FileRecord(files=((file.size, file.digest),))),
+            target=author.feed.entry(1),
+            lock=bytes(16),
+            salt=bytes(SALT_BYTES),
+        )
+        for file in files
+    ]
+    for group in batched(entries, 64):
+        receiver.receive_batch(author.compose(group))
+    receiver.settle()
+    return files
+
+
+def test_download_beyond_the_limit_cancels_the_oldest_one(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    bert = devices.bert
+    last, *others = announce_files(bert, devices.laptop, MAX_WANTED_FILES)
+    oldest = outcome(bert.owner.files.open(remote.id))
+    for file in [*others, others[0]]:
+        result_of(Deferred.fromCoroutine(bert.file_service.fetch(file)))
+    assert oldest == []
+
+    result_of(Deferred.fromCoroutine(bert.file_service.fetch(last)))
+
+    assert list(map(str, oldest)) == ["the download has been canceled"]
+    assert FileUnwanted(remote.ref) in remote.events
+
+
+def test_closing_ends_downloads_and_uploads_and_refuses_new_ones(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    bert = devices.bert
+    opened = outcome(bert.owner.files.open(remote.id))
+    upload = written_upload(bert)
+
+    result_of(bert.file_service.close())
+
+    assert list(map(str, opened)) == ["the node is shutting down"]
+    assert "has ended" in str(outcome(bert.owner.files.send(upload))[0])
+    with pytest.raises(RefusedError, match="shutting down"):
+        written_upload(bert)
+    remote.events.clear()
+    bert.file_service.perform(OpenDownload(remote.ref, is_replica=True))
+    assert remote.events == []
+    assert count_files(bert) == 0
+
+
+def test_evicted_file_is_refused_as_a_replica_but_can_still_be_downloaded(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    bert = devices.bert
+    bert.store.remember([PersistEviction(remote.ref)])
+
+    bert.file_service.perform(OpenDownload(remote.ref, is_replica=True))
+    bert.file_service.perform(OpenDownload(remote.ref, is_replica=False))
+
+    refused, opened = remote.events
+    assert refused == DownloadFailed(
+        remote.ref, "this node has already evicted the file"
+    )
+    assert isinstance(opened, DownloadOpened)
+
+
+def test_download_that_is_closed_while_the_service_starts_is_never_opened(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    bert = devices.bert
+    service = FileService(
+        bert.member, bert.member.reactor, bert.storage, InlineExecutor
+    )
+    service.perform(OpenDownload(remote.ref, is_replica=True))
+    service.perform(CloseDownload(remote.ref))
+
+    service.start()
+
+    assert remote.events == []
+    assert count_files(bert) == 0
+
+
+def test_bug_in_storing_a_file_is_logged_and_fails_only_its_download(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    service = devices.bert.file_service
+    service.perform(OpenDownload(remote.ref, is_replica=True))
+    not_bytes: Any = None
+
+    with logging_failures(TypeError):
+        service.perform(WriteBlocks(remote.ref, ((0, not_bytes),)))
+
+    failed = DownloadFailed(remote.ref, "internal error; see the node's log")
+    assert remote.events[-1] == failed
+
+
+def test_report_of_replicas_does_not_make_a_missing_file_count_as_stored(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    bert = devices.bert
+
+    bert.file_service.handle_event(ReplicasChanged(remote.ref, (devices.laptop.key,)))
+
+    status = bert.owner.files.status(message_on(bert, remote.id))
+    assert status.state is Availability.REMOTE
+
+
+def test_read_fails_if_the_file_is_still_corrupt_after_its_repair(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    bert = devices.bert
+    copy_file(devices.laptop, bert, remote.ref)
+    reader = result_of(bert.owner.files.open(remote.id))
+    (path,) = stored_files(bert.member.settings.data)
+    path.write_bytes(bytes(path.stat().st_size))
+
+    read = outcome(reader.read(0, 1))
+    assert remote.events[-1] == FileDamaged(remote.ref)
+    bert.file_service.handle_event(DownloadProgress(remote.ref, DownloadStage.COMPLETE))
+
+    (error,) = read
+    assert isinstance(error, StoreError) and "corrupt" in str(error)
+
+
+def test_missing_thumbnail_and_wrong_key_are_refused(devices: Devices) -> None:
+    anna = devices.laptop
+    sent = result_of(send_file(anna.owner, LOBBY, CONTENT))
+    message = message_on(anna, sent)
+    assert message.attachment is not None
+    forged = replace(message.attachment, key=message.attachment.key[::-1])
+    reader = FileReader(anna.file_service, anna.owner.access, message, forged, forged)
+
+    with pytest.raises(RefusedError, match="has no thumbnail"):
+        result_of(anna.owner.files.open(sent, thumbnail=True))
+    with pytest.raises(RefusedError, match="has the wrong key"):
+        result_of(reader.read(0, 1))
+
+
+def test_deletion_of_a_file_is_retried_after_a_disk_error(devices: Devices) -> None:
+    anna = devices.laptop
+    sent = result_of(send_file(anna.owner, LOBBY, CONTENT))
+    (path,) = stored_files(anna.member.settings.data)
+    # A directory cannot be unlinked.
+    path.unlink()
+    path.mkdir()
+    result_of(anna.owner.sending.delete(sent))
+    anna.settle()
+    assert anna.file_service.usage().used_bytes > 0
+
+    path.rmdir()
+    anna.clock.advance(RECHECK_INTERVAL)
+
+    assert anna.file_service.usage().used_bytes == 0

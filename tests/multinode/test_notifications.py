@@ -1,14 +1,20 @@
 """What a node notifies a person about, and when."""
 
 import pytest
+from twisted.internet.defer import Deferred
 
+from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model import notifier
+from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.node.net.web_push import is_private
+from gossipchat.node.services.messaging.notifications import ANNOUNCEMENT_RETRY_DELAY
+from gossipchat.node.services.push import TEST_NOTIFICATION
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
 from tests.multinode.phones import Phone
 from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.node.builders import logging_failures
 
 
 @pytest.fixture
@@ -264,3 +270,37 @@ def test_corrected_mention_notifies_once(node: FakeNode, in_thread: bool) -> Non
     assert phone.after() == [("bob in #ops", "@alice lok")]
     bob.call("edit", target=typo, text="@alice look")
     assert phone.after(20) == []
+
+
+def test_announcement_waits_for_do_not_disturb_to_end(node: FakeNode) -> None:
+    phone = Phone(node)
+    node.owner.do_not_disturb.change("on")
+
+    node.owner.notifications.announce(TEST_NOTIFICATION, is_current=lambda: True)
+    assert phone.after(2 * ANNOUNCEMENT_RETRY_DELAY) == []
+
+    node.owner.do_not_disturb.change("off")
+    assert len(phone.after(2 * ANNOUNCEMENT_RETRY_DELAY)) == 1
+
+
+def test_bug_in_a_delivery_is_logged_and_retried_until_the_recipient_is_stopped(
+    node: FakeNode,
+) -> None:
+    deliveries: list[Deferred[None]] = []
+
+    def deliver(notification: NotificationInfo) -> Deferred[None]:
+        deliveries.append(Deferred())
+        return deliveries[-1]
+
+    recipient = node.owner.notifications.add_recipient(deliver, shows_private_text=True)
+    node.receive_message("@alice", "bob", "one")
+    node.clock.pump([1] * 10)
+    with logging_failures(ZeroDivisionError):
+        deliveries[0].errback(ZeroDivisionError())
+    node.clock.pump([notifier.MAX_RETRY_DELAY] * 3)
+    assert len(deliveries) == 2
+
+    recipient.stop()
+    deliveries[1].errback(RefusedError("the push service is down"))
+    node.clock.pump([notifier.MAX_RETRY_DELAY] * 3)
+    assert len(deliveries) == 2

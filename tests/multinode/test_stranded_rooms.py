@@ -6,6 +6,7 @@ from gossipchat.base.types import RoomName
 from gossipchat.chat.core.events import CreateRoomRequest
 from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
 from gossipchat.node.services.team.removal_text import describe_stranded
+from gossipchat.node.services.webhooks import Destination, find_private_room
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 
@@ -203,3 +204,17 @@ def test_founder_is_warned_before_leaving_and_an_admin_before_removing_them() ->
     assert FOUNDER_WARNING in error
     created = fay.api.call("input", room=OLD, text="/private other")
     assert MEMBERSHIP_NOTICE in created["lines"]
+
+
+def test_repeated_request_and_webhook_both_find_the_continued_room() -> None:
+    team = team_with_room()
+    bert = team["bert"]
+    old = bert.peer.chat.private_rooms.by_name[RoomName(OLD)]
+    remove_founder(team)
+    new = continue_room(team, "bert")
+    sent_before = len(bert.stored_messages)
+
+    assert continue_room(team, "bert") == new
+    assert len(bert.stored_messages) == sent_before
+    found = find_private_room(bert.owner, Destination(private_id=old.id))
+    assert found is not None and found.room.name == new

@@ -118,3 +118,14 @@ def test_quiet_hours_get_the_time_zone_of_the_client_and_then_keep_it() -> None:
         client.call("login", time_zone=zone)
         client.call("input", room="#lobby", text="/dnd quiet 23:00-07:00")
         assert client.call("do_not_disturb")["time_zone"] == "America/Los_Angeles"
+
+
+def test_new_quiet_hours_end_an_exception_to_the_previous_ones(tmp_path: Path) -> None:
+    settings, _ = settings_at(tmp_path, "2027-01-10T23:00:00Z")
+    settings.change("off")
+
+    settings.run_command("quiet 23:00-8:00")
+    assert settings.is_on
+
+    settings.run_command("quiet off")
+    assert not settings.describe().quiet_hours

@@ -7,8 +7,10 @@ from twisted.internet.defer import Deferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
-from gossipchat.base.types import Address, NodeName
+from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.chat.core.events import Persisted, Reveal, SendRequest
+from gossipchat.chat.files import events as files
+from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import (
     Count,
@@ -259,3 +261,30 @@ def test_setting_the_wall_clock_does_not_affect_delayed_calls() -> None:
     assert advance(1, wall_clock_jump=-2e9) == ["before"]
     assert advance(1) == ["before", "after"]
     assert advance(2) == ["before", "after", "postponed"]
+
+
+def test_failure_to_handle_or_send_a_transfer_frame_closes_only_its_connection() -> (
+    None
+):
+    harness = Harness()
+    failed = HandlingFailed(files.TransferFrameReceived(3, BAD_FRAME), ValueError())
+
+    with logging_failures(ValueError, AttributeError):
+        harness.perform(
+            Notify(failed),
+            files.SendTransferFrame(7, GOOD_FRAME),
+            files.EndTransfer(9, "idle"),
+        )
+
+    assert harness.ended_links == [3, 7, 9]
+    assert harness.handled == [files.TransferEnded(3), files.TransferEnded(7)]
+    assert harness.crash_count == 0
+
+
+def test_member_without_a_file_service_refuses_to_store_a_replica() -> None:
+    harness = Harness()
+    file = FileRef(AuthorKey(bytes(32)), size=1, digest=bytes(32))
+
+    harness.perform(files.OpenDownload(file, is_replica=True))
+
+    assert harness.handled == [files.DownloadFailed(file, "this node stores no files")]

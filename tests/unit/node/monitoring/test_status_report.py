@@ -4,15 +4,19 @@ from typing import Any
 from unittest.mock import MagicMock
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
+from gossipchat.base.errors import StoreError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.node.member.health import Health
 from gossipchat.node.monitoring.warning_list import WarningList
 from gossipchat.node.services.durable_log.chat_storage import FEEDS_PER_TURN
+from testbed.deferreds import result_of
 from tests.fakes import FakeNode
 from tests.unit.node.builders import outcome
 
@@ -179,3 +183,36 @@ def test_status_reports_deletions_by_retention_and_warns_about_max_bytes(
     store.trimmer.is_limit_too_low = True
     (status,) = request_status(node)
     assert "deleting every message" in status.warnings[0].text
+
+
+def test_relayed_node_is_warned_only_if_none_of_its_relays_carries_chat(
+    peer: Any, node: FakeNode
+) -> None:
+    node.member.by_name["chat"] = node.make_member("chat")
+    node.member.by_name["bare"] = replace(
+        node.make_member("bare"), tags={KIND_TAG: "x"}
+    )
+    peer.routing.is_relayed = True
+
+    peer.routing.relay_names = lambda: ("bare", "chat")
+    assert list(node.storage.problems()) == []
+    peer.routing.relay_names = lambda: ("bare",)
+    (problem,) = node.storage.problems()
+    assert "--no-chat" in problem.detail
+
+
+def test_status_is_still_reported_if_the_database_cannot_be_read(
+    node: FakeNode,
+) -> None:
+    node.store.close()
+
+    (status,) = request_status(node)
+
+    assert not status.store.ok
+
+
+def test_flush_fails_while_writes_are_failing(node: FakeNode) -> None:
+    node.store.transactions.failure = "the disk is full"
+
+    with pytest.raises(StoreError, match="the disk is full"):
+        result_of(Deferred.fromCoroutine(node.storage.flush()))

@@ -4,6 +4,7 @@ import pytest
 
 from gossipchat.base.errors import RateLimitError, RefusedError
 from gossipchat.chat.model.bodies import Invitation, Kick, Say
+from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.replies import ParentState
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import RENAME_BURST, RENAME_INTERVAL
@@ -122,3 +123,22 @@ def test_account_cannot_flood_the_log_with_renames() -> None:
     shared.node.clock.advance(RENAME_INTERVAL)
 
     assert people.rename(shared.eve.id, handle="eva").nick == "eva"
+
+
+def test_removed_member_is_told_once_and_learns_nothing_more_about_the_room() -> None:
+    shared = SharedNode()
+    eve = shared.eve
+    shared.invite(shared.alice, eve, history=True)
+    sending = shared.alice.sending
+    sent = shared.wait(sending.reply(shared.secret, Say(text="yes"), in_thread=True))
+    reply = shared.wait(eve.history.message(sent))
+    assert reply is not None
+    assert shared.wait(eve.threads.summary_for(reply)).count == 1
+    changed: list[PrivateRoom] = []
+    eve.rooms.watch_private(changed.append)
+
+    shared.wait(sending.send(shared.room, Kick(person=eve.id)))
+    shared.invite(shared.alice, shared.add_bot("fay"), history=False)
+
+    assert changed == [shared.room]
+    assert shared.wait(eve.threads.summary_for(reply)).count == 0

@@ -9,6 +9,8 @@ from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
 from gossipchat.node.services.people.accounts import (
+    EXPOSURE_WARNING_MS,
+    IS_A_SERVER,
     LINK_LIFETIME_MS,
     MAX_IDLE_MS,
     MAX_LINKS,
@@ -20,6 +22,7 @@ from gossipchat.node.services.people.accounts import (
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.team.person import PersonId
 from testbed.inline import inline_files
+from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 
 
@@ -326,3 +329,36 @@ def test_unreadable_credentials_file_is_reported_and_left_unchanged(
         host.restart()
 
     assert path.read_text() == content
+
+
+def test_server_and_person_on_another_node_get_no_sign_in_link(host: Host) -> None:
+    team = TeamBuilder.of("anna")
+    team.add_server("hub")
+    hub = FakeNode("hub", nick=None, team=team)
+
+    with pytest.raises(RefusedError, match="bob does not use this node"):
+        host.accounts.create_sign_in_link(host.node.remote("bob").id)
+    with pytest.raises(RefusedError) as refusal:
+        hub.accounts.create_sign_in_link(hub.people.owner)
+    assert str(refusal.value) == IS_A_SERVER
+
+
+def test_sign_in_link_of_a_removed_person_is_invalid_even_before_it_is_revoked(
+    host: Host,
+) -> None:
+    carl = host.people.create_bot("carl")
+    link = host.accounts.create_sign_in_link(carl.id)
+
+    host.people.remove(carl.id)
+
+    assert host.redeem(link) is None
+
+
+async def test_warning_about_an_exposed_password_expires(host: Host) -> None:
+    login = host.sign_in_irc(await host.accounts.create_irc_password(host.owner, ""))
+    host.accounts.revoke_exposed(login, "192.0.2.1")
+
+    host.wall_ms += EXPOSURE_WARNING_MS - 1
+    assert len(host.accounts.warnings()) == 1
+    host.wall_ms += 1
+    assert host.accounts.warnings() == []

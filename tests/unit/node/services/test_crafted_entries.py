@@ -5,6 +5,7 @@ from msgspec import msgpack
 from twisted.internet.defer import maybeDeferred
 
 from gossipchat.api.rendering import MessageRenderer
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Reference, room_name
 from gossipchat.chat.core.events import Persist, StoredBatch
 from gossipchat.chat.model.bodies import (
@@ -140,3 +141,16 @@ def test_edit_of_an_id_shared_by_forked_messages_does_not_make_searches_fail() -
 
     assert not isinstance(found, Exception)
     assert [message.text for message in found] == ["lunch at noon?"]
+
+
+def test_reply_to_an_edit_cannot_be_diverted_to_another_conversation() -> None:
+    """The edit is in #lobby, but its target is in another room."""
+    node = FakeNode()
+    elsewhere = node.receive_message("#ops", "mallory", "hello")
+    target = Reference(id=elsewhere.id, order_key=elsewhere.order_key)
+    node.receive_batch(crafted(node, Edit(target=target, text="forged")))
+    edit = node.stored_messages[-1]
+
+    (error,) = outcome(node.owner.sending.reply(edit.id, Say(text="hi")))
+
+    assert isinstance(error, RefusedError) and "cannot reply to" in str(error)

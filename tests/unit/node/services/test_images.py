@@ -3,6 +3,9 @@
 import io
 import random
 import sys
+from contextlib import closing
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -10,9 +13,17 @@ from PIL import ExifTags, Image, ImageOps, ImageSequence
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import EntryId, RoomName
+from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.attachments import UNKNOWN_MEDIA_TYPE, Attachment
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.node.services.attachments.image_metadata import without_metadata
+from gossipchat.node.services.attachments.images import (
+    MAX_IMAGE_BYTES,
+    MIN_PILLOW_VERSION,
+    ImageProcess,
+    ImageProcessError,
+)
+from gossipchat.store.files.file_store import charge_for
 from testbed.attachments import (
     BLUE,
     PLACE,
@@ -237,3 +248,61 @@ def test_sender_is_warned_that_a_heic_photo_keeps_its_location(node: FakeNode) -
     result_of(node.owner.files.send(upload))
 
     assert "where they were taken" in upload.warning
+
+
+def test_stray_byte_in_a_gif_does_not_hide_the_comment_after_it() -> None:
+    original = noise("GIF", "RGBA", 1)
+    comment_at = original.index(PLACE.encode()) - 3
+    with_stray_byte = original[:comment_at] + b"\0" + original[comment_at:]
+
+    stripped = without_metadata(with_stray_byte, "GIF")
+
+    assert PLACE.encode() not in stripped
+    assert pixels(stripped) == pixels(original)
+
+
+def test_image_that_cannot_fit_into_the_process_is_refused() -> None:
+    process = ImageProcess("image/png", is_original=False)
+
+    with pytest.raises(ImageProcessError, match="larger than 128 MiB"):
+        process.start([], MAX_IMAGE_BYTES + 1)
+
+
+def test_image_is_not_passed_to_a_vulnerable_release_of_pillow(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    old = f"{MIN_PILLOW_VERSION - 1}.9.0"
+    installed = tmp_path / f"pillow-{old}.dist-info"
+    installed.mkdir()
+    (installed / "METADATA").write_text(f"Name: Pillow\nVersion: {old}\n")
+    monkeypatch.syspath_prepend(tmp_path)
+
+    with pytest.raises(ImageProcessError, match=f"Pillow {old} cannot read"):
+        ImageProcess("image/png", is_original=False).start([], 0)
+
+
+def test_process_that_crashes_is_reported_instead_of_awaited() -> None:
+    with closing(ImageProcess("image/unknown", is_original=False)) as process:
+        process.start([], 0)
+
+        with pytest.raises(ImageProcessError, match="crashed"):
+            process.read_report()
+        with pytest.raises(ImageProcessError, match="crashed"):
+            process.copy(1, bytearray().extend)
+
+
+def test_photo_is_not_sent_if_there_is_no_room_for_its_copy_without_metadata(
+    node: FakeNode,
+) -> None:
+    original = photo()
+    max_bytes = charge_for(FileRef(node.key, len(original), digest=b""))
+    overrides = {"files": {"max_bytes": max_bytes}}
+    node.member.settings = replace(node.member.settings, overrides=overrides)
+    node.restart()
+    upload = result_of(node.owner.files.start_upload(LOBBY, "a.jpg", len(original)))
+    result_of(upload.write(original))
+
+    (error,) = outcome(node.owner.files.send(upload))
+
+    assert isinstance(error, RefusedError)
+    assert not stored_files(node.member.settings.data)

@@ -5,13 +5,22 @@ from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import Reference, RoomName, batched
-from gossipchat.chat.model.bodies import MAX_MENTIONS, Reaction, Say, SendableBody
+from gossipchat.chat.model.bodies import (
+    MAX_MENTIONS,
+    Reaction,
+    Say,
+    SendableBody,
+)
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
-from gossipchat.node.services.messaging.conversations import MAX_UNOPENED
-from gossipchat.store.messages.amendments import MAX_EMOJI
+from gossipchat.node.services.messaging.conversations import (
+    MAX_CHANGED,
+    MAX_UNOPENED,
+    MIN_REFRESH_INTERVAL,
+)
+from gossipchat.store.messages.amendments import MAX_EMOJI, MAX_REACTIONS
 from gossipchat.store.people import read_people
 from gossipchat.team.identity.person_records import (
     MAX_RECALLED_PEOPLE,
@@ -141,3 +150,39 @@ def test_bot_can_be_removed() -> None:
     team.wait(team.node.accounts.remove_bot(bot.id))
 
     assert team.node.people.table.get(bot.id).is_removed
+
+
+def test_reaction_beyond_the_limit_on_reactions_is_refused() -> None:
+    team = Team()
+    id = team.wait(team.alice.sending.send(LOBBY, Say(text="shipped")))
+    reaction = Reaction(target=Reference(id), emoji="+1")
+    accounts = map(account_of, range(1, MAX_REACTIONS))
+    team.receive(*(message(reaction, "#lobby", account) for account in accounts))
+
+    team.wait(team.alice.sending.react(id, "+1"))
+    with pytest.raises(RefusedError, match=f"at most {MAX_REACTIONS} reactions"):
+        team.wait(team.eve.sending.react(id, "+1"))
+
+
+def test_watcher_hears_of_every_room_if_too_many_change_to_track_them_singly() -> None:
+    team = Team()
+    reported: set[str] = set()
+    team.alice.conversations.watch(lambda state: reported.add(state.name))
+    team.wait(team.alice.conversations.refresh())
+    rooms = {f"#r{number}" for number in range(MAX_CHANGED + 1)}
+
+    team.receive(*(message(Say(text="hi"), room) for room in sorted(rooms)))
+    team.node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
+
+    assert reported >= rooms
+
+
+def test_warning_about_missed_mentions_lists_only_the_first_few() -> None:
+    team = Team()
+    text = "@a1 @a2 @a3"
+
+    assert team.alice.sending.mention_warning(LOBBY, text).endswith("that nick)")
+    warning = team.alice.sending.mention_warning(LOBBY, f"{text} @a4 @a5")
+    assert warning.endswith(
+        "@a3 was not notified (nobody has that nick); nor were 2 more"
+    )

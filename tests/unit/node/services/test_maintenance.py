@@ -7,12 +7,19 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.base.errors import StoreError
+from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.types import EntryId
+from gossipchat.gossip.log.feed import Segment
 from gossipchat.gossip.membership.events import PersistCounter
-from gossipchat.gossip.replication.events import Salvaged, UptimeCounted
+from gossipchat.gossip.replication.events import (
+    CorruptionFound,
+    Salvaged,
+    UptimeCounted,
+)
 from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.maintenance import (
     FIRST_CHECK_DELAY,
+    LOG_CHECK_INTERVAL,
     MAX_LOG_BYTES,
     MAX_SALVAGE_ROUNDS,
     SALVAGE_ROUND_PAUSE,
@@ -22,6 +29,8 @@ from gossipchat.node.services.durable_log.maintenance import (
     shorten_log,
 )
 from gossipchat.store.config import StoreConfig
+from testbed.team_builder import TeamBuilder
+from tests.inline_team import InlineTeam
 from tests.unit.node.builders import Reactor
 from tests.unit.store.builders import make_author, make_entry
 
@@ -32,7 +41,7 @@ BATCHES = [AUTHOR.compose([make_entry()]) for _ in range(4)]
 
 class Harness(Reactor):
     """
-    A fake reactor and store that answers reads and trims with scripted results.
+    A fake reactor and store that answers each job with scripted results.
 
     Attributes:
         fed: The events passed to the peer, and ``"salvage ended"`` when that happens.
@@ -58,6 +67,9 @@ class Harness(Reactor):
         return running
 
     def read(self, query: Any, on_result: Any) -> None:
+        on_result(self.results.pop(0))
+
+    def write(self, change: Any, on_result: Any) -> None:
         on_result(self.results.pop(0))
 
     def trim(self, wall_ms: int, on_result: Any) -> None:
@@ -158,3 +170,50 @@ def test_long_log_file_keeps_its_newest_lines_and_can_still_be_appended_to(
     assert path.stat().st_size < MAX_LOG_BYTES / 2
     numbers = [int(line[5:]) for line in path.read_text().splitlines()]
     assert numbers == list(range(numbers[0], 50_001))
+
+
+def test_running_node_counts_its_uptime_and_limits_its_log_file() -> None:
+    node = InlineTeam(TeamBuilder.of("anna"))["anna"]
+    node.driver.recorded = []
+    path = node.member.settings.data / LOG_FILE
+    node.member.resources.start_jobs()
+
+    path.write_bytes(b"\n" * MAX_LOG_BYTES)
+    node.clock.advance(LOG_CHECK_INTERVAL)
+    assert path.stat().st_size == MAX_LOG_BYTES
+    path.write_bytes(b"\n" * (MAX_LOG_BYTES + 1))
+    node.clock.advance(UPTIME_INTERVAL)
+    assert path.stat().st_size < MAX_LOG_BYTES / 2
+
+    node.member.resources.cancel_jobs()
+    assert UptimeCounted(UPTIME_INTERVAL) in node.driver.recorded
+
+
+def test_log_job_keeps_running_after_a_failure() -> None:
+    harness = Harness(StoreError(), None)
+    harness.start(harness.maintenance.limit_log(Path()))
+
+    harness.pump([LOG_CHECK_INTERVAL] * 2)
+
+    assert harness.results == []
+
+
+def test_salvage_of_arrival_times_continues_after_a_failed_write() -> None:
+    no_batches = None
+    rows = [("a row",)]
+    harness = Harness(no_batches, rows, StoreError(), rows, "written", None)
+
+    harness.start(harness.maintenance.salvage(Path(), holds=lambda _: True))
+    harness.pump([STEP_PAUSE] * 3)
+
+    assert harness.results == []
+    assert harness.fed == ["salvage ended"]
+
+
+def test_corrupt_batch_is_reported_to_the_peer() -> None:
+    harness = Harness()
+    corruption = CorruptionFound(BATCHES[0].feed, Segment.of(BATCHES[0]))
+
+    harness.maintenance.report_corruption(corruption)
+
+    assert harness.fed == [corruption]

@@ -129,3 +129,29 @@ def test_message_behind_an_unconfirmed_removal_is_not_sent() -> None:
 
     team["anna"].api.call("kick", room=ROOM, user="cara", out_of_date=True)
     team["anna"].say("she is gone", ROOM)
+
+
+def test_message_behind_a_removal_is_sent_after_it_and_withheld_from_the_removed() -> (
+    None
+):
+    team = team_with_missed_note()
+    anna = team["anna"].api
+
+    assert anna.request(1, "kick", room=ROOM, user="cara") == []
+    assert anna.request(2, "say", room=ROOM, text="she is gone") == []
+    team.run()
+
+    assert "she is gone" in team["bert"].texts(ROOM)
+    assert "she is gone" not in [each.text for each in team["cara"].stored_messages]
+
+
+def test_demotion_waits_for_missing_entries_but_needs_no_confirmation() -> None:
+    team = team_with_missed_note("anna")
+    anna = team["anna"].api
+    anna.call("set_room_admin", room=ROOM, user="cara")
+
+    assert anna.request(1, "set_room_admin", room=ROOM, user="cara", admin=False) == []
+    team.run(CATCH_UP_TIMEOUT + 1)
+
+    (response,) = anna.receive()
+    assert "ok" in response

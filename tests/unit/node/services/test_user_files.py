@@ -9,11 +9,23 @@ from twisted.internet.task import Clock
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.shared_items import HeldItem, ItemKind, SharedItem
-from gossipchat.chat.model.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.model.conversation import (
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+)
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.gossip.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
 from gossipchat.node.datadir.state_files import RETRY_DELAY
-from gossipchat.node.services.people.choices import MUTED, OPEN, SAVE_DELAY, OpenState
+from gossipchat.node.services.people.choices import (
+    MAX_CHOICES,
+    MUTED,
+    OPEN,
+    SAVE_DELAY,
+    Choices,
+    OpenState,
+    Subjects,
+)
 from gossipchat.node.services.people.preferences import (
     MAX_MUTED,
     MuteTarget,
@@ -156,3 +168,55 @@ def test_no_preferences_file_remains_for_a_removed_person(
     clock.advance(SAVE_DELAY)
 
     assert list((tmp_path / "conversations").iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    "subject",
+    [
+        "",
+        "#not a room",
+        "&not-hex",
+        "&abcd",
+        "@bert",
+        "lobby",
+        DirectConversation.between(BERT, PersonId("c" * 32)).id,
+    ],
+)
+def test_choice_from_another_device_is_ignored_if_its_subject_is_invalid(
+    tmp_path: Path, subject: str
+) -> None:
+    name = MUTED.prefix + subject.encode()
+    mute = SharedItem(ItemKind.CHOICE, name, msgpack.encode(True), version=1)
+    choices = load(tmp_path).choices
+
+    choices.merge([HeldItem(mute, frozenset())])
+
+    assert choices.all(MUTED) == {}
+
+
+def test_choice_about_an_unknown_private_room_is_refused(tmp_path: Path) -> None:
+    choices = load(tmp_path).choices
+
+    with pytest.raises(RefusedError, match="no longer available"):
+        choices.set(MUTED, PrivateRoom(RoomName("&gone")), True)
+
+    assert choices.items() == []
+
+
+def test_choice_beyond_the_limit_evicts_the_one_that_changed_longest_ago(
+    tmp_path: Path,
+) -> None:
+    names = [b"mute #lobby", *(b"other %d" % n for n in range(MAX_CHOICES - 2))]
+    saved = [
+        HeldItem(
+            SharedItem(ItemKind.CHOICE, name, msgpack.encode(True), 1), frozenset()
+        )
+        for name in names
+    ]
+    subjects = Subjects(ANNA, NoRooms())
+    choices = Choices(inline_files(tmp_path), ANNA, saved, subjects, order_key=int)
+
+    choices.set(MUTED, BERT, True)
+    assert choices.all(MUTED).keys() == {LOBBY, BERT}
+    choices.set(MUTED, DIRECT, True)
+    assert choices.all(MUTED).keys() == {BERT, DIRECT}

@@ -1,0 +1,70 @@
+"""Tests for push subscriptions whose push service never answers."""
+
+from base64 import urlsafe_b64encode
+
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from twisted.internet.testing import MemoryReactorClock
+
+from gossipchat.base.errors import RefusedError
+from gossipchat.node.net.web_push import REQUEST_TIMEOUT, PushError
+from gossipchat.node.services.push import PushSubscription
+from testbed.deferreds import result_of
+from testbed.inline import InlineReactor
+from tests.fakes import FakeNode
+from tests.unit.node.builders import outcome
+
+
+class SilentNetwork(InlineReactor, MemoryReactorClock):
+    """A reactor whose connection attempts never finish."""
+
+
+class Browser:
+    """A session of a node's owner."""
+
+    def __init__(self) -> None:
+        self.node = FakeNode(reactor=SilentNetwork())
+        self.push = self.node.push
+        result_of(self.node.accounts.create_browser_token(self.node.owner.id, "phone"))
+        (session,) = self.node.accounts.sessions()
+        self.session = session.id
+
+    def subscribe(self, path: str) -> None:
+        key = ec.derive_private_key(1, ec.SECP256R1()).public_key()
+        point = key.public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+        subscription = PushSubscription(
+            session=self.session,
+            person=self.node.owner.id,
+            endpoint=f"https://1.2.3.4/{path}",
+            p256dh=urlsafe_b64encode(point).decode(),
+            auth=urlsafe_b64encode(bytes(16)).decode(),
+            shows_private_text=False,
+        )
+        result_of(self.push.subscribe(subscription))
+
+
+def test_browser_that_has_unsubscribed_is_sent_nothing() -> None:
+    browser = Browser()
+    browser.subscribe("old")
+    result_of(browser.push.unsubscribe(browser.session))
+
+    with pytest.raises(RefusedError, match="no push subscription"):
+        result_of(browser.push.send_test(browser.session))
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_failure_is_recorded_unless_its_subscription_has_been_replaced(
+    is_replaced: bool,
+) -> None:
+    browser = Browser()
+    browser.subscribe("old")
+    results = outcome(browser.push.send_test(browser.session))
+
+    if is_replaced:
+        browser.subscribe("new")
+    browser.node.clock.advance(REQUEST_TIMEOUT)
+
+    (error,) = results
+    assert isinstance(error, PushError)
+    assert browser.push.error_of(browser.session) == ("" if is_replaced else str(error))
