@@ -1,6 +1,8 @@
 """Tests for what counts as read, and for the notices about partitions."""
 
 from collections.abc import Iterator
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -15,6 +17,7 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.services.messaging.outage_history import contact_changes
+from gossipchat.node.services.messaging.outages import SERVER_ABSENCE_MS
 from gossipchat.node.services.messaging.partition_notices import (
     MIN_SHOWN_MS,
     PartitionNotice,
@@ -509,3 +512,72 @@ def test_messages_from_while_this_computer_slept_cause_no_notice(
     assert unread(laptop) == ["working late"]
     traces = [len(each(laptop)) for each in (notices, delayed, moments)]
     assert traces == ([0, 0, 0] if is_asleep else [1, 1, 2])
+
+
+# --- Servers --------------------------------------------------------------------------
+
+
+@pytest.fixture
+def hub(team: Devices) -> Device:
+    """A server that Anna's laptop can reach, and knows to be a server."""
+    team.team.add_server("hub")
+    team.spread_roster()
+    hub = Device(team.team, "hub")
+    team.all.append(hub)
+    # A fake peer has no team state machine, from which a member learns the servers.
+    peer: Any = team.laptop.peer
+    peer.team = SimpleNamespace(roster=team.laptop.roster)
+    team.laptop.set_reachable(hub, is_reachable=True)
+    return hub
+
+
+def outage_of(absent: Device, *, on: Device) -> int | None:
+    """Return the ID of the outage that a device's latest absence is recorded in."""
+    on.settle()
+    absences = read_contact_state(on.store.reader.database).absences
+    return next(each.outage for each in absences if each.device == absent.key)
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+@pytest.mark.parametrize("is_long", [False, True])
+def test_silent_server_makes_an_outage_only_after_a_minute(
+    team: Devices, hub: Device, is_long: bool, has_returned: bool
+) -> None:
+    laptop = team.laptop
+    if not has_returned:
+        laptop.outages.start()
+    laptop.set_reachable(hub, is_reachable=False)
+
+    laptop.settle(SERVER_ABSENCE_MS / 1000 + (5 if is_long else -10))
+    laptop.set_reachable(hub, is_reachable=has_returned)
+
+    assert bool(outage_of(hub, on=laptop)) == is_long
+
+
+def test_crash_of_a_server_during_a_partition_is_at_once_an_outage_of_its_own(
+    team: Devices, hub: Device
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    laptop.set_reachable(bert, is_reachable=False)
+    bert.say(LOBBY, "hello?")
+    laptop.settle(40)
+    laptop.set_reachable(bert, is_reachable=True)
+    laptop.pull(bert)
+    partition = outage_of(bert, on=laptop)
+
+    dead = laptop.make_member("hub", Status.DEAD)
+    laptop.update_member(replace(dead, key=hub.key, crash_confirmed=True))
+
+    assert partition is not None
+    assert outage_of(hub, on=laptop) not in (None, partition)
+
+
+def test_death_of_a_former_member_name_is_no_absence_of_the_device(
+    team: Devices, hub: Device
+) -> None:
+    laptop = team.laptop
+    dead = laptop.make_member("former-name", Status.DEAD)
+
+    laptop.update_member(replace(dead, key=hub.key, crash_confirmed=True))
+
+    assert outage_of(hub, on=laptop) is None

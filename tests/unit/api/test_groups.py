@@ -162,3 +162,12 @@ def test_moved_nick_needs_confirming_even_if_its_new_holder_started_the_group(
     assert "/verify finn accept" in error
     anna.api.call("verify", user="finn", accept=True)
     anna.say("hello, new Finn", room="@bert,@finn")
+
+
+def test_list_of_only_one_other_person_means_the_direct_conversation(
+    team: InlineTeam,
+) -> None:
+    team["anna"].say("hi", room="@anna,@bert")
+
+    assert team["anna"].texts("@bert") == ["hi"]
+    assert groups(team["anna"]) == {}

@@ -9,6 +9,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
+from gossipchat.base.errors import StoreError
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from gossipchat.chat.core.events import MessagesDiscarded, SendRequest
@@ -25,6 +26,7 @@ from gossipchat.node.services.messaging.messages import (
     BACKFILL_TIMEOUT,
     POLL_INTERVAL,
 )
+from gossipchat.node.services.messaging.partition_notices import SETTLE_DELAY
 from tests.fakes import FakeNode
 from tests.unit.node.builders import logging_failures, outcome
 
@@ -268,3 +270,24 @@ def test_close_continues_after_failing_to_release_a_resource(node: FakeNode) -> 
         Deferred.fromCoroutine(node.member.close())
 
     assert closed == ["port"]
+
+
+def test_watched_lists_survive_a_failed_read_and_recover_with_the_next_change(
+    node: FakeNode,
+) -> None:
+    counts: list[int] = []
+    node.owner.conversations.watch(lambda state: counts.append(state.unread))
+    node.owner.partitions.watch(lambda notice: None)
+    node.receive_message("#lobby", "bob", "one")
+    node.outages.watchers.notify(None)
+    reads = count_reads(node)
+
+    reads.side_effect = lambda query, done: done(StoreError("the disk is failing"))
+    with logging_failures():
+        node.clock.pump([MIN_REFRESH_INTERVAL, SETTLE_DELAY])
+    assert counts == []
+
+    reads.side_effect = None
+    node.receive_message("#lobby", "bob", "two")
+    node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
+    assert counts[-1] == 2

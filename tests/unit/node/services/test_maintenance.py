@@ -2,6 +2,7 @@
 
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import MagicMock
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
@@ -16,7 +17,9 @@ from gossipchat.gossip.replication.events import (
     Salvaged,
     UptimeCounted,
 )
+from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.maintenance import (
     FIRST_CHECK_DELAY,
     LOG_CHECK_INTERVAL,
@@ -29,9 +32,10 @@ from gossipchat.node.services.durable_log.maintenance import (
     shorten_log,
 )
 from gossipchat.store.config import StoreConfig
+from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.unit.node.builders import Reactor
+from tests.unit.node.builders import Reactor, logging_failures
 from tests.unit.store.builders import make_author, make_entry
 
 MIB = 2**20
@@ -217,3 +221,20 @@ def test_corrupt_batch_is_reported_to_the_peer() -> None:
     harness.maintenance.report_corruption(corruption)
 
     assert harness.fed == [corruption]
+
+
+def test_member_fails_if_a_thread_of_its_database_crashes(tmp_path: Path) -> None:
+    transport = MagicMock(reactor=Reactor(), key=AUTHOR.feed.author)
+    member = MagicMock()
+    storage = ChatStorage(NodeSettings(tmp_path))
+    storage.open(transport, inline_files(tmp_path))
+    storage.connect(member)
+
+    def crash(result: object) -> None:
+        raise ZeroDivisionError
+
+    with logging_failures(ZeroDivisionError):
+        storage.store.read(lambda reader: None, crash)
+        storage.store.close()  # This waits for the threads.
+
+    member.fail.assert_called_once()

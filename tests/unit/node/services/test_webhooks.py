@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import NotPersistedError, RefusedError, StoreError
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Invitation, Kick, Notice, RoleChange
 from gossipchat.node.services.webhooks import (
@@ -23,7 +23,8 @@ from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
-from tests.unit.api.builders import InMemoryClient
+from tests.unit.api.builders import InMemoryClient, stall_requests
+from tests.unit.node.builders import outcome
 from tests.unit.node.services.builders import SharedNode
 
 OPS = Destination(name="#ops")
@@ -161,4 +162,20 @@ def test_repeated_removal_fails_until_the_first_one_has_been_saved() -> None:
     with pytest.raises(RefusedError, match="there is no webhook"):
         remove(node, webhook)
     node.restart()
+    assert listed(node) == ()
+
+
+def test_removal_says_so_if_the_bot_cannot_leave_its_private_room() -> None:
+    node = SharedNode().node
+    webhook = add_to_private_room(node, "&plans")
+    node.clock.advance(0)
+    writes = stall_requests(node)
+    results = outcome(node.host_requests.ask(node.key, RemoveWebhook(id=webhook.id)))
+
+    revocation = writes.pop()
+    revocation.callback(None)
+    departure = writes.pop()
+    departure.errback(NotPersistedError("the disk is full"))
+
+    assert "was removed, but its bot could not leave" in str(results[0])
     assert listed(node) == ()
