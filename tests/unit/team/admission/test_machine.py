@@ -6,7 +6,7 @@ from typing import TypeVar
 
 import pytest
 
-from gossipchat.base.types import Address
+from gossipchat.base.types import Address, relayed_address
 from gossipchat.gossip.effects import (
     Notify,
     RequestCompleted,
@@ -37,6 +37,7 @@ from gossipchat.team.admission.machine import (
     ADMISSION_TIMEOUT,
     KEY_TIMEOUT,
     MAX_APPLICANTS_PER_DEVICE,
+    EvidenceOffer,
     LinkAdmission,
 )
 from gossipchat.team.roster.events import RosterChanged
@@ -353,6 +354,39 @@ def test_link_is_closed_if_an_unadmitted_peer_keeps_sending_statements() -> None
 
     assert len(anna.of(team_events.OfferStatementsRequest)) == 2
     assert anna.of(EndLink) == [EndLink(LINK, "error")]
+
+
+def test_link_is_closed_if_there_is_no_room_to_verify_its_statements() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna = Device(team, "anna")
+    anna.handle(LinkOpened(LINK, team.device("bert"), dialed=False))
+
+    anna.handle(RequestRejected(EvidenceOffer(LINK, 1), "busy"))
+
+    assert anna.of(EndLink) == [EndLink(LINK, "overloaded")]
+
+
+def test_peer_cannot_withdraw_its_admission_of_this_node() -> None:
+    team = TeamBuilder.of("anna")
+    anna = Device(team, "anna")
+    invitation = team.invite("bert")
+    anna.handle(LinkOpened(LINK, team.device("bert"), dialed=False))
+    anna.handle(FrameReceived(LINK, Verdict(is_admitted=True)))
+
+    anna.handle(FrameReceived(LINK, Verdict(is_admitted=False)))
+    anna.handle(FrameReceived(LINK, Evidence(statements=(invitation.encoded,))))
+
+    assert anna.is_linked
+
+
+def test_relayed_seed_is_joined_without_being_dialed() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    anna = Device(team, "anna")
+    request = JoinClusterRequest(relayed_address(team.device("bert")))
+
+    anna.handle(request)
+
+    assert anna.effects == [request]
 
 
 def test_join_waits_a_limited_time_for_the_teams_cluster_key() -> None:

@@ -517,3 +517,20 @@ def test_removed_bots_do_not_count_toward_the_limit_on_local_people(
     with pytest.raises(RefusedError, match="already has"):
         node.create("extra")
     assert node.people.nicks.find("visitor") is None
+
+
+def test_own_bots_recovered_from_the_log_do_not_exceed_the_local_limit(
+    node: Node,
+) -> None:
+    bots = [
+        node.hear(0, f"bot{number}", BOT, account=number)
+        for number in range(1, MAX_LOCAL_PEOPLE + 1)
+    ]
+
+    assert bots[-2] in node.people
+    assert bots[-1] not in node.people
+
+
+def test_key_of_an_unknown_person_cannot_be_accepted(node: Node) -> None:
+    with pytest.raises(UnknownPersonError):
+        node.people.trust.accept_key(person_id(device(9), OWNER), node.people.owner)

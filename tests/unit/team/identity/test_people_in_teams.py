@@ -5,7 +5,7 @@ from itertools import count
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import ChangedKeyError
+from gossipchat.base.errors import ChangedKeyError, RefusedError
 from gossipchat.base.types import EntryId
 from gossipchat.team.identity.people import People
 from gossipchat.team.identity.statements import NameStatement, PersonRecord
@@ -311,3 +311,38 @@ def test_discarded_rename_does_not_change_whether_a_moved_nick_is_confirmed(
 
     assert anna.people.get(new).nick == "bert"
     assert anna.people.get(new).has_changed_key != is_confirmed
+
+
+def test_server_has_no_account_to_chat_with(team: TeamBuilder) -> None:
+    team.add_server("hub")
+    people = Device(team, "hub").people
+
+    with pytest.raises(RefusedError, match="this node is a server"):
+        people.local.require_account(people.owner)
+
+
+def test_republished_name_from_another_device_gets_a_higher_number(
+    team: TeamBuilder,
+) -> None:
+    phone = Device(team, "phone")
+    phone.hear("bert", NameStatement(number=4, handle="robert"))
+
+    phone.people.local.republish(team.person("bert"))
+
+    (statement,) = phone.people.take_changes().statements
+    assert (statement.handle, statement.number) == ("robert", 5)
+
+
+def test_warning_about_a_changed_key_ends_when_the_person_is_removed(
+    team: TeamBuilder,
+) -> None:
+    anna = Device(team, "anna")
+    team.remove("bert")
+    invite_as(team, "laptop", "bert")
+    anna.follow()
+    assert anna.people.trust.warnings()
+
+    team.remove("laptop")
+    anna.follow()
+
+    assert not anna.people.trust.warnings()

@@ -10,9 +10,18 @@ from msgspec.structs import replace
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.base.types import Address
 from gossipchat.node.datadir.recovery_key import format_recovery_key, parse_recovery_key
+from gossipchat.team.identity.hosted import HostedKeys
 from gossipchat.team.joining.inviter import Inviter, IssuedInvite
-from gossipchat.team.joining.join_code import CODE_PREFIX, JoinCode, fingerprint_of
+from gossipchat.team.joining.join_code import (
+    CODE_PREFIX,
+    CODE_VERSION,
+    MAX_CODE_ADDRESSES,
+    JoinCode,
+    fingerprint_of,
+)
 from gossipchat.team.joining.join_messages import (
+    INVITE_ID_BYTES,
+    KEY_BYTES,
     DenialReason,
     EncryptedJoinRequest,
     JoinApproval,
@@ -22,7 +31,15 @@ from gossipchat.team.joining.join_messages import (
     derive_device_key,
 )
 from gossipchat.team.joining.joiner import apply_to_join, inquire, verify_approval
-from gossipchat.team.roster.statements import RosterStatement, TeamRank, public_key_of
+from gossipchat.team.joining.typed_text import encode_typed
+from gossipchat.team.roster.statements import (
+    MAX_DEVICES,
+    MAX_ENDORSEMENTS,
+    DeviceProof,
+    RosterStatement,
+    TeamRank,
+    public_key_of,
+)
 from testbed.team_builder import TeamBuilder
 
 random_bytes = Random("join").randbytes
@@ -80,14 +97,65 @@ def test_text_that_is_not_an_invite_code_is_refused() -> None:
             JoinCode.parse(text)
 
 
+def test_invite_code_and_server_code_cannot_be_used_for_each_other() -> None:
+    server_code = replace(CODE, is_for_server=True)
+
+    assert JoinCode.parse_server_code(server_code.format()) == server_code
+    with pytest.raises(RefusedError, match="a server's code, not an invite"):
+        JoinCode.parse(server_code.format())
+    with pytest.raises(RefusedError, match="an invite code, not a server's"):
+        JoinCode.parse_server_code(CODE.format())
+
+
+PACKED_ADDRESS = bytes([4, 203, 0, 113, 1, 31, 10])
+
+
+@pytest.mark.parametrize(
+    ("version", "addresses", "reason"),
+    [
+        pytest.param(CODE_VERSION + 1, PACKED_ADDRESS, "another version", id="newer"),
+        pytest.param(CODE_VERSION, PACKED_ADDRESS[:-1], "incomplete", id="short-port"),
+        pytest.param(CODE_VERSION, b"", "incomplete", id="no-address"),
+        pytest.param(
+            CODE_VERSION,
+            PACKED_ADDRESS * (MAX_CODE_ADDRESSES + 1),
+            "incomplete",
+            id="too-many-addresses",
+        ),
+    ],
+)
+def test_malformed_invite_code_is_refused_despite_a_correct_checksum(
+    version: int, addresses: bytes, reason: str
+) -> None:
+    content = bytes([version]) + CODE.inviter + CODE.secret + addresses
+
+    with pytest.raises(RefusedError, match=reason):
+        JoinCode.parse(encode_typed(CODE_PREFIX, content))
+
+
+def test_secrets_do_not_appear_in_the_repr_of_the_records_that_hold_them() -> None:
+    secret = b"s" * 32
+    records = [
+        replace(CODE, secret=secret),
+        replace(INVITE, secret=secret),
+        HostedKeys.create(None, lambda size: secret),
+        replace(TeamBuilder().cluster_key(), secret=secret, encoded=secret),
+    ]
+
+    assert secret.decode() not in repr(records)
+    assert secret.hex() not in repr(records)
+
+
 def test_recovery_key_is_read_with_or_without_comments_and_has_a_checksum() -> None:
     text = format_recovery_key(INVITER_KEY)
     last_line = text.splitlines()[-1]
 
     for variant in (text, last_line):
         assert public_key_of(parse_recovery_key(variant)) == public_key_of(INVITER_KEY)
-    with pytest.raises(UsageError, match="invalid recovery key"):
-        parse_recovery_key(last_line[:-1])
+    without_prefix = last_line.removeprefix("gossipchat-recovery-")
+    for incomplete in (last_line[:-1], without_prefix):
+        with pytest.raises(UsageError, match="invalid recovery key"):
+            parse_recovery_key(incomplete)
 
 
 def test_derived_device_key_is_deterministic_but_differs_by_invite_and_by_node() -> (
@@ -171,6 +239,35 @@ def test_denial_of_a_corrupted_join_request_does_not_abort_the_real_one() -> Non
         exchange.decrypt(corrupted.respond(DENIAL, INVITER_KEY))
 
 
+def test_join_exchange_refuses_to_reuse_its_nonce_for_a_second_message() -> None:
+    exchange = JoinExchange(CODE, random_bytes)
+    exchange.encrypt(INQUIRY)
+
+    with pytest.raises(RuntimeError, match="only one message"):
+        exchange.encrypt(INQUIRY)
+
+
+def test_join_request_with_an_unusable_reply_key_gets_no_response() -> None:
+    encoded = JoinExchange(CODE, random_bytes).encrypt(INQUIRY)
+    ciphertext = encoded[INVITE_ID_BYTES + KEY_BYTES :]
+    request = EncryptedJoinRequest(
+        encoded[:INVITE_ID_BYTES] + bytes(KEY_BYTES) + ciphertext
+    )
+
+    with pytest.raises(DecodeError, match="X25519"):
+        request.respond(DENIAL, INVITER_KEY)
+
+
+def test_correctly_encrypted_join_request_with_invalid_fields_is_rejected() -> None:
+    malformed = replace(INQUIRY, device=b"short")
+    encoded = JoinExchange(CODE, random_bytes).encrypt(malformed)
+
+    with pytest.raises(DecodeError, match="valid fields"):
+        EncryptedJoinRequest.parse(encoded).decrypt(
+            CODE.secret, public_key_of(INVITER_KEY)
+        )
+
+
 # --- The inviter's rules --------------------------------------------------------------
 
 
@@ -246,6 +343,96 @@ def test_only_primary_devices_can_invite_and_only_admins_can_invite_new_people()
 
     assert inviters(is_for_device=False) == ["anna", "bert"]
     assert inviters(is_for_device=True) == ["anna", "bert", "cleo"]
+
+
+def hosted_inviter(team: TeamBuilder, name: str) -> Inviter:
+    key = team.hosted[name].signing_key
+    return Inviter(roster=team.roster, key=key, person=team.person(name))
+
+
+def test_person_at_the_device_limit_can_invite_people_but_not_link_devices() -> None:
+    team = TeamBuilder()
+    for number in range(MAX_DEVICES - 2):
+        team.link(f"phone{number}", to="anna")
+    inviter_in(team, "anna").require_authority(is_for_device=True)
+
+    team.link("last", to="anna")
+
+    inviter_in(team, "anna").require_authority(is_for_device=False)
+    with pytest.raises(RefusedError, match=f"already have {MAX_DEVICES} devices"):
+        inviter_in(team, "anna").require_authority(is_for_device=True)
+
+
+def test_primary_device_with_the_longest_allowed_proof_cannot_link_devices() -> None:
+    team = TeamBuilder()
+    team.link("phone", to="anna")
+    inviter = inviter_in(team, "anna")
+    anna = inviter.roster.people[inviter.person]
+
+    def after_replacements(count: int) -> Inviter:
+        endorsements = team.proofs["phone"].endorsements * count
+        proof = replace(team.proofs["phone"], endorsements=endorsements)
+        people = {inviter.person: replace(anna, primary=proof.device, devices=(proof,))}
+        roster = replace(inviter.roster, people=people)
+        return replace(inviter, roster=roster, key=team.identities["phone"])
+
+    after_replacements(MAX_ENDORSEMENTS - 1).require_authority(is_for_device=True)
+    with pytest.raises(RefusedError, match=f"replaced {MAX_ENDORSEMENTS} times"):
+        after_replacements(MAX_ENDORSEMENTS).require_authority(is_for_device=True)
+
+
+def test_hosted_device_can_link_a_computer_only_if_its_person_has_none() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.add_server("hub")
+    team.host("berts-phone", on="hub", to="bert")
+    team.host("cleo", on="hub")
+
+    hosted_inviter(team, "cleo").require_authority(is_for_device=True)
+    with pytest.raises(RefusedError, match="already have a computer"):
+        hosted_inviter(team, "berts-phone").require_authority(is_for_device=True)
+
+
+def test_hosted_device_endorses_only_a_new_computer_that_consents_to_its_person() -> (
+    None
+):
+    team = TeamBuilder.of("anna", "bert")
+    team.add_server("hub")
+    team.host("cleo", on="hub")
+
+    def propose(key: Ed25519PrivateKey, person: str) -> DeviceProof | DenialReason:
+        offer = replace(offer_of(team), person=team.person(person))
+        application = apply_to_join(offer, key, ENCRYPTION_KEY, "", b"header")
+        return hosted_inviter(team, "cleo").propose(application)
+
+    assert isinstance(propose(new_key(), "cleo"), DeviceProof)
+    assert propose(new_key(), "bert") is DenialReason.INVALID
+    assert propose(team.identities["bert"], "cleo") is DenialReason.INVALID
+
+
+def test_invite_that_awaits_approval_is_reserved_for_its_applicant() -> None:
+    """Once the applicant is approved, it can finish joining even after the expiry."""
+    team = TeamBuilder()
+    before_approval = inviter_in(team, "anna")
+    team.link("laptop", to="anna")
+    invite = replace(INVITE, is_for_device=True, applicant=team.proofs["laptop"])
+    laptop = team.device("laptop")
+
+    assert before_approval.check(invite, INQUIRY.device, 0) is DenialReason.USED
+    assert before_approval.check(invite, laptop, 0) is None
+    assert before_approval.check(invite, laptop, 5000) is DenialReason.EXPIRED
+    assert inviter_in(team, "anna").check(invite, laptop, 5000) is None
+
+
+def test_server_cannot_be_added_again_with_the_same_key() -> None:
+    team = TeamBuilder()
+    application = apply_to_join(
+        offer_of(team), new_key(), ENCRYPTION_KEY, "hub", b"header", is_server=True
+    )
+    team.statements.append(inviter_in(team, "anna").admit_server(application))
+    assert application.device in team.roster.servers
+
+    with pytest.raises(RefusedError, match="is or was on the team's roster"):
+        inviter_in(team, "anna").admit_server(application)
 
 
 def test_handle_is_refused_while_it_or_a_look_alike_is_in_use() -> None:

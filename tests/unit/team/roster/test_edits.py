@@ -17,6 +17,7 @@ from gossipchat.team.roster.edits import (
 )
 from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.roster.statements import DeviceProof, RosterStatement, TeamRank
+from testbed.team_builder import TeamBuilder
 from tests.unit.team.roster.builders import FakeTeam
 
 
@@ -328,6 +329,48 @@ def test_owner_can_reapply_the_changes_that_an_admin_made_while_being_removed(
 
     assert set(roster.devices) == {team.owner.device, careless.device, newcomer.device}
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
+
+
+def test_hosted_device_cannot_be_primary_and_is_not_enough_for_a_role() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.add_server("hub")
+    team.host("phone", on="hub", to="bert")
+    team.host("cleo", on="hub")
+    editor = RosterEditor(
+        roster=team.roster,
+        person=team.person("anna"),
+        key=team.identities["anna"],
+        tips={},
+    )
+    new_primary = RosterEdit(person=team.person("bert"), primary=team.device("phone"))
+    promotion = RosterEdit(person=team.person("cleo"), role=TeamRank.ADMIN)
+
+    with pytest.raises(RefusedError, match="only a computer can be a primary device"):
+        editor.sign(new_primary, keep=editor.roster.counting.keys())
+    with pytest.raises(RefusedError, match="a role needs a computer"):
+        editor.sign(promotion, keep=())
+
+
+def test_promotion_that_did_not_take_effect_can_be_retried(team: FakeTeam) -> None:
+    member = team.invite(team.owner, TeamRank.MEMBER)
+    promotion = team.grant(team.owner, member.person, TeamRank.ADMIN, [member])
+
+    edit = unmet_intent(team.roster(without=[promotion]), promotion)
+
+    assert edit == RosterEdit(person=member.person, role=TeamRank.ADMIN)
+    assert unmet_intent(team.roster(), promotion) is None
+
+
+def test_superseded_appointment_of_an_owner_is_never_retried(team: FakeTeam) -> None:
+    appointment = team.grant(None, team.owner.person, TeamRank.OWNER, [team.owner])
+    successor = team.invite(team.owner, TeamRank.ADMIN)
+    editor = editor_on(team, team.owner, has_recovery_key=True)
+
+    roster = apply(
+        team, editor, RosterEdit(person=successor.person, role=TeamRank.OWNER)
+    )
+
+    assert unmet_intent(roster, appointment) is None
 
 
 def test_no_retry_is_needed_when_two_admins_remove_the_same_person(

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, RefusedError, UsageError
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.log.chains import CutoffTip
+from gossipchat.gossip.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
 from gossipchat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster import statements as limits
@@ -246,6 +246,7 @@ def test_roster_statement_is_invalid_if_altered_or_used_in_another_team(
         {"devices": ()},
         {"role": None},
         {"number": -1},
+        {"terms": b"only for rooms"},
         {"ratified": (bytes(32),) * (limits.MAX_RATIFIED + 1)},
     ],
 )
@@ -255,6 +256,41 @@ def test_malformed_role_assignment_is_rejected(
     team.invite(team.owner, MEMBER)
     with pytest.raises(UsageError):
         team.forge(team.owner.device, replace(team.statements[-1].body, **fields))
+
+
+def test_roster_statement_that_lists_a_device_twice_is_rejected(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    body = replace(team.statements[-1].body, devices=(member, member))
+
+    with pytest.raises(UsageError, match="distinct devices"):
+        team.forge(team.owner.device, body)
+
+
+def test_statement_of_a_room_cannot_list_devices(team: FakeTeam) -> None:
+    creator = team.owner
+    room = team.team.room(creator.person, b"nonce", {creator.person: [creator.device]})
+
+    with pytest.raises(UsageError, match="no devices in a room"):
+        RosterStatement.sign(room, team.keys[creator.device], team.statements[0].body)
+
+
+def test_oversized_statement_is_rejected_before_its_signature_is_checked(
+    team: FakeTeam,
+) -> None:
+    largest = team.statements[0].encoded.ljust(limits.MAX_STATEMENT_BYTES)
+
+    with pytest.raises(DecodeError, match="a valid signature"):
+        RosterStatement.parse(team.team, largest)
+    with pytest.raises(DecodeError, match=f"at most {limits.MAX_STATEMENT_BYTES}"):
+        RosterStatement.parse(team.team, largest + b" ")
+
+
+def test_removed_person_cannot_sign_a_device_list(team: FakeTeam) -> None:
+    member = team.invite(team.owner, MEMBER)
+    team.grant(team.owner, member.person, None)
+
+    with pytest.raises(RefusedError, match="not on the roster"):
+        team.list_devices([member])
 
 
 @pytest.mark.full
@@ -294,6 +330,18 @@ def test_removal_records_a_cutoff_for_each_of_thousands_of_feeds(
 
     records = team.roster().former_devices.values()
     assert [list(record.tips) for record in records] == [tips_of_feeds(2500)] * 2
+
+
+def test_admin_with_too_many_feeds_cannot_be_demoted(team: FakeTeam) -> None:
+    admin = team.invite(team.owner, ADMIN)
+
+    team.tips[admin.device] = tips_of_feeds(MAX_APPOINTMENT_TIPS + 1)
+    with pytest.raises(RefusedError, match="remove them from the team instead"):
+        team.grant(team.owner, admin.person, MEMBER, [admin])
+
+    team.tips[admin.device] = tips_of_feeds(MAX_APPOINTMENT_TIPS)
+    team.grant(team.owner, admin.person, MEMBER, [admin])
+    assert team.roster().people[admin.person].role is MEMBER
 
 
 def test_removal_keeps_the_cutoffs_of_all_earlier_devices(team: FakeTeam) -> None:

@@ -146,12 +146,29 @@ def test_cluster_key_that_a_removed_device_could_know_is_ignored(
     assert anna.machine.keys == keys
 
 
+def test_peer_that_sends_a_forged_cluster_key_loses_its_link() -> None:
+    team = TeamBuilder.of("anna", "bert", "carl")
+    _, (anna, bert, _) = start_mesh(team)
+    keys = anna.machine.keys
+
+    effects = anna.receive(
+        bert, SignedKey(encoded=TeamBuilder(seed=1).cluster_key().encoded)
+    )
+
+    assert CloseLink(team.device("bert"), "error") in effects
+    assert anna.counts["dropped.invalid_key"] == 1
+    assert anna.machine.keys == keys
+
+
 def test_signed_cluster_key_is_valid_only_in_its_team_and_cannot_be_altered() -> None:
     team = TeamBuilder()
     encoded = team.cluster_key().encoded
 
     with pytest.raises(DecodeError):
         ClusterKey.parse(TeamBuilder(seed=1).team, encoded)
+    for resized in (encoded[:-1], encoded + b"x"):
+        with pytest.raises(DecodeError, match=f"{len(encoded)} bytes"):
+            ClusterKey.parse(team.team, resized)
     for position in (0, 32, 64, 96):
         altered = bytearray(encoded)
         altered[position] ^= 1

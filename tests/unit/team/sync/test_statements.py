@@ -43,7 +43,12 @@ from gossipchat.team.sync.exchange import (
     MAX_FIRST_PASSES,
     PAGE_BYTES,
 )
-from gossipchat.team.sync.inbox import MAX_LARGE_ITEMS, MAX_OFFERS, SMALL_BYTES
+from gossipchat.team.sync.inbox import (
+    MAX_LARGE_ITEMS,
+    MAX_OFFER_BYTES,
+    MAX_OFFERS,
+    SMALL_BYTES,
+)
 from gossipchat.team.sync.snapshot import RosterSnapshot
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
@@ -121,6 +126,17 @@ def test_local_roster_change_is_on_disk_before_it_takes_effect_or_is_sent() -> N
     assert invitation.encoded in anna.disk.statements
     assert invitation.encoded in bert.disk.statements
     assert anna.machine.is_shared(invitation.id)
+
+
+def test_local_roster_change_without_statements_completes_without_a_write() -> None:
+    network, anna, _ = linked_pair(TeamBuilder.of("anna", "bert"))
+    anna.effects.clear()
+
+    request = anna.add()
+    network.settle()
+
+    assert anna.outcomes[request] is None
+    assert not any(isinstance(effect, PersistTeam) for effect in anna.effects)
 
 
 def test_local_roster_change_that_cannot_be_written_has_no_effect() -> None:
@@ -398,6 +414,25 @@ def test_flood_from_unadmitted_peers_is_limited_and_does_not_block_a_removal() -
     assert bert.has(removal)
 
 
+def test_large_offers_from_strangers_are_verified_one_by_one_and_limited_in_size() -> (
+    None
+):
+    team = TeamBuilder.of("anna", "bert")
+    network, _, bert = linked_pair(team)
+    bert.effects.clear()
+    junk = team.device("anna") + bytes(MAX_OFFER_BYTES // 4)
+
+    offers = [bert.offer([junk]) for _ in range(8)]
+    network.settle()
+
+    tasks = [
+        effect.task for effect in bert.effects if isinstance(effect, VerifyStatements)
+    ]
+    accepted = [offer for offer in offers if bert.outcomes[offer] is None]
+    assert 1 < len(accepted) < len(offers)
+    assert [len(task.received) for task in tasks] == [1] * len(accepted)
+
+
 def test_verification_tasks_stay_small_during_a_flood_of_statements() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
@@ -606,3 +641,15 @@ def test_roster_that_keeps_changing_does_not_pause_a_new_link_forever() -> None:
         network.run(1)
 
     assert PauseFetching(peer=bert.machine.device, is_paused=False) in anna.effects
+
+
+def test_full_roster_keeps_the_latest_statements_of_the_recovery_key() -> None:
+    team = FakeTeam()
+    for _ in range(40):
+        latest = team.grant(None, team.owner.person, TeamRank.OWNER, [team.owner])
+    limits = dict.fromkeys(StatementClass, 3 * size_of(latest))
+
+    roster, _ = evaluate_within(team.team, team.statements, limits)
+
+    assert roster.people[team.owner.person].grant == latest.id
+    assert len(roster.retained) < 40
