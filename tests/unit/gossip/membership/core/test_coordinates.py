@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.core.coordinates import (
+    MAX_COMPONENT,
     ORIGIN,
     Coordinates,
     distance,
@@ -103,6 +104,16 @@ def test_coordinates_converge_so_that_distances_approximate_round_trip_times() -
     for (source, target), rtt in rtts.items():
         estimate = distance(nodes[source].local, nodes[target].local)
         assert estimate == pytest.approx(rtt, rel=0.25)
+
+
+def test_coordinate_that_a_sample_pushes_out_of_bounds_is_reset() -> None:
+    coordinates = Coordinates(Random(0))
+    coordinates.local = Coordinate(vector(MAX_COMPONENT))
+    remote = Coordinate(vector(MAX_COMPONENT - 0.1))
+
+    coordinates.update(record(), encode_serf(remote), rtt=10.0)
+
+    assert coordinates.local == ORIGIN
 
 
 def test_invalid_coordinates_and_round_trip_times_are_ignored() -> None:

@@ -9,7 +9,7 @@ from gossipchat.base.errors import UsageError
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import LinkMade, SendOverLinks, Stalled
 from gossipchat.gossip.membership.events import AddressChanged, Status
-from gossipchat.gossip.membership.extensions.claims import HEALS
+from gossipchat.gossip.membership.extensions.claims import HEALS, send_heal
 from gossipchat.gossip.membership.extensions.flood import (
     BULK_FRAMES_PER_ROUND,
     REPLAY_PERIOD,
@@ -157,6 +157,20 @@ def test_heals_beyond_their_limit_spread_like_ordinary_claims() -> None:
 
     assert len(node.effects.frames(Claims)) == HEALS.burst
     assert (ClaimKind.ALIVE, BOB, 99) in node.advance(1).flooded(to="joe")
+
+
+def test_heals_that_this_node_starts_are_sent_at_a_limited_rate_but_all_applied() -> (
+    None
+):
+    node = linked_node()
+
+    effects = b.Effects()
+    for incarnation in range(2, 2 * HEALS.burst):
+        claims = heal_for(node, [BOB], incarnation).short_claims
+        effects += send_heal(node.membership.state, claims, node.now)
+        assert node.incarnation(BOB) == incarnation
+
+    assert len(effects.frames(Claims)) == HEALS.burst
 
 
 def test_large_heal_interrupts_probing_but_repeated_heals_do_not_stop_it() -> None:

@@ -7,6 +7,7 @@ from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import LeaveRequest, LinkMade, SendOverLinks, WantLink
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
+from gossipchat.gossip.membership.core.members import LocalNode
 from gossipchat.gossip.membership.events import Status, StreamResponseReceived
 from gossipchat.gossip.membership.extensions.heal import (
     LINK_PING_DELAYS,
@@ -512,3 +513,17 @@ def test_stranger_ignores_the_gossip_of_a_node_that_has_just_woken_up() -> None:
 
     assert node.effects.sent(Alive, to=BOB)
     assert stranger.membership.names() == [EVE]
+
+
+def test_greeting_for_a_dead_member_is_split_if_it_does_not_fit_in_a_packet() -> None:
+    local = LocalNode(ME, b.MY_ADDRESS, b.MY_KEY, tags={"big": "x" * 400})
+    node = Harness(b.quiet_config(), local=local, budget=520).start().add_nodes(BOB)
+    node.receive(dead(BOB, by=ME))
+    node.advance(60)
+
+    effects = node.receive(ping_from(BOB))
+
+    assert effects.sent(Alive, to=BOB)
+    assert effects.sent(Suspect, to=BOB)
+    for packet in effects.of(events.SendPacket):
+        assert sum(map(len, packet.parts)) <= 520

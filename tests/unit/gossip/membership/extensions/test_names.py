@@ -5,6 +5,7 @@ from base64 import urlsafe_b64decode, urlsafe_b64encode
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName, relayed_address
 from gossipchat.gossip.membership import events
@@ -17,9 +18,11 @@ from gossipchat.gossip.membership.events import (
 )
 from gossipchat.gossip.membership.identity import (
     IDENTITY_TAG,
+    ROUTE_TAG,
     fallback_name,
     identity_tag,
     verified_key,
+    with_route,
 )
 from gossipchat.gossip.wire.memberlist import (
     OUR_VSN,
@@ -219,6 +222,29 @@ def test_serf_agent_takes_over_a_nodes_name_only_if_that_node_fails_a_handshake(
     assert node.member(BOB).key is None
 
 
+def test_member_that_is_forgotten_during_a_handshake_is_not_added_again() -> None:
+    node = node_that_knows_bob(b.signed_meta(BOB))
+    moved = alive(BOB, incarnation=2, meta=b.signed_meta(BOB), address=NEW_ADDRESS)
+    (check,) = node.receive(dead(BOB, by=ME), moved).of(events.CheckIdentity)
+
+    node.handle(events.ForgetMemberRequest(BOB))
+    finish_handshake(node, check, found=True)
+
+    assert node.status(BOB) is None
+
+
+def test_member_whose_old_address_is_now_this_nodes_moves_without_a_name_check() -> (
+    None
+):
+    node = node_that_knows_bob()
+    node.handle(events.AddressChanged(b.address_of(BOB)))
+
+    effects = node.receive(alive(BOB, incarnation=2, address=NEW_ADDRESS))
+
+    assert "name_checks.started" not in effects.counters()
+    assert node.member(BOB).address == NEW_ADDRESS
+
+
 def test_number_of_concurrent_name_checks_and_handshakes_is_limited() -> None:
     names = b.numbered_names(65)
     node = Harness(b.quiet_config()).start().add_nodes(*names)
@@ -250,6 +276,28 @@ def test_newcomer_uses_its_fallback_name_until_its_preferred_name_is_free() -> N
     ]
     assert node.member(ME).address == b.MY_ADDRESS
     assert not node.effects.notified(LeaveDone)
+
+
+def test_node_reclaims_its_preferred_name_once_the_rival_is_forgotten() -> None:
+    node = newcomer_with_rival()
+    node.receive(dead(ME, incarnation=3, by=ME))
+    node.handle(events.ForgetMemberRequest(ME))
+
+    node.advance(10)
+
+    assert node.membership.name == ME
+
+
+def test_newcomer_without_a_fallback_name_keeps_its_name_despite_a_rival() -> None:
+    node = Harness(b.quiet_config(), auto_ack=True).start()
+    (opened,) = node.handle(events.JoinClusterRequest(b.address_of(BOB))).of(OpenStream)
+    rival = replace(b.listed(ME, incarnation=3), address=NEW_ADDRESS)
+    response = PushPull(join=True, nodes=(b.listed(BOB), rival))
+
+    node.handle(StreamResponseReceived(opened.stream, response))
+
+    assert node.member(ME).address == b.MY_ADDRESS
+    assert not node.effects.notified(events.NameChanged)
 
 
 def test_newcomer_keeps_its_name_and_bumps_incarnation_if_the_rival_is_gone() -> None:
@@ -319,3 +367,10 @@ def test_forged_identity_tag_is_rejected(text: str, random_bytes: bytes) -> None
     well_formed = "1." + urlsafe_b64encode(random_bytes).decode()
     for value in (text, well_formed):
         assert verified_key(encode_tags({IDENTITY_TAG: value}), BOB, b"") is None
+
+
+def test_route_tag_is_omitted_if_it_would_exceed_the_size_limit_of_the_tags() -> None:
+    tags = {"big": "x" * 480}
+
+    assert with_route(tags, "short") == {**tags, ROUTE_TAG: "short"}
+    assert with_route({**tags, ROUTE_TAG: "old"}, "long" * 10) == tags

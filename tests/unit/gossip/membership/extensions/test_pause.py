@@ -4,9 +4,14 @@ import pytest
 
 from gossipchat.gossip.effects import Stalled
 from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.events import OpenStream, Status, StreamFailed
+from gossipchat.gossip.membership.events import (
+    OpenStream,
+    Status,
+    StreamFailed,
+    StreamResponseReceived,
+)
 from gossipchat.gossip.wire.frames import ClaimKind, Claims
-from gossipchat.gossip.wire.memberlist import Dead
+from gossipchat.gossip.wire.memberlist import Ack, Dead, Err, Message
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Harness, dead, suspect
 
@@ -198,3 +203,25 @@ def test_number_of_concurrent_tcp_pings_to_suspected_agents_is_limited() -> None
 
     fail_tcp_pings(node, silent=False)
     assert node.receive(suspect(agents[-1], by="joe")).of(OpenStream)
+
+
+@pytest.mark.parametrize(
+    "response", [Ack(0), Err("unknown node")], ids=["ack", "error"]
+)
+def test_any_response_to_a_tcp_ping_makes_room_for_the_next_suspected_agent(
+    response: Message,
+) -> None:
+    node = Harness(b.quiet_config(max_verifications=1)).start(BOB, "ann")
+    (opened,) = node.receive(suspect(BOB)).of(OpenStream)
+
+    node.handle(StreamResponseReceived(opened.stream, response))
+
+    assert node.receive(suspect("ann")).of(OpenStream)
+
+
+def test_suspected_agent_that_is_too_old_for_tcp_pings_gets_none() -> None:
+    node = Harness(b.quiet_config()).start()
+    node.receive(b.alive(BOB, vsn=b.versions("122255")))
+
+    assert not node.receive(suspect(BOB)).of(OpenStream)
+    assert node.status(BOB) is Status.SUSPECT

@@ -9,7 +9,10 @@ from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.extensions.heal import REMOVED_DIAL_INTERVAL
-from gossipchat.gossip.membership.swim.updates import MAX_NAMES_PER_DEVICE
+from gossipchat.gossip.membership.swim.updates import (
+    DEFERRED_CLAIM_TTL,
+    MAX_NAMES_PER_DEVICE,
+)
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.frames import Claims
 from gossipchat.gossip.wire.memberlist import Alive, encode
@@ -110,6 +113,44 @@ def test_early_alive_message_is_applied_once_its_device_joins_the_roster() -> No
     change_roster(node, roster_of("bert", "dora"))
 
     assert node.status("dora") is Status.ALIVE
+
+
+def test_early_alive_message_expires_if_its_device_joins_the_roster_too_late() -> None:
+    node = team_node("bert")
+    node.receive(signed_alive("dora"))
+    node.now += DEFERRED_CLAIM_TTL + 1
+
+    change_roster(node, roster_of("bert", "dora"))
+
+    assert node.status("dora") is None
+
+
+def test_new_name_of_a_device_at_its_limit_replaces_its_longest_dead_name() -> None:
+    node = team_node("bert")
+    node.receive(
+        *(
+            alias(f"bert{number}", of="bert")
+            for number in range(1, MAX_NAMES_PER_DEVICE)
+        )
+    )
+    for name in ("bert1", "bert"):
+        node.receive(dead(name, by=name))
+        node.now += 1
+
+    effects = node.receive(alias("robert", of="bert"))
+
+    assert node.status("robert") is Status.ALIVE
+    assert effects.notified(MemberForgotten) == [MemberForgotten(NodeName("bert1"))]
+
+
+def test_device_cannot_take_over_this_nodes_address_even_after_a_handshake() -> None:
+    node = team_node("mallory")
+    claim = replace(alias("decoy", of="mallory"), address=MY_ADDRESS)
+
+    (check,) = node.receive(claim).of(events.CheckIdentity)
+    node.handle(events.IdentityChecked(check.key, check.address, found=True))
+
+    assert node.membership.names() == ["mallory", ME]
 
 
 def test_stored_member_that_is_not_on_the_roster_is_not_restored() -> None:

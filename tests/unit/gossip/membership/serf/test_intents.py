@@ -7,7 +7,16 @@ from gossipchat.gossip.effects import LeaveRequest
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.events import LeaveDone, PersistMember, Status
-from gossipchat.gossip.wire.memberlist import Ack, Alive, Message, Ping, UserMessage
+from gossipchat.gossip.membership.serf.intents import REJOIN_TIMEOUT
+from gossipchat.gossip.wire.frames import Claims
+from gossipchat.gossip.wire.memberlist import (
+    Ack,
+    Alive,
+    Message,
+    Ping,
+    UserMessage,
+    encode,
+)
 from gossipchat.gossip.wire.serf import JoinIntent, LeaveIntent
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import (
@@ -147,6 +156,51 @@ def test_forgetting_a_member_gossips_a_prune_intent() -> None:
 
     gossiped = node.advance(5).serf_sent(LeaveIntent)
     assert set(gossiped) == {LeaveIntent(7, BOB, prune=True)}
+
+
+@pytest.mark.parametrize(
+    ("departure", "expected"),
+    [
+        pytest.param([LEAVE_INTENT, dead(BOB, by=BOB)], Status.DEAD, id="older-leave"),
+        pytest.param([dead(BOB, by=BOB)], Status.LEFT, id="leave-at-an-unknown-time"),
+    ],
+)
+def test_member_that_rejoins_and_stays_silent_is_dead_if_its_leave_was_older(
+    departure: list[Message], expected: Status
+) -> None:
+    node = b.idle_node(BOB)
+    node.receive(*departure, NEWER_JOIN_INTENT)
+    node.advance(REJOIN_TIMEOUT + 1)
+
+    node.receive(dead(BOB, by=BOB))
+
+    assert node.status(BOB) is expected
+
+
+@pytest.mark.parametrize(("prune", "expected"), [(False, Status.LEFT), (True, None)])
+def test_forced_leave_applies_to_a_dead_member_and_is_gossiped(
+    prune: bool, expected: Status | None
+) -> None:
+    node = b.idle_node(BOB, EVE)
+    node.receive(dead(BOB))
+
+    node.handle(events.ForceLeaveRequest(BOB, prune=prune))
+
+    assert node.status(BOB) is expected
+    assert set(node.advance(5).serf_sent(LeaveIntent)) == {
+        LeaveIntent(1, BOB, prune=prune)
+    }
+
+
+def test_malformed_intent_in_a_frame_does_not_affect_the_other_intents() -> None:
+    node = b.idle_node(BOB).add_nodes(EVE).link_to(EVE)
+    node.receive(dead(BOB))
+    messages = (encode(UserMessage(b"\x00junk")), encode(LEAVE_INTENT))
+
+    effects = node.receive_frame(b.key_of(EVE), Claims(messages=messages))
+
+    assert "dropped.malformed_claim" in effects.counters()
+    assert node.status(BOB) is Status.LEFT
 
 
 def test_intent_is_forwarded_byte_for_byte() -> None:
@@ -295,3 +349,17 @@ def test_leave_finishes_immediately_if_no_other_member_is_live() -> None:
     for node in (b.idle_node(), b.idle_node(BOB)):
         node.receive(dead(BOB))
         assert leave(node) == 0
+
+
+def test_node_that_has_left_neither_forgets_itself_nor_announces_a_new_address() -> (
+    None
+):
+    node = b.idle_node(BOB)
+    leave(node)
+
+    node.handle(events.ForgetMemberRequest(ME))
+    node.handle(events.AddressChanged(b.address_of("elsewhere")))
+
+    assert node.status(ME) is Status.LEFT
+    assert node.incarnation(ME) == 1
+    assert not node.effects.of(events.ForgetMember)

@@ -18,6 +18,8 @@ from gossipchat.gossip.membership.events import (
     UserEventRequest,
 )
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG, fallback_name
+from gossipchat.gossip.membership.serf.queries import MAX_RESPONSE_BYTES
+from gossipchat.gossip.membership.serf.serf import MAX_QUERY_BYTES
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, UserMessage
 from gossipchat.gossip.wire.serf import (
@@ -144,6 +146,50 @@ def test_new_query_is_acked_and_forwarded_once(
 
     assert replies_to(node, *queries) == acks[:ack_count]
     assert len(set(node.advance(5).serf_sent(Query))) == forwarded_count
+
+
+@pytest.mark.parametrize(
+    ("name", "payload", "counter"),
+    [
+        pytest.param(
+            "load", bytes(MAX_QUERY_BYTES), "dropped.query_too_long", id="too-long"
+        ),
+        pytest.param("_serf_new", b"", "dropped.unknown_query", id="unknown-internal"),
+        pytest.param(
+            "_serf_install-key", b"junk", "dropped.key_request", id="malformed-key"
+        ),
+    ],
+)
+def test_invalid_query_reaches_neither_local_handlers_nor_the_keyring(
+    name: str, payload: bytes, counter: str
+) -> None:
+    effects = b.idle_node(BOB).receive(b.serf(make_query(name=name, payload=payload)))
+
+    assert effects.counters() == [counter]
+    assert not effects.notified(events.QueryReceived)
+    assert not effects.of(events.KeyTask)
+
+
+def test_query_that_cannot_be_remembered_is_neither_acked_nor_forwarded() -> None:
+    """Another copy of it would not be recognized as a duplicate."""
+    node = b.idle_node(BOB)
+    node.membership.state.serf.queries.limit = 2
+
+    acks = replies_to(node, *(make_query(id=number) for number in range(3)))
+
+    assert [ack.id for ack in acks] == [0, 1]
+    assert node.effects.counters() == ["dropped.query_limit"]
+    assert {query.id for query in node.advance(5).serf_sent(Query)} == {0, 1}
+
+
+def test_local_query_response_over_serfs_size_limit_is_not_sent() -> None:
+    node = b.idle_node(BOB)
+    node.receive(b.serf(make_query(name="load")))
+
+    effects = node.handle(events.LocalQueryResponse((5, 1), bytes(MAX_RESPONSE_BYTES)))
+
+    assert effects.counters() == ["dropped.response_too_long"]
+    assert not effects.all_sent()
 
 
 def test_relayed_response_is_forwarded_unchanged_if_it_fits_in_a_packet() -> None:
@@ -632,3 +678,15 @@ def test_name_conflict_vote_starts_at_most_once_a_minute_and_needs_a_live_rival(
     node.advance(61)
     node.receive(alive(ME, 3, address=RIVAL_ADDRESS))
     assert len(votes_started(node)) == 2
+
+
+def test_name_conflict_vote_is_skipped_while_too_many_queries_are_running() -> None:
+    node = b.idle_node(BOB)
+    node.advance(5)
+    for request_id in range(512):
+        node.handle(QueryRequest(request_id, "load", b""))
+
+    node.receive(alive(ME, 3, address=RIVAL_ADDRESS))
+
+    assert "_serf_conflict" not in {query.name for query in votes_started(node)}
+    assert node.membership.name == ME

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.gossip.effects import RequestCompleted, RequestRejected
+from gossipchat.gossip.effects import LeaveRequest, RequestCompleted, RequestRejected
 from gossipchat.gossip.membership.core.serf_state import (
     CLOCK_RESERVE,
     MIN_LTIME_LIMIT,
@@ -167,6 +167,40 @@ def test_burst_of_local_events_waits_and_is_refused_beyond_a_limit() -> None:
     assert len(rejections) == 10 - accepted
     assert "waiting to be sent" in rejections[0].reason
     assert node.advance(5).of(RequestCompleted)
+
+
+def test_local_event_waits_until_the_node_has_learned_the_clusters_clock() -> None:
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB, synced=False)
+    node.handle(UserEventRequest(1, "e", b""))
+    assert not node.effects.of(RequestCompleted)
+
+    push_serf_state(node, SerfState(ltime=1, event_ltime=900))
+    node.advance(1)
+
+    assert node.effects.of(RequestCompleted) == [RequestCompleted(1, 900)]
+
+
+def test_waiting_events_are_rejected_when_the_node_leaves() -> None:
+    node = b.idle_node(BOB)
+    for number in range(6):
+        node.handle(UserEventRequest(number, "e", bytes(1000)))
+    waiting = 6 - len(node.effects.of(RequestCompleted))
+
+    node.handle(LeaveRequest())
+    rejections = node.advance(5).of(RequestRejected)
+
+    assert len(rejections) == waiting > 0
+    assert all("this member is leaving" in each.reason for each in rejections)
+
+
+def test_local_event_that_does_not_fit_in_the_buffer_is_rejected() -> None:
+    node = b.idle_node(BOB)
+    node.membership.state.serf.events.limit = 100
+
+    (rejection,) = node.handle(UserEventRequest(1, "e", bytes(200))).of(RequestRejected)
+
+    assert "too many recent events" in rejection.reason
+    assert not node.advance(5).serf_sent(UserEventMessage)
 
 
 def test_serf_state_omits_the_oldest_events_after_a_flood_of_events() -> None:

@@ -9,7 +9,7 @@ from gossipchat.base.warnings import UDP_BLOCKED
 from gossipchat.gossip.effects import Notify, Stalled, WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.members import ring_position
+from gossipchat.gossip.membership.core.members import MAX_EXTRA_PROBES, ring_position
 from gossipchat.gossip.membership.core.pacing import MAX_SLOWDOWN
 from gossipchat.gossip.membership.events import (
     OpenStream,
@@ -513,3 +513,16 @@ def test_member_using_an_unknown_key_causes_a_warning_until_a_packet_decrypts(
     effects = node.receive(source=b.address_of(EVE))
     effects += node.receive(source=b.address_of(EVE))
     assert [warning.member for warning in effects.notified(WarningCleared)] == expected
+
+
+def test_extra_probes_cannot_hold_up_the_regular_order_beyond_a_limit() -> None:
+    names = b.numbered_names(3 * MAX_EXTRA_PROBES)
+    members = Harness(b.quiet_config()).start(*names).membership.state.members
+    for name in names:
+        members.probe_soon(name)
+
+    targets = [members.next_to_probe(died_by=0.0) for _ in names]
+
+    probed = [target.name for target in targets if target is not None]
+    assert probed[:MAX_EXTRA_PROBES] == names[:MAX_EXTRA_PROBES]
+    assert probed[MAX_EXTRA_PROBES:] != names[MAX_EXTRA_PROBES:]

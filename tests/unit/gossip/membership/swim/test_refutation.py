@@ -83,6 +83,16 @@ def test_refutation_is_resent_directly_to_a_live_accuser_that_missed_it() -> Non
         assert node.receive(*outdated_claims).all_sent() == expected
 
 
+def test_refutation_is_resent_to_each_of_several_simultaneous_accusers() -> None:
+    node = b.idle_node(BOB, EVE)
+    node.receive(suspect(ME))
+    node.advance(10)
+
+    effects = node.receive(dead(ME, by=BOB), dead(ME, by=EVE))
+
+    assert effects.sent(Alive, to=BOB) == effects.sent(Alive, to=EVE) == [my_alive(2)]
+
+
 def test_node_survives_an_attack_that_exhausts_its_incarnation_number() -> None:
     """The node keeps probing. A restart resets its incarnation to 1."""
     node = Harness().start(BOB)

@@ -244,6 +244,23 @@ def test_full_member_list_evicts_the_longest_dead_member_first() -> None:
     assert node.membership.names() == ["a", "d", "e", "me"]
 
 
+def test_member_list_at_its_memory_limit_refuses_larger_tags_and_larger_members() -> (
+    None
+):
+    """Evicting the dead member does not make enough room for the new one."""
+    node = Harness(b.quiet_config()).start(BOB, "old")
+    node.receive(dead("old"))
+    memory = node.membership.state.members.memory
+    memory.limit = memory.used
+    meta = encode_tags({"big": "x" * 400})
+
+    for claim in (alive(BOB, 2, meta=meta), alive("new", meta=meta)):
+        assert node.receive(claim).counters() == ["dropped.member_limit"]
+
+    assert node.membership.names() == [BOB, ME]
+    assert node.incarnation(BOB) == 1
+
+
 def test_forgetting_a_dead_member_frees_its_name_for_a_different_key() -> None:
     node = Harness().start()
     node.receive(signed_alive(BOB), dead(BOB, by=ME))
