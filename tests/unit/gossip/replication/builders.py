@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.gossip.effects import (
     BatchesArrived,
+    DeviceRoster,
     MemberIdentified,
     Started,
     StartTimer,
@@ -123,7 +124,11 @@ class ReplicationHarness:
     """
 
     def __init__(
-        self, *links: int, feeds: Iterable[Feed] = (), **settings: Any
+        self,
+        *links: int,
+        feeds: Iterable[Feed] = (),
+        roster: DeviceRoster | None = None,
+        **settings: Any,
     ) -> None:
         """Start a node with the given idle links, stored feeds and settings."""
         self.now = 1000.0
@@ -132,6 +137,7 @@ class ReplicationHarness:
             config=ReplicationConfig(**settings),
             rng=Random(1),
             feeds={feed.id: feed for feed in feeds},
+            roster=roster,
         )
         self.effects: list[Effect] = []
         self._timers: list[_Timer] = []

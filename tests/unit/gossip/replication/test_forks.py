@@ -17,7 +17,13 @@ from gossipchat.gossip.effects import (
     Rename,
 )
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import MAX_BRANCHES, Feed, Segment, branch_of
+from gossipchat.gossip.log.feed import (
+    MAX_BRANCHES,
+    Feed,
+    Segment,
+    branch_of,
+    provisional_branch_of,
+)
 from gossipchat.gossip.replication.events import (
     CorruptionFound,
     FloorRaised,
@@ -29,6 +35,7 @@ from gossipchat.gossip.replication.events import (
 from gossipchat.gossip.replication.intake import (
     COMPARE_DELAY,
     MAX_COMPARISONS_PER_EVENT,
+    MAX_WAITING_BATCHES,
 )
 from gossipchat.gossip.replication.pull import WANT_TIMEOUT
 from gossipchat.gossip.wire.frames import Batches, FeedRanges, Frame, Have, Want
@@ -166,6 +173,30 @@ def test_corrupt_batch_at_a_fork_point_moves_to_its_branch_and_is_repaired() -> 
 
     assert deliver(node, RIGHT, LEFT) == right(4, 8) + left(4, 4)
 
+    assert layout(node) == {FEED: ((1, 3),), LEFT_ID: ((4, 8),), RIGHT_ID: ((4, 8),)}
+
+
+def test_lost_first_batch_of_a_branch_returns_to_that_branch_after_a_restart() -> None:
+    """The restarted node does not know where the stored part of the branch forks."""
+    trunk = Feed(FEED, [Segment.of_run(left(1, 3))])
+    branch = Feed(RIGHT_ID, [Segment.of_run(right(5, 8))], signed=FEED)
+    node = ReplicationHarness(1, feeds=[trunk, branch])
+
+    deliver(node, right(4, 4))
+
+    assert layout(node) == {FEED: ((1, 3),), RIGHT_ID: ((4, 8),)}
+
+
+def test_report_of_a_corrupt_batch_that_has_since_moved_to_a_branch_is_ignored() -> (
+    None
+):
+    node = ReplicationHarness(1)
+    deliver(node, LEFT, RIGHT)
+    node.drain_all()
+
+    node.handle(CorruptionFound(FEED, Segment.of(LEFT[5])))
+
+    assert take_wants(node) == []
     assert layout(node) == {FEED: ((1, 3),), LEFT_ID: ((4, 8),), RIGHT_ID: ((4, 8),)}
 
 
@@ -318,6 +349,19 @@ def test_retention_also_deletes_entries_that_have_just_moved_to_a_fork_branch() 
     assert deliver(node, LEFT, RIGHT) == right(5, 8)
 
 
+def test_retention_follows_entries_that_have_moved_to_a_branch_from_before_a_gap() -> (
+    None
+):
+    node = ReplicationHarness(1)
+    deliver(node, left(1, 5), left(7, 8), right(4, 4))
+
+    order_key = LEFT[6].entries()[-1].order_key
+    node.handle(FloorRaised(FEED, floor=7, tip=LEFT[6].tip, order_key=order_key))
+
+    assert node.core.state.inventory[LEFT_ID].floor == 5
+    assert sorted(layout(node).values()) == [((4, 4),), ((8, 8),)]
+
+
 def test_branch_that_a_neighbor_stores_under_another_id_is_fetched_only_once() -> None:
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
@@ -379,6 +423,57 @@ def test_branch_over_the_fork_limit_is_not_fetched_again() -> None:
 
     node.receive(2, Have((item,)))
     assert take_wants(node) == []
+
+
+def test_feed_whose_epoch_collides_with_a_branch_is_not_added_to_that_branch() -> None:
+    node = ReplicationHarness(1)
+    deliver(node, LEFT, RIGHT)
+    before = layout(node)
+
+    accepted = deliver(node, [next_batch(author(1, epoch=RIGHT_ID.epoch))])
+
+    assert accepted == []
+    assert layout(node) == before
+
+
+def test_provisional_branch_does_not_replace_a_feed_that_already_has_its_id() -> None:
+    taken = provisional_branch_of(FEED, Segment.of(RIGHT[-1]).root)
+    node = ReplicationHarness(1)
+    deliver(node, [next_batch(author(1, epoch=taken.epoch))], LEFT)
+
+    assert deliver(node, right(8, 8)) == right(8, 8)
+
+    assert node.core.state.inventory[taken].ranges == ((1, 1),)
+    assert node.core.entries == 10
+
+
+def test_number_of_batches_that_wait_for_a_disk_read_is_limited() -> None:
+    node = ReplicationHarness(1, feeds=[Feed(FEED, [Segment.of_run(LEFT)])])
+
+    def dropped() -> int:
+        counts = node.effects_of(Count)
+        return sum(
+            each.amount for each in counts if each.name == "dropped.not_compared"
+        )
+
+    node.receive_singly(1, *[LEFT[3]] * MAX_WAITING_BATCHES)
+    assert dropped() == 0
+
+    node.receive_batches(1, LEFT[3])
+    assert dropped() == 1
+
+
+def test_batch_is_dropped_if_the_disk_read_for_its_comparison_skips_its_entry() -> None:
+    node = ReplicationHarness(1, feeds=[Feed(FEED, [Segment.of_run(LEFT)])])
+    node.receive_batches(1, RIGHT[3])
+    (load,) = node.effects_of(Load)
+
+    effects = node.handle(
+        Loaded(load.link, FEED, load.first, load.last, batches=(LEFT[-1],))
+    )
+
+    assert Count("dropped.not_compared") in effects
+    assert layout(node) == {FEED: ((1, 8),)}
 
 
 def test_batches_that_waited_for_a_disk_read_are_compared_over_several_events() -> None:

@@ -234,3 +234,15 @@ def test_stale_and_irrelevant_events_have_no_effect_except_on_counters() -> None
 
     for event in irrelevant_events:
         assert all(isinstance(effect, Count) for effect in node.handle(event)), event
+
+
+def test_result_of_another_disk_read_does_not_cancel_the_entries_being_loaded() -> None:
+    batches = make_batches(1, 3)
+    node = ReplicationHarness(1, feeds=[Feed(FEED, [Segment.of_run(batches)])])
+    node.receive(1, want(1, 3))
+    (load,) = node.effects_of(Load)
+
+    node.handle(Loaded(load.link, FEED, 1, 2, batches=()))
+    node.handle(Loaded(load.link, FEED, load.first, load.last, batches=tuple(batches)))
+
+    assert node.batches_sent(1) == batches

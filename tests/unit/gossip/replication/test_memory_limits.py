@@ -7,10 +7,14 @@ from typing import Any
 import pytest
 
 from gossipchat.base.types import AuthorKey, FeedId
-from gossipchat.gossip.log.feed import REGISTERS
-from gossipchat.gossip.log.ranges import span
+from gossipchat.gossip.log.feed import REGISTERS, Feed, Segment
+from gossipchat.gossip.log.ranges import Ranges, span
+from gossipchat.gossip.replication.config import MAX_RANGES_PER_FEED
+from gossipchat.gossip.replication.events import EndLink
 from gossipchat.gossip.replication.history import MAX_RECENT_EVENTS
+from gossipchat.gossip.replication.outbox import MAX_DETAILED_FEEDS
 from gossipchat.gossip.wire.frames import (
+    MAX_FEEDS_PER_FRAME,
     Digest,
     FeedRanges,
     Frame,
@@ -27,6 +31,7 @@ from tests.unit.gossip.replication.builders import (
     have,
     make_batches,
     next_batch,
+    want,
 )
 
 SMALL_LIMITS: dict[str, Any] = {
@@ -132,6 +137,68 @@ def test_advertised_ranges_of_unknown_authors_are_evicted_before_those_of_member
     neighbor = node.core.state.links[1]
     assert neighbor.known_ranges(feed_of(2)) == span(1, 9)
     assert neighbor.known_range_count <= SMALL_LIMITS["max_link_ranges"]
+
+
+@pytest.mark.parametrize(
+    ("other_feeds", "range_count", "is_merged"),
+    [
+        (0, MAX_RANGES_PER_FEED, False),
+        (0, MAX_RANGES_PER_FEED + 1, True),
+        (MAX_DETAILED_FEEDS, 2, False),
+        (MAX_DETAILED_FEEDS + 1, 2, True),
+    ],
+)
+def test_outbox_merges_a_feeds_ranges_if_it_has_too_many_ranges_or_feeds(
+    other_feeds: int, range_count: int, is_merged: bool
+) -> None:
+    outbox = ReplicationHarness(1).core.state.links[1].outbox
+    for number in range(other_feeds):
+        outbox.add(feed_of(2, epoch=number), span(1, 1))
+    ranges = Ranges([(seq, seq) for seq in range(1, 2 * range_count, 2)])
+
+    outbox.add(feed_of(1), ranges)
+
+    assert outbox.queued(feed_of(1)) == (
+        span(1, ranges.highest) if is_merged else ranges
+    )
+
+
+def test_outbox_with_too_many_feeds_is_discarded_in_favor_of_a_digest() -> None:
+    batches = [next_batch(author(number)) for number in (1, 2, 3)]
+    feeds = [Feed(batch.feed, [Segment.of(batch)]) for batch in batches]
+    node = ReplicationHarness(1, feeds=feeds, max_link_ranges=2)
+    neighbor = node.core.state.links[1]
+
+    for batch in batches[:2]:
+        node.receive(1, want(1, 1, feed=batch.feed))
+    assert len(neighbor.outbox.normal) == 2
+    assert not neighbor.digests.force_next
+
+    node.receive(1, want(1, 1, feed=batches[2].feed))
+    assert not neighbor.outbox
+    assert neighbor.digests.force_next
+
+
+def test_requests_for_one_neighbor_are_limited_to_what_fits_in_a_frame() -> None:
+    neighbor = ReplicationHarness(1).core.state.links[1]
+
+    for number in range(MAX_FEEDS_PER_FRAME + 1):
+        neighbor.want(feed_of(1, epoch=number), span(1, 1))
+
+    assert len(neighbor.wants) == MAX_FEEDS_PER_FRAME
+
+
+def test_link_with_the_most_state_is_closed_when_all_links_exceed_their_limit() -> None:
+    node = ReplicationHarness(1, 2)
+    node.receive(2, have(1, 9))
+    for number in range(20):
+        node.receive(1, FLOODS["haves"](number))
+    memory = node.core.state.link_memory
+    memory.limit = memory.used
+
+    node.receive(2, have(1, 9, feed=feed_of(2)))
+
+    assert node.effects_of(EndLink) == [EndLink(1, "overloaded")]
 
 
 def test_message_gets_through_while_a_flood_waits_for_the_disk() -> None:

@@ -68,6 +68,24 @@ def receive_datagram(
 # --- Dialing --------------------------------------------------------------------------
 
 
+def test_node_never_dials_itself() -> None:
+    """A node that changes its name reports itself as a member."""
+    node = node_with_members(110)
+
+    node.update_members(LOCAL_KEY)
+    node.handle(WantLink(LOCAL_KEY, MEMBER_ADDRESS))
+    node.advance(5)
+
+    assert dials(node.effects) == [110]
+
+
+def test_leaving_node_ignores_requests_for_links() -> None:
+    node = ReplicationHarness()
+    node.handle(LeaveRequest())
+
+    assert dials(node.handle(WantLink(key(150), MEMBER_ADDRESS))) == []
+
+
 def test_node_in_a_small_cluster_delays_dialing_members_with_smaller_keys() -> None:
     node = node_with_members(50, 60, 150, 160)
     assert dials(node.advance(0.7)) == [150, 160]

@@ -158,3 +158,13 @@ def test_presence_notifications_match_the_stored_values_within_the_size_limit(
     stored = {value for feed in latest for value in node.core.registers_of(feed.author)}
     assert stored == set(latest.values()) - {None}
     assert sum(value.count for value in stored) <= 6
+
+
+def test_number_of_registers_requested_from_one_neighbor_is_limited() -> None:
+    node = ReplicationHarness(1, max_wanted_feeds=2)
+
+    for number in range(1, 7):
+        node.receive(1, have(2, 2, feed=register_value(number, first=2).feed))
+
+    wants = [frame for _, frame in node.drain_all() if isinstance(frame, Want)]
+    assert sum(len(frame.feeds) for frame in wants) == 4

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import MemberForgotten
+from gossipchat.gossip.effects import Count, MemberForgotten
 from gossipchat.gossip.membership.events import (
     AddressChanged,
     CheckIdentity,
@@ -17,11 +17,19 @@ from gossipchat.gossip.membership.events import (
     StreamReceived,
     SyncRequest,
 )
-from gossipchat.gossip.replication.events import LinkSilent
+from gossipchat.gossip.replication.events import LinkEnded, LinkSilent
+from gossipchat.gossip.routing.directory import address_hash
 from gossipchat.gossip.routing.events import Reachable, Route, RouteKind, SendIfRoom
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.datagrams import DatagramMessage
-from gossipchat.gossip.wire.frames import LinkQuery, LinkReport, Routed, StartPushPull
+from gossipchat.gossip.wire.frames import (
+    MAX_ROUTED_BYTES,
+    AddressQuery,
+    LinkQuery,
+    LinkReport,
+    Routed,
+    StartPushPull,
+)
 from gossipchat.gossip.wire.memberlist import Ack, Ping, PushPull, UserMessage
 from gossipchat.gossip.wire.packets import PACKET_BYTES
 from tests.unit.gossip.routing.builders import (
@@ -373,3 +381,66 @@ def test_join_through_a_lan_seed_succeeds_although_it_advertises_another_address
 
     assert node.routing.has_live_member_at(lan, node.now)
     assert node.routing.has_live_member_at(LAN_ADDRESS, node.now)
+
+
+def test_message_that_is_too_long_to_route_is_dropped_without_the_others() -> None:
+    output = laptop().send(BOB, bytes(MAX_ROUTED_BYTES + 1), PART)
+
+    frames = [send.frame for send in output.of(SendIfRoom)]
+    assert {frame.parts for frame in frames if isinstance(frame, Routed)} == {(PART,)}
+
+
+def test_malformed_message_in_a_routed_packet_is_dropped_without_the_others() -> None:
+    output = laptop().receive("r1", routed("bob", "me", b"\x00junk", PART))
+
+    (packet,) = output.of(PacketReceived)
+    assert packet.messages == (memberlist.decode(PART),)
+    assert Count("dropped.routed_malformed") in output
+
+
+def test_frame_from_a_peer_without_a_link_is_ignored() -> None:
+    assert laptop().receive("bob", routed("bob", "me")) == []
+
+
+def test_request_for_a_push_pull_from_an_unknown_member_is_ignored() -> None:
+    node = laptop()
+    node.advance(60)
+    node.link("stranger", dialed=False)
+
+    assert node.receive("stranger", StartPushPull()) == []
+    assert node.receive("r1", StartPushPull()).of(SyncRequest)
+
+
+def test_push_pull_with_an_unknown_relayed_address_fails() -> None:
+    request = OpenStream(
+        stream=1, to=relayed("stranger").address, message=PUSH_PULL, timeout=10
+    )
+
+    output = laptop().handle(request)
+
+    (failure,) = output.of(StreamFailed)
+    assert "there is no route to it" in failure.reason
+    assert not output.of(OpenStream)
+
+
+@pytest.mark.parametrize(
+    ("address", "is_ours"), [(LAN_ADDRESS, True), (R1.address, False)]
+)
+def test_relay_confirms_only_its_real_address_when_asked_about_itself(
+    address: Address, is_ours: bool
+) -> None:
+    query = AddressQuery(target=key_of("me"), address_hash=address_hash(address))
+
+    (response,) = relay().receive("bob", query).of(SendIfRoom)
+
+    assert response.frame == replace(query, is_confirmed=is_ours)
+
+
+def test_end_of_a_replaced_link_does_not_affect_the_link_that_replaced_it() -> None:
+    node = relay()
+    replaced = node.link_to("bob")
+    node.link("bob", dialed=False)
+
+    node.handle(LinkEnded(replaced, reason=None))
+
+    assert "bob" in node.hops(node.send(BOB))

@@ -20,9 +20,16 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.routing.directory import RouteTag, relay_id, site_of
 from gossipchat.gossip.routing.events import PassUp, Reachable
 from gossipchat.gossip.routing.reachability import (
+    MAX_ANNOUNCEMENT_DELAY,
     MAX_DIAL_BACKS,
     RELAYED_COUNTER,
     REQUEST_MARKER,
+    decode_reply,
+)
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    TransferCall,
+    encode_datagram,
 )
 from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Ping
 from tests.unit.gossip.routing.builders import (
@@ -437,3 +444,26 @@ def test_restarted_relay_can_ping_a_remembered_client_that_has_dialed_it() -> No
     node.link("client", dialed=False)
 
     assert node.hops(node.send(client)) == ["client"]
+
+
+def test_ack_with_a_malformed_or_unrelated_payload_is_not_a_testers_reply() -> None:
+    unrelated = encode_datagram(
+        DatagramMessage(key_of("seed"), TransferCall(key_of("seed")))
+    )
+
+    for payload in (b"junk", unrelated[:-1], unrelated):
+        assert decode_reply(Ack(1, payload)) is None
+
+
+def test_second_new_address_is_not_announced_by_the_timeout_of_the_first() -> None:
+    node = node_in_office()
+    second = Address("192.168.1.31", 7946)
+    node.handle(AddressChanged(Address("192.168.1.30", 7946)))
+    node.advance(MAX_ANNOUNCEMENT_DELAY / 2)
+
+    node.handle(AddressChanged(second))
+
+    assert not node.advance(MAX_ANNOUNCEMENT_DELAY * 0.75).of(AddressChanged)
+    assert node.advance(MAX_ANNOUNCEMENT_DELAY).of(AddressChanged) == [
+        AddressChanged(second)
+    ]

@@ -192,3 +192,11 @@ def test_flood_of_events_is_bridged_in_a_limited_number_of_ordinary_packets() ->
     assert max(sizes) < PACKET_BYTES
     assert MAX_BRIDGED_BYTES / 2 < sum(sizes) <= MAX_BRIDGED_BYTES
     assert SendPacket(AGENT.address, (encoded_event(b"v2"),)) in bridge(node, b"v2")
+
+
+def test_malformed_message_that_resembles_a_relayed_address_is_sent_unchanged() -> None:
+    part = b"\x00" + BOB.address.packed
+
+    assert mixed_cluster_node().send(AGENT, part) == [
+        SendPacket(AGENT.address, (part,))
+    ]

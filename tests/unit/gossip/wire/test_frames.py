@@ -174,6 +174,10 @@ MALFORMED = {
         raw_frame(DIGEST, hashes)
         for hashes in (b"", bytes(17), bytes(16 * 257), "x" * 32)
     ],
+    "invalid-day-hashes": [
+        raw_frame(DIGEST, HASH, False, day_hashes)
+        for day_hashes in (HASH[:16], HASH * 2)
+    ],
     "invalid-close-reason": [raw_frame(CLOSE, "x" * 65), raw_frame(CLOSE, b"full")],
 }
 
