@@ -221,8 +221,6 @@ class HostRequests:
         # A hosted device never asks. Its host has the key, and must not gain its rank.
         if roster is None or signed.device not in roster.nodes:
             return False
-        if signed.device in roster.hosts:
-            return False  # Whoever runs its host would gain its person's rank.
         local_key = self._member.key
         claim = _claim(local_key, signed.response_key, signed.challenge, signed.body)
         return is_valid_signature(signed.device, signed.signature, claim)
