@@ -3,14 +3,16 @@
 import os
 import shutil
 from functools import partial
+from itertools import chain, repeat
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred, DeferredList
+from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
 
 from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.api.handlers.invites import describe_code
@@ -28,14 +30,22 @@ from gossipchat.node.services.team.host_requests import Asker
 from gossipchat.node.services.team.join_relay import JoinRelay, RequestLimiter
 from gossipchat.node.services.team.new_server import NewServer
 from gossipchat.team.admission_mode import AdmissionMode
-from gossipchat.team.joining.join_code import JoinCode
+from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
 from gossipchat.team.joining.join_messages import (
+    DenialReason,
+    EncryptedJoinRequest,
+    InviterMessage,
+    JoinApplication,
+    JoinApproval,
     JoinDenial,
     JoinExchange,
+    JoinOffer,
+    ServerJoined,
+    ServerResponse,
     derive_device_key,
     invite_id,
 )
-from gossipchat.team.joining.joiner import inquire
+from gossipchat.team.joining.joiner import apply_to_join, inquire
 from gossipchat.team.roster.statements import public_key_of
 from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (
@@ -52,6 +62,48 @@ from tests.multinode.echo import Echo, Echoed
 async def new_code(node: InviteServices, seconds: int = 600) -> JoinCode:
     _, code = await node.invites.create(seconds=seconds, is_for_device=False)
     return code
+
+
+def script_replies(
+    service: MemberService,
+    key: Ed25519PrivateKey,
+    *script: InviterMessage | ServerResponse | InviteDelivery,
+) -> JoinCode:
+    """
+    Make a node answer join requests from a script, and return a code that leads there.
+
+    The node signs with ``key``, and keeps repeating the script's last step.
+    """
+    steps = chain(script, repeat(script[-1]))
+
+    def reply(site: str, query: InviteQuery) -> Deferred[InviteReply]:
+        step = next(steps)
+        if isinstance(step, InviteDelivery):
+            return succeed(InviteReply(delivery=step))
+        payload = EncryptedJoinRequest.parse(query.payload).respond(step, key)
+        return succeed(InviteReply(delivery=InviteDelivery.DELIVERED, payload=payload))
+
+    service.member.transport.on_invite_query = reply
+    return JoinCode(
+        inviter=fingerprint_of(public_key_of(key)),
+        secret=bytes(16),
+        addresses=(service.member.address,),
+    )
+
+
+def offer_of(team: TeamBuilder) -> JoinOffer:
+    return JoinOffer(
+        recovery_public_key=public_key_of(team.recovery_key),
+        team_name="Lab",
+        person=None,
+        inviter_handle=team.owner,
+    )
+
+
+def server_application(team: TeamBuilder, key: Ed25519PrivateKey) -> JoinApplication:
+    return apply_to_join(
+        offer_of(team), key, X25519PrivateKey.generate(), "hub", b"", is_server=True
+    )
 
 
 class InviteTests(NodeTestCase):
@@ -399,3 +451,69 @@ class InviteTests(NodeTestCase):
         self.assertFalse(departure.needs_removal)
         self.assertTrue((departure.former_data / "team").is_dir())
         self.assertEqual(await join(dan.team_services(), code), "Joined Lab as dan.")
+
+    async def test_joiner_refuses_an_inviter_that_breaks_the_protocol(self) -> None:
+        team = TeamBuilder()
+        key = team.identities["anna"]
+        bert = await self.start_without_chat("bert")
+        empty = JoinApproval(statements=(), handle="bert", addresses=())
+
+        code = script_replies(bert, key, empty)
+        await self.assert_refused(
+            join(bert.team_services(), code), "unexpected response"
+        )
+        code = script_replies(bert, key, offer_of(team), empty)
+        await self.assert_refused(join(bert.team_services(), code), "invalid approval")
+
+        self.assertFalse(is_switch_pending(bert.member.settings.data))
+
+    async def test_joiner_keeps_waiting_after_a_refusal_that_is_not_the_inviters(
+        self,
+    ) -> None:
+        bert = await self.start_without_chat("bert")
+        forged = JoinDenial(reason=DenialReason.REVOKED)
+        reports: list[str] = []
+        code = script_replies(bert, Ed25519PrivateKey.generate(), forged)
+
+        waiting = bert.team_services().enrollment.join(
+            replace(code, inviter=bytes(16)).format(),
+            handle=None,
+            may_leave=False,
+            on_waiting=reports.append,
+        )
+        await wait_until(lambda: reports)
+        self.assertIn("Cannot reach the inviter", reports[0])
+        script_replies(
+            bert, Ed25519PrivateKey.generate(), InviteDelivery.UNKNOWN_INVITER
+        )
+        await wait_until(lambda: "not in the inviter's team" in reports[-1])
+
+        waiting.cancel()
+        await self.assertFailure(waiting, CancelledError)
+
+    async def test_adding_a_server_that_does_not_cooperate_fails_with_the_reason(
+        self,
+    ) -> None:
+        team = TeamBuilder()
+        anna = await self.start_device_without_chat(team, "anna")
+        key = Ed25519PrivateKey.generate()
+        application = server_application(team, key)
+
+        async def assert_fails(
+            reason: str, *script: ServerResponse | InviteDelivery
+        ) -> None:
+            code = replace(script_replies(anna, key, *script), is_for_server=True)
+            with self.raises(RefusedError, reason):
+                await add_server(anna.member, code.format())
+
+        for_another_key = server_application(team, Ed25519PrivateKey.generate())
+        await assert_fails("too many requests", InviteDelivery.BUSY)
+        await assert_fails("unexpected response", ServerJoined())
+        await assert_fails("unexpected response", for_another_key)
+        self.assertEqual(anna.member.team.roster.servers, {})
+
+        full_disk = JoinDenial(reason=DenialReason.UNAVAILABLE)
+        used = JoinDenial(reason=DenialReason.USED)
+        await assert_fails("not confirmed.*cannot write", application, full_disk)
+        await assert_fails("its server is in the team", used)
+        self.assertEqual(list(anna.member.team.roster.servers), [public_key_of(key)])

@@ -5,7 +5,9 @@ import pytest
 from gossipchat.node.services.team.roster_text import RosterText
 from gossipchat.team.roster.changes import sign_device_list
 from gossipchat.team.roster.edits import RosterEdit
+from gossipchat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
+from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
 
 
@@ -58,3 +60,27 @@ def test_report_warns_that_a_device_may_have_signed_a_change_after_its_removal()
     report = text_on_owners_node(team).void(forged, unmet)
 
     assert "may have signed this only afterward" in report
+
+
+@pytest.mark.parametrize(
+    ("handle", "is_shown"), [("dora", True), ("dora, removed anna", False)]
+)
+def test_handle_of_an_unknown_person_is_shown_only_if_it_is_valid(
+    handle: str, is_shown: bool
+) -> None:
+    stranger = TeamBuilder(seed=1).person("anna")
+
+    nick = text_on_owners_node(TeamBuilder()).nick(stranger, handle)
+
+    assert nick.startswith("dora~") == is_shown
+    assert " " not in nick
+
+
+def test_refusal_that_concerns_a_removed_person_says_who_can_help() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.remove("bert")
+    text = RosterText(team.roster, FakeNode("anna", team=team).people)
+    removal = RosterEdit(person=team.person("bert"), is_removal=True)
+
+    assert "needs --recovery-key" in text.not_permitted(removal, TeamRank.ROOT)
+    assert "ask someone with a higher role" in text.not_primary(removal.person)
