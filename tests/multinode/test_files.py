@@ -625,3 +625,15 @@ def test_deletion_of_a_file_is_retried_after_a_disk_error(devices: Devices) -> N
     anna.clock.advance(RECHECK_INTERVAL)
 
     assert anna.file_service.usage().used_bytes == 0
+
+
+def test_canceled_download_ends_for_its_readers(
+    devices: Devices, remote: RemoteFile
+) -> None:
+    files = devices.bert.owner.files
+    opened = outcome(files.open(remote.id))
+
+    assert result_of(files.cancel(remote.id)).state is Availability.REMOTE
+
+    assert list(map(str, opened)) == ["the download has been canceled"]
+    assert remote.events[-1] == FileUnwanted(remote.ref)

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address
-from gossipchat.base.warnings import RESTART_SECONDS
+from gossipchat.base.warnings import DEVICE_ADDED, RESTART_SECONDS
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
@@ -250,3 +250,17 @@ def test_delivery_to_servers_and_computers_with_webhooks_is_checked_in_every_rou
         health = node.member.peer.replication.health
         assert health.servers == {hub.key, monitor.key}
         assert health.alert_hosts == {anna.key, monitor.key}
+
+
+def test_warning_for_one_person_notifies_nobody_else_on_their_node(
+    team: InlineTeam,
+) -> None:
+    hub = team["hub"]
+    wren, fay = (team.host(name, on="hub") for name in ("wren", "fay"))
+    wrens_phone = Phone(hub, wren)
+    fays_phone = Phone(hub, fay)
+
+    hub.warn(DEVICE_ADDED.problem("a phone was added", person=fay.id))
+
+    assert len(fays_phone.after(200)) == 1
+    assert wrens_phone.after() == []

@@ -171,3 +171,18 @@ def test_list_of_only_one_other_person_means_the_direct_conversation(
 
     assert team["anna"].texts("@bert") == ["hi"]
     assert groups(team["anna"]) == {}
+
+
+def test_muted_group_does_not_count_the_unread_messages_of_its_duplicate(
+    team: InlineTeam,
+) -> None:
+    team.disconnect("bert")
+    team["anna"].say("from anna", room="@bert,@carl")
+    team["bert"].say("from bert", room="@anna,@carl")
+    team.connect("anna", "bert", "carl")
+    carl = team["carl"]
+
+    carl.owner.mutes.mute(carl.owner.names.resolve("@anna,@bert"))
+
+    (group,) = groups(carl).values()
+    assert (group["is_muted"], group["unread"], group["mentions"]) == (True, 0, 0)

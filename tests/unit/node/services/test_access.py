@@ -142,3 +142,14 @@ def test_removed_member_is_told_once_and_learns_nothing_more_about_the_room() ->
 
     assert changed == [shared.room]
     assert shared.wait(eve.threads.summary_for(reply)).count == 0
+
+
+def test_client_of_a_removed_account_can_still_end_its_session() -> None:
+    shared = SharedNode()
+    people = shared.node.people
+    session = people.go_online(shared.eve.id)
+    people.remove(shared.eve.id)
+
+    session.end()
+
+    assert not people.has_sessions()

@@ -1,8 +1,11 @@
 """Tests for accounts, passwords, sign-in links and sessions."""
 
+from collections.abc import Collection
 from pathlib import Path
 
 import pytest
+from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import RefusedError, StoreError
@@ -19,11 +22,16 @@ from gossipchat.node.services.people.accounts import (
     Login,
     SessionKind,
 )
-from gossipchat.node.services.people.revocations import Revocations
+from gossipchat.node.services.people.revocations import (
+    RETRY_DELAY,
+    RevocationFeed,
+    Revocations,
+)
 from gossipchat.team.person import PersonId
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
+from tests.unit.node.builders import outcome
 
 
 class Host:
@@ -362,3 +370,41 @@ async def test_warning_about_an_exposed_password_expires(host: Host) -> None:
     assert len(host.accounts.warnings()) == 1
     host.wall_ms += 1
     assert host.accounts.warnings() == []
+
+
+class FailingFeed(RevocationFeed):
+    """The feed of a restored node whose disk can be full."""
+
+    is_full = True
+
+    def publish(self, ids: Collection[str]) -> Deferred[None]:
+        return fail(StoreError("the disk is full")) if self.is_full else succeed(None)
+
+    def end_restore(self) -> None:
+        self.is_restored = False
+
+
+def test_restore_ends_only_once_its_revocations_have_been_saved() -> None:
+    clock = Clock()
+    feed = FailingFeed()
+    revocations = Revocations(feed, clock)
+    outcome(revocations.revoke(["invite"]))
+
+    Deferred.fromCoroutine(revocations.run())
+    clock.pump([RETRY_DELAY] * 3)
+    assert feed.is_restored
+
+    feed.is_full = False
+    clock.pump([RETRY_DELAY] * 3)
+    assert not feed.is_restored
+
+
+def test_revocation_that_fails_after_closing_is_not_retried() -> None:
+    clock = Clock()
+    revocations = Revocations(FailingFeed(), clock)
+    revocations.close()
+
+    (error,) = outcome(revocations.revoke(["invite"]))
+
+    assert isinstance(error, StoreError)
+    assert clock.getDelayedCalls() == []

@@ -15,6 +15,10 @@ from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
+from gossipchat.node.services.attachments.file_service import (
+    MAX_UPLOADS,
+    MAX_UPLOADS_PER_PERSON,
+)
 from gossipchat.node.services.messaging.conversations import (
     MAX_CHANGED,
     MAX_UNOPENED,
@@ -186,3 +190,18 @@ def test_warning_about_missed_mentions_lists_only_the_first_few() -> None:
     assert warning.endswith(
         "@a3 was not notified (nobody has that nick); nor were 2 more"
     )
+
+
+def test_uploads_of_all_people_together_are_limited() -> None:
+    team = Team()
+    uploads = []
+    for number in range(MAX_UPLOADS // MAX_UPLOADS_PER_PERSON):
+        files = team.add_bot(f"bot{number}").files
+        for _ in range(MAX_UPLOADS_PER_PERSON):
+            uploads.append(team.wait(files.start_upload(LOBBY, "a", 1)))
+
+    with pytest.raises(RefusedError, match="too many uploads"):
+        team.wait(team.alice.files.start_upload(LOBBY, "a", 1))
+    team.wait(uploads[0].abort())
+    team.wait(team.alice.files.start_upload(LOBBY, "a", 1))
+    team.wait(team.node.file_service.close())

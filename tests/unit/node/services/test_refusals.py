@@ -11,6 +11,7 @@ from gossipchat.base.types import EntryId, Reference, RoomName
 from gossipchat.chat.model.bodies import Invitation, Say, Topic
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.message import ChatMessage
+from tests.fakes import FakeNode
 from tests.unit.node.builders import outcome
 from tests.unit.node.services.builders import SharedNode
 
@@ -128,3 +129,13 @@ def test_change_of_members_waits_for_the_one_in_progress(change: str) -> None:
     write.errback(RefusedError("the disk is full"))
 
     assert len(first) == len(second) == 1
+
+
+def test_sender_is_told_that_a_mentioned_nick_is_ambiguous() -> None:
+    node = FakeNode()
+    node.remote("bob", "first")
+    node.remote("bob", "second")
+
+    warning = node.owner.sending.mention_warning(PublicRoom(RoomName("#ops")), "@bob")
+
+    assert "several people share that nick" in warning
