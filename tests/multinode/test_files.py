@@ -637,3 +637,21 @@ def test_canceled_download_ends_for_its_readers(
 
     assert list(map(str, opened)) == ["the download has been canceled"]
     assert remote.events[-1] == FileUnwanted(remote.ref)
+
+
+def test_check_for_deleted_files_is_repeated_if_the_database_cannot_be_read(
+    devices: Devices,
+) -> None:
+    anna = devices.laptop
+    sent = result_of(send_file(anna.owner, LOBBY, CONTENT))
+    result_of(anna.owner.sending.delete(sent))
+    store: Any = anna.store
+    working_read = store.read
+    store.read = lambda query, done: done(StoreError("the disk is failing"))
+    anna.settle()
+    assert count_files(anna) == 1
+
+    store.read = working_read
+    anna.clock.advance(RECHECK_INTERVAL)
+
+    assert count_files(anna) == 0

@@ -1,5 +1,7 @@
 """Tests for ``ChatNode`` itself: sending, history, watchers and closing."""
 
+import gc
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -272,22 +274,33 @@ def test_close_continues_after_failing_to_release_a_resource(node: FakeNode) -> 
     assert closed == ["port"]
 
 
-def test_watched_lists_survive_a_failed_read_and_recover_with_the_next_change(
+def test_failed_refresh_of_one_persons_list_does_not_affect_the_next_list(
     node: FakeNode,
 ) -> None:
-    counts: list[int] = []
-    node.owner.conversations.watch(lambda state: counts.append(state.unread))
-    node.owner.partitions.watch(lambda notice: None)
+    refreshed: list[str] = []
+    node.owner.conversations.watch(lambda state: refreshed.append("owner"))
+    bot = node.view(node.people.create_bot("bot").id)
+    bot.conversations.watch(lambda state: refreshed.append("bot"))
     node.receive_message("#lobby", "bob", "one")
-    node.outages.watchers.notify(None)
     reads = count_reads(node)
 
-    reads.side_effect = lambda query, done: done(StoreError("the disk is failing"))
-    with logging_failures():
-        node.clock.pump([MIN_REFRESH_INTERVAL, SETTLE_DELAY])
-    assert counts == []
+    def fail_once(query: object, done: Callable[[object], None]) -> None:
+        reads.side_effect = None
+        done(StoreError("the disk is failing"))
 
-    reads.side_effect = None
-    node.receive_message("#lobby", "bob", "two")
-    node.clock.pump([MIN_REFRESH_INTERVAL] * 3)
-    assert counts[-1] == 2
+    reads.side_effect = fail_once
+    node.clock.advance(MIN_REFRESH_INTERVAL)
+
+    assert set(refreshed) == {"bot"}
+
+
+def test_failed_refresh_of_the_partition_notices_is_not_logged_as_a_bug(
+    node: FakeNode,
+) -> None:
+    node.owner.partitions.watch(lambda notice: None)
+    node.outages.watchers.notify(None)
+    node.store.close()
+
+    with logging_failures():
+        node.clock.advance(SETTLE_DELAY)
+        gc.collect(1)  # An unhandled failure is logged when it is collected.

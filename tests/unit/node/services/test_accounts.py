@@ -13,7 +13,6 @@ from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
 from gossipchat.node.services.people.accounts import (
     EXPOSURE_WARNING_MS,
-    IS_A_SERVER,
     LINK_LIFETIME_MS,
     MAX_IDLE_MS,
     MAX_LINKS,
@@ -27,6 +26,7 @@ from gossipchat.node.services.people.revocations import (
     RevocationFeed,
     Revocations,
 )
+from gossipchat.team.identity.local_names import IS_A_SERVER
 from gossipchat.team.person import PersonId
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder

@@ -24,7 +24,8 @@ class Browser:
     """A session of a node's owner."""
 
     def __init__(self) -> None:
-        self.node = FakeNode(reactor=SilentNetwork())
+        reactor = SilentNetwork()  # type: ignore[no-untyped-call]
+        self.node = FakeNode(reactor=reactor)
         self.push = self.node.push
         result_of(self.node.accounts.create_browser_token(self.node.owner.id, "phone"))
         (session,) = self.node.accounts.sessions()
