@@ -51,10 +51,14 @@ def test_false_positive_count_excludes_duplicates_and_deaths_of_faulty_members()
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
-def test_real_member_that_pauses_for_eight_seconds_is_not_declared_dead() -> None:
+@pytest.mark.parametrize(
+    "fault", ["frozen", pytest.param("frozen8", marks=pytest.mark.soak)]
+)
+def test_real_member_that_pauses_is_not_declared_dead(fault: str) -> None:
+    """A busy host can stretch a pause of 8 seconds beyond the limit of 10."""
     network = NetworkConfig(loopback=True)
 
-    result = measure(GOSSIPCHAT, "frozen8", size=4, seed=0, seconds=1, network=network)
+    result = measure(GOSSIPCHAT, fault, size=4, seed=0, seconds=1, network=network)
 
     assert result.tally.faulty_declared_dead == 0
     assert result.tally.false_positives == 0

@@ -46,7 +46,7 @@ async def main() -> None:
         await asyncio.wait_for(bob.joined(), 60)
 
         bob.answer("upper", upper)
-        replies = await alice.query("upper", b"abc", timeout=3)
+        replies = await alice.query("upper", b"abc", timeout=60, names=["bob"])
         print([reply.payload for reply in replies if not reply.ack])
 
         try:

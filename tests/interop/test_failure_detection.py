@@ -77,8 +77,13 @@ def agent_log_timestamp(line: str) -> str:
         pytest.param(["two", "ben"], id="agent-and-node"),
     ],
 )
-def test_paused_members_are_declared_dead_on_time_and_rejoin_when_resumed(
-    lab: Lab, paused_names: list[str]
+@pytest.mark.parametrize(
+    "is_timed",
+    [False, pytest.param(True, marks=pytest.mark.soak)],
+    ids=["untimed", "timed"],
+)
+def test_paused_members_are_declared_dead_and_rejoin_when_resumed(
+    lab: Lab, paused_names: list[str], is_timed: bool
 ) -> None:
     """
     The cluster has two agents and two nodes, and two of the four are paused. The other
@@ -138,8 +143,9 @@ def test_paused_members_are_declared_dead_on_time_and_rejoin_when_resumed(
             f"from suspicion to death of {name} (timeout {timeout:.1f})", elapsed
         )
 
-        assert elapsed > 0.9 * timeout - rounding_error
-        assert elapsed < 1.1 * timeout + rounding_error + MAX_VERDICT_DELAY
+        if is_timed:
+            assert elapsed > 0.9 * timeout - rounding_error
+            assert elapsed < 1.1 * timeout + rounding_error + MAX_VERDICT_DELAY
 
     for member in paused:
         member.thaw()

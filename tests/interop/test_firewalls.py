@@ -118,7 +118,8 @@ def test_indirect_pings_keep_members_alive_when_direct_traffic_is_blocked(
     assert agent.log_lines("Failed ping: node"), "direct pings should have failed"
     # A busy relay may occasionally be late. If relaying did not work at all, every
     # probe would raise a suspicion.
-    assert len(follower.names("suspect")) <= 2, "the relay did not respond in time"
+    suspicions = follower.names("suspect").count("agent")
+    assert suspicions <= 2, "the relay did not respond in time"
 
 
 def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(

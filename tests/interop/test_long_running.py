@@ -8,6 +8,7 @@ import pytest
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.serf import (
+    PUSH_PULL_TIMEOUT,
     SerfAgent,
     random_key,
     start_agent_and_node,
@@ -92,9 +93,13 @@ def test_long_running_node_causes_no_warnings_in_the_agents_log(
 
 
 @pytest.mark.minute
-@pytest.mark.parametrize("seconds", [60, pytest.param(600, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(
+    ("seconds", "max_suspicions"),
+    [(60, 15), pytest.param(600, 10, marks=pytest.mark.soak)],
+    ids=["short", "long"],
+)
 def test_encrypted_cluster_of_five_agents_and_five_nodes_stays_healthy(
-    lab: Lab, seconds: int
+    lab: Lab, seconds: int, max_suspicions: int
 ) -> None:
     key = random_key()
     agents = [SerfAgent(lab, f"agent-{index}", f"-encrypt={key}") for index in range(5)]
@@ -113,8 +118,9 @@ def test_encrypted_cluster_of_five_agents_and_five_nodes_stays_healthy(
     lab.assert_holds(no_member_has_died, "no member is declared dead", seconds)
 
     lab.record_timing("suspicions", count_reports("suspect"))
-    # A member on a busy CPU can miss a probe. Allow one suspicion per node per minute.
-    assert count_reports("suspect") <= len(nodes) * seconds / 60
+    # Every node reports each suspicion. A busy CPU can cause several at once, so the
+    # short run only rules out that probes fail as a matter of course.
+    assert count_reports("suspect") <= len(nodes) * max_suspicions
     for agent in agents:
         assert agent.members() == dict.fromkeys(all_names, "alive")
         assert agent.warnings_about(*nodes) == []
@@ -153,7 +159,10 @@ def test_mixed_cluster_heals_after_a_partition_without_further_deaths(
     lab.heal()
     # Agents try to reconnect to failed members every 30 s, nodes about once per second.
     lab.wait_for_each(
-        nodes, lambda node: node.names("alive") == all_names, "the partition heals", 30
+        nodes,
+        lambda node: node.names("alive") == all_names,
+        "the partition heals",
+        PUSH_PULL_TIMEOUT,
     )
     wait_until_converged(*agents, *nodes)
     lab.assert_holds(

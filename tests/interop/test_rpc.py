@@ -128,6 +128,24 @@ def same_output(twins: Twins, *words: str, status: int = 0) -> str:
     return "\n".join(lines)
 
 
+def same_query_output(twins: Twins, *words: str) -> str:
+    """
+    Like ``same_output``, for an idempotent command that sends a query.
+
+    The command is repeated, because a busy member can respond after the query's end.
+    """
+
+    def output_if_same() -> str | None:
+        with_agent, with_node = (cluster.output(*words) for cluster in twins)
+        exit_status, lines = with_node
+        if exit_status == 0 and with_node == with_agent:
+            return "\n".join(lines)
+        print(f"the agent gave {with_agent}, and the node gave {with_node}")
+        return None
+
+    return twins[0].lab.wait_for(output_if_same, timeout=120)
+
+
 def wait_for_statuses(twins: Twins, **statuses: str) -> None:
     def has_statuses(cluster: TwinCluster) -> bool:
         return {row["name"]: row["status"] for row in cluster.members()} == statuses
@@ -152,9 +170,12 @@ def test_serf_command_gives_the_same_results_for_a_node_and_an_agent(
     same_output(twins, "tags", "-set=rack=7", "-delete=zone")
     assert same(twins, TwinCluster.members)[0]["tags"] == {"role": "web", "rack": "7"}
     same_output(twins, "event", "deploy", "v1")
-    assert "hello" in same_output(twins, "query", "-timeout=3s", "echo", "hello")
-    same_output(twins, "query", "-timeout=3s", "-no-ack", "-tag=role=db", "echo", "hi")
-    assert "Successfully" in same_output(twins, "reachability")
+    query = ("query", "-timeout=3s")
+    twins[0].lab.wait_for(
+        lambda: "hello" in same_query_output(twins, *query, "echo", "hello")
+    )
+    same_query_output(twins, *query, "-no-ack", "-tag=role=db", "echo", "hi")
+    assert "Successfully" in same_query_output(twins, "reachability")
 
     twins[0].lab.wait_for_each(twins, lambda each: not each.run("rtt", "second")[0])
     assert "TIME" in same_output(twins, "rtt", "second")
@@ -190,12 +211,12 @@ def test_serf_keys_and_force_leave_work_the_same_on_a_node_and_an_agent(
     # A random key could start with "gc", and be hidden like one of our tags.
     new_key = format_key(bytes(range(32)))
 
-    same_output(twins, "keys", f"-install={new_key}")
-    assert new_key in same_output(twins, "keys", "-list")
-    same_output(twins, "keys", f"-use={new_key}")
+    same_query_output(twins, "keys", f"-install={new_key}")
+    assert new_key in same_query_output(twins, "keys", "-list")
+    same_query_output(twins, "keys", f"-use={new_key}")
     assert same(twins, lambda each: each.run("keys", f"-remove={new_key}")[0]) == 1
-    same_output(twins, "keys", f"-remove={KEY}")
-    assert KEY not in same_output(twins, "keys", "-list")
+    same_query_output(twins, "keys", f"-remove={KEY}")
+    assert KEY not in same_query_output(twins, "keys", "-list")
 
     for cluster in twins:
         cluster.second.kill()

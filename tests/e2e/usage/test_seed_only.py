@@ -137,7 +137,9 @@ def test_node_joins_a_node_on_another_host_and_they_exchange_messages(
         ),
         "the laptop has it",
     )
-    wired.assert_holds(lambda: seed.status_of(name) == "alive", "the node is alive", 6)
+    wired.wait_for(lambda: seed.member(name)["rtt_ms"], "the node acks a probe")
+    wired.assert_holds(lambda: seed.status_of(name) != "dead", "it is not dead", 6)
+    seed.wait_for_status(name, "alive")
 
 
 def test_node_joins_a_serf_agent_on_another_host(
