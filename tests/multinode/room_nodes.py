@@ -94,6 +94,7 @@ class Node:
         now: The seconds that the test has let pass.
         timers: The time at which each of chat's timers is due, with a manual clock.
         is_disk_full: Whether writes fail.
+        failing_requests: The types of background work at which the store fails.
         runs_rereads: Whether rereads are carried out.
         runs_reveals: Whether the store is asked to release held messages.
         key_searches_left: How many more searches for room keys to share get a response.
@@ -125,6 +126,7 @@ class Node:
         self.tables = LogTables(self.database, 1, self.key)
         self.effects: list[Any] = []
         self.is_disk_full = False
+        self.failing_requests: tuple[type, ...] = ()
         self.now = 0.0
         self._chat_effects: list[events.Effect] = []
         self._pending_writes: list[events.Persist] | None = None
@@ -178,11 +180,14 @@ class Node:
     def end_hold(self) -> None:
         """Let the time pass for which a restarted node holds back automatic entries."""
         self.now += MAX_HOLD_AFTER_START
+        self.fire_timers(HOLD_CHECK_INTERVAL)
+
+    def fire_timers(self, delay: float) -> None:
+        """Fire the timers that were started with this delay since the last restart."""
         timers = dict.fromkeys(
             each.key
             for each in self.effects[self._effects_at_start :]
-            if isinstance(each, effects.StartTimer)
-            and each.delay == HOLD_CHECK_INTERVAL
+            if isinstance(each, effects.StartTimer) and each.delay == delay
         )
         self.feed(*map(effects.TimerFired, timers))
 
@@ -203,8 +208,12 @@ class Node:
         self._chat_effects = []
         waiting = deque(first)
         while waiting:
-            self.effects.append(waiting.popleft())
-            waiting += self._carry_out(self.effects[-1])
+            item = waiting.popleft()
+            self.effects.append(item)
+            if type(item) in self.failing_requests:
+                waiting.append(events.failure_of(item))
+            else:
+                waiting += self._carry_out(item)
         return self._chat_effects
 
     def advance(self, seconds: float) -> list[events.Effect]:

@@ -5,14 +5,18 @@ from random import Random
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, EntryId, Reference, RoomName
 from gossipchat.chat.core import events
+from gossipchat.chat.devices.discarding import RETRY_DELAY
 from gossipchat.chat.model.bodies import (
     Action,
+    Addition,
     Archive,
     Hide,
+    Invitation,
     Kick,
     MessageKind,
     Restrict,
@@ -20,14 +24,17 @@ from gossipchat.chat.model.bodies import (
     Say,
 )
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.rules import RoomRules
 from gossipchat.gossip.log.batch import Batch
+from gossipchat.gossip.log.feed import Author
 from gossipchat.store.messages.actions import MAX_JUDGED_PER_STEP
 from gossipchat.team.roster.edits import RosterEdit, RosterEditor
 from gossipchat.team.roster.statements import RosterStatement, TeamRank
 from testbed.team_builder import TeamBuilder
-from tests.multinode.authority import LOBBY, Forger, Office
+from tests.multinode.authority import EPOCH, LOBBY, Forger, Office
 from tests.multinode.room_nodes import ROOM, Node, play
+from tests.unit.chat.builders import raw_entry, rejection_of
 
 
 def hide(label: str, authority: bytes | None) -> Hide:
@@ -182,6 +189,55 @@ def test_actions_of_an_ordinary_member_are_neither_applied_nor_delivered(
         each for each in node.effects[start:] if isinstance(each, events.Deliver)
     ]
     assert not any(each.messages for each in delivered)
+
+
+@pytest.mark.parametrize(("device", "counts"), [("ann", True), ("phone", False)])
+def test_admins_action_does_not_count_if_a_hosted_device_signed_it(
+    device: str, counts: bool
+) -> None:
+    office = Office()
+    office.team.add_server("hub")
+    office.team.host("phone", on="hub", to="ann")
+    office.announce()
+    keys = {**office.team.identities, "phone": office.team.hosted["phone"].signing_key}
+    ann = office["ann"].owner
+    action = Restrict(
+        is_restricted=True, authority=office.team.roster.people[ann].grant
+    )
+    payload = MessagePayload(body=action, room=LOBBY.name, person=ann)
+    entry = raw_entry(EntryKind.MESSAGE, msgpack.encode(payload))
+
+    office["cat"].receive([Author(keys[device], EPOCH).compose([entry])])
+
+    assert rules_of(office["cat"]).is_restricted == counts
+
+
+def test_public_room_refuses_invitations_and_people_who_were_removed() -> None:
+    office = Office()
+    boss = office["boss"]
+    bob = office.nodes.pop("bob").owner
+    assert "needs no invitation" in rejection_of(boss, Invitation(person=bob))
+
+    office.team.remove("bob")
+    office.announce()
+
+    assert "no longer here" in rejection_of(boss, Addition(person=bob))
+
+
+def test_removal_discards_messages_when_a_failed_attempt_is_retried() -> None:
+    office = Office()
+    tips = office.tips_of("bob")
+    office.play("bob say too late; sync")
+    cat = office["cat"]
+    office.team.remove("bob", tips=tips)
+    cat.failing_requests = (events.ApplyRemoval,)
+    cat.follow(office.team)
+    assert cat.texts(LOBBY) == ["one", "two", "too late"]
+
+    cat.failing_requests = ()
+    cat.fire_timers(RETRY_DELAY)
+
+    assert cat.texts(LOBBY) == ["one", "two"]
 
 
 def test_demoted_admins_earlier_actions_stand_and_concurrent_ones_do_not() -> None:

@@ -14,8 +14,11 @@ from twisted.logger import capturedLogs
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.types import Address, EntryId, NodeName
+from gossipchat.chat.core import events
+from gossipchat.chat.devices.erasing import RETRY_DELAY
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import MemberIdentified
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.gossip.effects import MemberIdentified, Notify
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
     ReceiptQueryDatagram,
@@ -24,7 +27,7 @@ from gossipchat.gossip.wire.datagrams import (
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.team.host import CreateLink, require_phone_only
 from gossipchat.node.services.team.hosting import Hosting
-from gossipchat.team.person import Person
+from gossipchat.team.person import Person, PersonChanged, ServerChanged
 from gossipchat.team.roster.admins import admins_of
 from gossipchat.team.roster.changes import sign_device_list, sign_grant
 from gossipchat.team.roster.evaluation import evaluate
@@ -37,7 +40,9 @@ from gossipchat.team.roster.statements import (
 )
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
+from tests.multinode.room_nodes import Node
 from tests.unit.api.builders import InMemoryClient, items
+from tests.unit.chat.builders import of_type
 from tests.unit.node.builders import outcome
 
 
@@ -250,6 +255,54 @@ def test_people_on_one_host_get_nothing_of_each_other(builder: TeamBuilder) -> N
     assert (
         team["hub"].people.table.devices.local_account(builder.person("bert")) is None
     )
+
+
+def test_removed_device_is_not_reported_as_erased_until_erasing_has_succeeded(
+    builder: TeamBuilder,
+) -> None:
+    """After that report, the host deletes the keys that make it try again."""
+    builder.host("wren", on="hub")
+    hub = Node("hub", team=builder, is_clock_manual=True)
+    hub.feed(events.AddHostedDevice(builder.hosted["wren"]))
+    erased = Notify(events.HostedDeviceErased(builder.device("wren")))
+    hub.failing_requests = (events.ErasePrivateData,)
+    builder.remove("wren")
+    hub.follow(builder)
+
+    hub.advance(1.5 * RETRY_DELAY)
+
+    assert len(of_type(events.ErasePrivateData, hub.effects)) == 2
+    assert erased not in hub.effects
+    assert erased in hub.feed(events.PrivateDataErased())
+
+
+def test_typing_indicator_for_a_hosted_device_goes_to_its_host(
+    builder: TeamBuilder,
+) -> None:
+    builder.host("wren", on="hub")
+    anna = Node("anna", team=builder)
+    direct = DirectConversation.between(anna.owner, builder.person("wren"))
+
+    effects = anna.feed(events.LocalTyping(anna.owner, direct))
+
+    assert [sent.to for sent in of_type(SendDatagram, effects)] == [
+        builder.device("hub")
+    ]
+
+
+def test_new_server_is_not_announced_as_a_person_but_a_new_bot_is(
+    builder: TeamBuilder,
+) -> None:
+    anna = Node("anna", team=builder)
+    anna.effects.clear()
+
+    builder.add_server("spare")
+    anna.follow(builder)
+    bot = anna.add_bot("carl")
+
+    notified = [each.event for each in of_type(Notify, anna.effects)]
+    assert of_type(ServerChanged, notified) == [ServerChanged(builder.person("spare"))]
+    assert {each.person.id for each in of_type(PersonChanged, notified)} == {bot}
 
 
 @pytest.mark.promise("restarts")

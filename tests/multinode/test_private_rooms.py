@@ -3,8 +3,8 @@
 import os
 import sqlite3
 import sys
-from collections.abc import Callable
-from contextlib import closing
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from hashlib import sha256
 from pathlib import Path
 from random import Random
@@ -18,12 +18,15 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, RoomName, batched
 from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
+from gossipchat.chat.core.events import MAX_ROOM_NAMES, RememberRoom
 from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
     RATIFIED_PER_STATEMENT,
+    RoomChange,
     RoomStatement,
 )
+from gossipchat.chat.machine import REREAD_RETRY_DELAY
 from gossipchat.chat.model.bodies import MessageKind, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
@@ -31,6 +34,7 @@ from gossipchat.chat.model.room_view import RoomState
 from gossipchat.chat.model.search_query import Term
 from gossipchat.chat.private_rooms.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
 from gossipchat.chat.private_rooms.room_keys import MAX_BACKFILLED_KEYS
+from gossipchat.chat.private_rooms.tracker import MAX_KEY_BOX_BYTES
 from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.gossip.log.chains import CutoffTip
@@ -42,7 +46,13 @@ from gossipchat.store.repair import move_aside
 from gossipchat.store.writing.batch_writer import write_batches
 from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.person import PersonId
-from gossipchat.team.roster.statements import RosterStatement, TeamRank
+from gossipchat.team.roster.statements import (
+    DeviceList,
+    RosterStatement,
+    Team,
+    TeamRank,
+)
+from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of, readers
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
@@ -393,6 +403,23 @@ def test_member_who_has_left_can_be_invited_back_as_a_plain_member(role: str) ->
     assert ann.nicks(admins) == "ann cat"
     assert ann.texts() == ["one", "two", "three"]
     assert bob.texts() == ["one", "three"]
+
+
+def test_admin_who_left_cannot_be_invited_back_until_the_founder_has_seen_it() -> None:
+    _, bob, cat, *_ = family("ann promote bob; ann promote cat; sync")
+
+    with pytest.raises(
+        RefusedError, match="until the founder's device has been online"
+    ):
+        play("bob leave; sync; cat invite bob", bob, cat)
+
+
+def test_person_without_a_known_encryption_key_cannot_be_invited() -> None:
+    ann, *_ = family()
+    stranger = Node("new").owner
+
+    with pytest.raises(RefusedError, match="none of their devices is known"):
+        ann.chat.room_actions.check_invitable(ann.owner, stranger)
 
 
 def test_promotion_does_not_bring_back_a_member_who_has_left_meanwhile() -> None:
@@ -1088,6 +1115,117 @@ def test_statement_with_a_wrong_signature_is_ignored() -> None:
     bob.receive([bob.forge(entry_of(replace(removal, signed=forged)))])
 
     assert bob.members() == "ann bob cat"
+
+
+@contextmanager
+def unreadable_rooms(node: Node) -> Iterator[None]:
+    """Make every query for the records of private rooms fail."""
+    node.database.execute("ALTER TABLE room_records RENAME TO elsewhere")
+    yield
+    node.database.execute("ALTER TABLE elsewhere RENAME TO room_records")
+
+
+def test_nothing_is_sent_to_a_room_while_its_members_cannot_be_read_from_disk() -> None:
+    ann, *_ = family()
+    ann.start()
+
+    with unreadable_rooms(ann), pytest.raises(RefusedError, match="no such table"):
+        ann.perform("say", "one")
+    ann.perform("say", "two")
+
+    assert ann.texts() == ["two"]
+
+
+def test_removal_that_could_not_be_read_from_disk_takes_effect_on_a_retry() -> None:
+    ann, bob, *_ = family("ann kick cat")
+    writes = bob.begin_writes(*ann.batches())
+    persisted = [write_batches(bob.tables, write) for write in writes]
+
+    with unreadable_rooms(bob):
+        bob.feed(*persisted)
+    assert bob.members() == "ann bob cat"
+    bob.fire_timers(REREAD_RETRY_DELAY)
+
+    assert bob.members() == "ann bob"
+
+
+@pytest.mark.parametrize("damage", ["record", "statement"])
+def test_corrupt_membership_change_does_not_hide_the_later_ones(damage: str) -> None:
+    ann, *_ = family("ann invite dan")
+    known = ann.access.known(ROOM)
+    invitation = known.roster.members[ann.person("cat")]
+    unreadable = msgpack.encode(RoomChange(room=known.id, statement=b"junk"))
+    ann.database.execute(
+        "UPDATE room_records SET body = ? WHERE key_hash = ?",
+        (unreadable if damage == "statement" else b"junk", invitation.id),
+    )
+
+    ann.start()
+
+    assert set(ann.access.known(ROOM).roster.members) == {
+        ann.person(nick) for nick in ("ann", "bob", "dan")
+    }
+
+
+def test_signed_statement_that_is_not_a_change_to_a_room_is_ignored() -> None:
+    ann, bob, cat, *_ = family()
+    removal = ann.statement(cat, None)
+    room = Team(id=ann.view().id, root_keys=frozenset(), signers={})
+    bodies = [
+        replace(removal.grant, terms=b"junk"),
+        DeviceList(authority=removal.grant.authority, person=ann.owner, number=1),
+    ]
+    signed = [RosterStatement.sign(room, ann.signing_key, body) for body in bodies]
+
+    bob.receive(
+        [ann.forge(*(entry_of(replace(removal, signed=each)) for each in signed))]
+    )
+
+    assert bob.members() == "ann bob cat"
+
+
+def test_statement_cannot_serve_as_its_own_authority() -> None:
+    """Eve signs a leave under an unknown grant, and Ann ratifies it."""
+    ann, bob, *_, eve = family()
+    unknown = {"authority": bytes(32), "rank": ADMIN}
+    leave = sign_under(
+        eve.signing_key, grant_of(ann), eve.key, None, grant_fields=unknown, is_leave=True
+    )
+    ratifying = ann.change(bob, ADMIN, grant_fields={"ratified": (leave.id,)})
+
+    bob.receive([eve.forge(entry_of(leave)), ann.forge(ratifying)])
+
+    assert leave.id not in bob.access.known(ROOM).statements
+
+
+@pytest.mark.parametrize("size", [MAX_KEY_BOX_BYTES, MAX_KEY_BOX_BYTES + 1])
+def test_key_is_not_stored_if_it_carries_more_than_padding(size: int) -> None:
+    """Retention never deletes a key's record, so it must not hold arbitrary data."""
+    ann, bob, *_ = family()
+    key, _ = bob.encrypted("hello")
+    room_key = msgpack.decode(key.body, type=RoomKey)
+    padded = replace(room_key, envelope=replace(room_key.envelope, box=bytes(size)))
+
+    ann.receive([bob.forge(key._replace(body=msgpack.encode(padded)))])
+
+    query = "SELECT 1 FROM room_records WHERE author = ?"
+    is_stored = bool(ann.database.execute(query, (bob.key,)).fetchall())
+    assert is_stored == (size <= MAX_KEY_BOX_BYTES)
+
+
+def test_room_whose_name_cannot_be_reserved_gets_a_unique_one_and_keeps_it() -> None:
+    ann = Node("ann")
+    bob = Node("bob")
+    reserved = (
+        RememberRoom(id=number.to_bytes(32), name=RoomName(f"&room{number}"))
+        for number in range(MAX_ROOM_NAMES)
+    )
+    bob.start(room_names=tuple(reserved))
+
+    play("sync; ann found; ann invite bob; sync; ann promote bob; sync", ann, bob)
+
+    suffix = sha256(ann.view().id).hexdigest()[:15]
+    assert list(bob.chat.private_rooms.by_name) == [f"{ROOM.name}~{suffix}"]
 
 
 def test_large_room_is_loaded_over_several_turns_but_completely_before_sending() -> (

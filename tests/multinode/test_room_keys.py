@@ -12,8 +12,9 @@ from gossipchat.base.types import AuthorKey, EntryId, batched
 from gossipchat.chat.core import events
 from gossipchat.chat.core.encryption import Envelope, RoomKey
 from gossipchat.chat.core.events import RoomRecord
-from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY
+from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
 from gossipchat.chat.devices.handovers import RETRY_DELAY
+from gossipchat.chat.machine import REREAD_RETRY_DELAY
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.private_rooms.known_room import MAX_SENDERS
 from gossipchat.gossip import effects
@@ -21,6 +22,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.gossip.log.feed import Author
 from gossipchat.store import startup
+from gossipchat.store.private_rooms.room_keys import MAX_REREAD_BYTES
 from gossipchat.store.private_rooms.room_records import RoomRecords
 from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.roster.changes import sign_device_list
@@ -594,3 +596,51 @@ def test_removal_voids_messages_even_if_the_node_crashes_before_rereading() -> N
     cat.start()
 
     assert cat.texts() == ["honest"]
+
+
+def test_kick_voids_messages_when_a_failed_reread_is_retried() -> None:
+    ann, bob, cat, *_ = family("bob say honest; sync; ann kick bob; bob say late")
+    cat.receive(bob.batches())
+    cat.failing_requests = (events.Reread,)
+    cat.receive(ann.batches())
+    assert cat.texts() == ["honest", "late"]
+
+    cat.failing_requests = ()
+    cat.fire_timers(REREAD_RETRY_DELAY)
+
+    assert cat.texts() == ["honest"]
+
+
+def test_late_key_decrypts_long_messages_in_steps_of_limited_size() -> None:
+    ann, bob, *_ = family("bob join")
+    key = bob.batches()[-1]
+    text = "x" * 30_000
+    per_step = MAX_REREAD_BYTES // len(text) + 1
+    for _ in range(per_step + 1):
+        bob.perform("say", text)
+        ann.receive(bob.batches()[-1:])
+    ann.effects.clear()
+
+    ann.receive([key])
+
+    steps = (each for each in ann.effects if isinstance(each, events.RereadDone))
+    assert [len(step.messages) for step in steps if step.messages] == [per_step, 1]
+
+
+def test_corrupt_batch_does_not_keep_a_late_key_from_decrypting_the_others() -> None:
+    ann, bob, *_ = family("bob join; bob say one; bob say two")
+    key, corrupt, intact = bob.batches()[-3:]
+    ann.receive([corrupt, intact])
+    query = "UPDATE batches SET encoded = x'00' WHERE encoded = ?"
+    ann.database.execute(query, (corrupt.encoded,))
+
+    ann.receive([key])
+
+    assert ann.texts() == ["two"]
+
+
+def test_keys_do_not_appear_in_log_output() -> None:
+    key = b"k" * 32
+    shared = SharedRoomKeys(room=bytes(32), keys=(key,))
+
+    assert "kkkk" not in repr([shared, events.RoomKeysFound(keys=(key,))])

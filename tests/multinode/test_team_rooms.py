@@ -6,16 +6,23 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.types import batched
+from gossipchat.chat.core import events
 from gossipchat.chat.core.encryption import RoomKey
-from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.devices.handovers import RETRY_DELAY
+from gossipchat.chat.model.bodies import MessageKind, Say
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
 from gossipchat.chat.model.room_view import RoomState
 from gossipchat.chat.private_rooms.known_room import RoomSnapshot
+from gossipchat.chat.private_rooms.room_loader import MAX_UNAUTHORIZED_BYTES
 from gossipchat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers
 from tests.multinode.private_rooms import Office
 from tests.multinode.room_nodes import ROOM, Node, play, sync
 from tests.room_statements import entry_of
+from tests.unit.chat.builders import say
 
 
 def snapshot_for(reader: Node, sender: Node, snapshot: RoomSnapshot) -> RoomKey:
@@ -77,6 +84,69 @@ def test_new_device_gets_a_missing_room_key_from_a_device_of_the_same_person() -
     office.play("sync")
 
     assert phone.texts() == ["from behind a partition"]
+
+
+@pytest.mark.parametrize(
+    ("name", "failing"),
+    [
+        ("ann", events.FindRoomKeys),
+        ("ann", events.FindUnsharedKeys),
+        ("phone", events.Reread),
+        ("phone", events.OpenMessages),
+    ],
+)
+def test_linked_device_gets_its_history_when_failed_work_is_retried(
+    name: str, failing: type
+) -> None:
+    office = Office("ann say in the room")
+    ann = office["ann"]
+    direct = DirectConversation.between(ann.owner, office["bob"].owner)
+    ann.feed(say("direct", direct, sender=ann.owner))
+    office.team.link("phone", to="ann")
+    phone = office.start("phone")
+    office[name].failing_requests = (failing,)
+    ann.follow(office.team)
+    sync(ann, phone)
+    assert len(phone.delivered_texts()) == 1
+
+    office[name].failing_requests = ()
+    office[name].fire_timers(RETRY_DELAY)
+    phone.receive(ann.batches())
+
+    assert sorted(phone.delivered_texts()) == ["direct", "in the room"]
+
+
+def test_one_persons_devices_share_a_limit_on_the_snapshots_that_are_loaded() -> None:
+    office = Office()
+    bob = office["bob"]
+    devices = [office.link(name, to="bob") for name in ("phone", "tablet")]
+    office.play("sync")
+    _, grant = bob.access.require_member(ROOM, bob.owner)
+    bulky = RoomSnapshot(topic="x" * 28_000)
+
+    for device in devices:
+        entry = snapshot_entry(snapshot_for(bob, device, bulky), by=grant.id)
+        bob.receive(device.forge(*part) for part in batched([entry] * 42, 7))
+
+    share = bob.access.known(ROOM).snapshot_bytes / MAX_UNAUTHORIZED_BYTES
+    assert 0.45 < share < 0.55
+
+
+def test_member_cannot_write_to_a_room_in_the_name_of_another_person() -> None:
+    office = Office("bob join; sync")
+    bob = office["bob"]
+    drafts = []
+    for person in (office["cat"].owner, bob.owner):
+        payload = MessagePayload(body=Say(text=person), person=person)
+        id = bob.author.feed.entry(bob.author.next_seq)
+        drafts += bob.chat.sender_keys.encrypt(
+            ROOM, bob.owner, msgpack.encode(payload), id
+        )
+
+    office["ann"].receive([bob.forge(*drafts)])
+
+    assert office["ann"].texts() == [bob.owner]
+    assert not office["ann"].messages(MessageKind.VOID)
 
 
 def test_linked_device_gets_nothing_that_only_a_bot_may_read() -> None:

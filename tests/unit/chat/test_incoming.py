@@ -6,9 +6,11 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.core import events
-from gossipchat.chat.model.bodies import Say
-from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind
+from gossipchat.chat.model.bodies import Kick, Reaction, Say, SendableBody, text_of
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind, MessagePayload
+from gossipchat.chat.model.validation import clean_body
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import BatchesPersisted
 from gossipchat.gossip.log.feed import Author
@@ -19,10 +21,13 @@ from gossipchat.gossip.wire.datagrams import (
     SendDatagram,
 )
 from gossipchat.team.person import AccountId, person_id
+from testbed.team_builder import TeamBuilder
+from tests.ciphers import cipher_of, readers
 from tests.multinode.room_nodes import WALL, Node
 from tests.unit.chat.builders import (
     BOB,
     CARL,
+    LOBBY,
     broadcasts_on,
     chat_node,
     key_of,
@@ -148,6 +153,42 @@ def test_message_sender_is_always_a_person_on_the_node_that_signed_the_message()
     ann.receive_together(Author(BOB, 1).compose([raw_entry(EntryKind.MESSAGE, packed)]))
 
     assert ann.delivered[0].sender == person_id(key_of(BOB), AccountId("12"))
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        Reaction(target=Reference(EntryId(key_of(BOB), 1, 1), 1), emoji="h\0i"),
+        Kick(person=owner_of(BOB), reason="h\0i"),
+    ],
+)
+def test_reaction_and_reason_are_cleaned_like_any_text(body: SendableBody) -> None:
+    assert text_of(clean_body(body)) == "hi"
+
+
+@pytest.mark.parametrize("kind", [EntryKind.MESSAGE, EntryKind.DIRECT_MESSAGE])
+@pytest.mark.parametrize(
+    ("device", "claimed", "is_shown"),
+    [("bob", "bob", True), ("bob", "cat", False), ("hub", "hub", False)],
+)
+def test_message_in_a_team_is_shown_only_if_it_is_from_its_senders_device(
+    kind: EntryKind, device: str, claimed: str, is_shown: bool
+) -> None:
+    """A server is not a person, so it cannot write as itself."""
+    team = TeamBuilder.of("ann", "bob", "cat")
+    team.add_server("hub")
+    ann = Node("ann", team=team)
+    key = team.identities[device]
+    message = MessagePayload(body=Say(text="hi"), person=team.person(claimed))
+    if kind is EntryKind.MESSAGE:
+        body = msgpack.encode(replace(message, room=LOBBY))
+    else:
+        plaintext = msgpack.encode(replace(message, to=ann.owner))
+        body = cipher_of(key).encrypt(plaintext, readers(ann.signing_key))
+
+    ann.receive([Author(key, 1).compose([raw_entry(kind, body)])])
+
+    assert ann.delivered_texts() == ["hi"] * is_shown
 
 
 @pytest.mark.parametrize("text", ["**bold**", "[" * 200], ids=["formatted", "plain"])

@@ -9,7 +9,7 @@ from msgspec import json
 
 from gossipchat.base.errors import UsageError
 from gossipchat.chat.model.markup import find_mentions, may_have_markup, parse_markup
-from gossipchat.chat.model.markup.links import is_safe_url
+from gossipchat.chat.model.markup.links import MAX_URL_CHARACTERS, is_safe_url
 from gossipchat.chat.model.markup.mentions import unknown_nicks
 from gossipchat.chat.model.spans import (
     Bold,
@@ -207,6 +207,24 @@ def test_list_markers_globs_and_link_titles_are_shown_as_typed(text: str) -> Non
     assert plain_text(parse(text)) == text
 
 
+def test_url_is_a_link_only_up_to_the_length_limit() -> None:
+    longest = SITE.ljust(MAX_URL_CHARACTERS, "a")
+
+    assert urls_in(longest) == [longest]
+    assert urls_in(longest + "a") == []
+
+
+def test_url_inside_another_is_not_a_second_link() -> None:
+    url = f"{SITE}?next={SITE}"
+
+    assert parse(url) == (Hyperlink(url, only(url)),)
+
+
+def test_search_for_mentions_gives_up_after_thousands_of_near_misses() -> None:
+    assert find_mentions("@annax " * 100 + "@anna", PEOPLE) == {"anna": ANNA}
+    assert find_mentions("@annax " * 4000 + "@anna", PEOPLE) == {}
+
+
 def test_address_that_starts_with_www_is_a_link() -> None:
     link = Hyperlink("https://www.example.org/a", only("www.example.org/a"))
 
@@ -222,6 +240,7 @@ def test_address_that_starts_with_www_is_a_link() -> None:
         "[a](//host.example)",
         f"`{SITE}`",
         "setup.py and README.md",
+        "https://?",
     ],
 )
 def test_unsafe_urls_filenames_and_inline_code_are_not_parsed_as_links(

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from gossipchat.base.errors import PositionError
+from gossipchat.base.errors import PositionError, StoreError
 from gossipchat.base.types import Reference
 from gossipchat.chat.core.events import BroadcastRequest
 from gossipchat.chat.delivery.news import CHECK_INTERVAL, WAIT
@@ -15,7 +15,11 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
-from gossipchat.store.messages.broadcasts import FIRST_NEWS, read_broadcasts
+from gossipchat.store.messages.broadcasts import (
+    FIRST_NEWS,
+    MAX_PAGE_BYTES,
+    read_broadcasts,
+)
 from gossipchat.store.messages.pages import (
     find_resume_position,
     find_stream_position,
@@ -204,6 +208,12 @@ def test_stream_resumes_after_a_message_whose_arrival_number_is_out_of_order() -
     )
 
 
+@pytest.mark.parametrize("token", ["", "1", "0-1", "1-1 ", "9" * 19 + "-1"])
+def test_malformed_position_is_rejected(token: str) -> None:
+    with pytest.raises(PositionError, match="must be the position field"):
+        find_resume_position(chat_node().reader, token)
+
+
 def test_bot_cannot_resume_from_another_database_or_before_expired_messages() -> None:
     ann, bob, _ = acquaintances()
     bob.receive(write(ann, *"12"))
@@ -262,6 +272,27 @@ def test_program_that_saved_a_position_before_joining_still_gets_the_history() -
     bob.advance(CHECK_INTERVAL)
 
     assert payloads(bob, after=saved) == "abcd"
+
+
+def test_corrupt_broadcast_ends_a_page_and_is_never_skipped() -> None:
+    ann = chat_node()
+    broadcast(ann, "a")
+    before = last_position(ann)
+    broadcast(ann, "bc")
+    query = "UPDATE batches SET encoded = x'00' WHERE encoded = ?"
+    ann.database.execute(query, (ann.batches()[-2].encoded,))
+
+    assert payloads(ann) == "a"
+    with pytest.raises(StoreError, match="next broadcast is corrupt"):
+        payloads(ann, after=before)
+
+
+def test_page_of_broadcasts_is_limited_in_size() -> None:
+    ann = chat_node(say_rate=0)
+    size = 16_384
+    broadcast(ann, ["x" * size] * (MAX_PAGE_BYTES // size + 1))
+
+    assert len(payloads(ann)) == MAX_PAGE_BYTES
 
 
 def test_retention_invalidates_a_position_only_if_it_deletes_later_broadcasts() -> None:

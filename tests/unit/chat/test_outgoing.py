@@ -13,6 +13,7 @@ from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Persist
 from gossipchat.chat.delivery import grouping
 from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES
+from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
@@ -31,6 +32,7 @@ from gossipchat.chat.model.spans import Bold, Mention, Text
 from gossipchat.chat.model.validation import validate_body
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import RequestCompleted, RequestRejected
+from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES
 from gossipchat.gossip.replication.pacing import PushPacer
 from gossipchat.gossip.replication.state import TimerKey
 from gossipchat.team.person import AccountId
@@ -183,6 +185,7 @@ def test_large_burst_is_split_into_batches_within_the_size_limits(size: int) -> 
         (say("hi", sender=owner_of(BOB)), "account"),
         *((say("hi", token=token), "token") for token in ("", "x" * 65, "\udc80")),
         (say(Edit(target=TARGET, text="")), "empty"),
+        (say(Edit(target=Reference(OWN_TARGET.id), text="new")), "timestamp"),
         (say(Topic(text="x" * 30_001)), "the topic is too long"),
         *(
             (say(Reaction(target=TARGET, emoji=emoji)), "invalid reaction")
@@ -196,6 +199,27 @@ def test_invalid_request_is_rejected_with_a_reason(
     (rejection,) = chat_node().feed(say_request)
     assert isinstance(rejection, RequestRejected)
     assert reason in rejection.reason
+
+
+def test_reply_whose_parent_has_no_order_key_is_rejected() -> None:
+    reply = Say(text="yes", reply_to=Reference(TARGET.id))
+
+    assert "order key" in rejection_of(chat_node(), reply)
+
+
+def test_attachment_that_would_overfill_a_batch_goes_into_the_next_one() -> None:
+    """An attachment takes two entries, and one more is kept for the introduction."""
+    ann = chat_node(say_rate=0)
+    file = Attachment(size=1, digest=bytes(32), key=bytes(32), name="a")
+    fillers = [say(str(number)) for number in range(MAX_BATCH_ENTRIES - 2)]
+    (write,) = ann.begin_writes(
+        say("first"), *fillers, say(Say(text="", attachment=file))
+    )
+
+    ann.feed(write)
+    ann.advance(1)
+
+    assert [batch.count for batch in ann.batches()[-2:]] == [len(fillers), 2]
 
 
 def test_reason_for_kicking_is_limited_to_400_bytes() -> None:

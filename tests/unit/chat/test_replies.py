@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import EntryId, Reference
-from gossipchat.chat.model.bodies import Reaction, Say
+from gossipchat.chat.model.bodies import Reaction, Say, Topic
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import (
@@ -86,6 +86,25 @@ def test_reply_to_an_invalid_or_later_dated_message_becomes_an_ordinary_message(
 
     (message,) = ann.delivered
     assert message.reply_to == (reference if is_kept else None)
+
+
+@pytest.mark.parametrize("order_key", [None, WALL << 16])
+def test_message_in_a_thread_that_cannot_precede_it_is_shown_in_the_timeline(
+    order_key: int | None,
+) -> None:
+    ann = chat_node(reply_wait=0)
+    body = Say(text="a", thread=Reference(PARENT_ID, order_key))
+
+    ann.receive_together(Author(BOB, 1).compose([lobby_entry(body)]))
+
+    assert [message.thread for message in ann.delivered] == [None]
+
+
+def test_reply_does_not_quote_an_entry_that_is_not_a_written_message() -> None:
+    ann = chat_node()
+    ann.feed(say(Topic(text="lunch")))
+
+    assert ann.delivered[0].as_parent() == ReplyParent(state=ParentState.UNAVAILABLE)
 
 
 @pytest.mark.parametrize(

@@ -50,10 +50,19 @@ def test_idle_node_releases_a_held_reply_when_the_reply_wait_expires() -> None:
     assert is_idle(node)
 
 
-def test_reply_stays_held_while_stored_messages_are_being_decrypted() -> None:
+@pytest.mark.parametrize(
+    "step",
+    [
+        events.RereadDone(messages=(), has_held_replies=True),
+        events.MessagesOpened(has_held_replies=True),
+    ],
+    ids=["private room", "direct"],
+)
+def test_reply_stays_held_while_stored_messages_are_being_decrypted(
+    step: events.StoreResponse,
+) -> None:
     node = node_with_held_reply()
 
-    step = events.RereadDone(messages=(), has_held_replies=True)
     node.advance(1.5)
     node.feed(step)
 

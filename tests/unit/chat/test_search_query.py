@@ -66,6 +66,8 @@ def test_empty_or_malformed_search_query_is_rejected(query: str) -> None:
         ("東京", "明日は東京です", ["東京"]),
         ("max", "set `db_max_size`", ["max"]),
         ("failed", "\x0304failed\x03", ["failed"]),
+        ("aether", "Æther", ["Æther"]),
+        ('"disk full"', "```\ndisk\nfull\n```", []),
         ("from:anna", "anna", []),
     ],
 )

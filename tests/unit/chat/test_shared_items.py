@@ -12,6 +12,7 @@ from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.chat.core.shared_items import (
     HeldItem,
     ItemKind,
+    ReadPage,
     SharedItem,
     decode_items,
     deletion_secret_item,
@@ -86,12 +87,36 @@ def test_linked_device_drops_invalid_keys_and_versions_above_the_ceiling(
         *(replace(item, value=b"\xff" * 32) for item in KEYS),
         *(replace(item, version=1) for item in KEYS),
         replace(KEYS[0], name=b"short"),
+        message_key_item(EntryId(DEVICE, 1, 2), b"short"),
+        deletion_secret_item(DEVICE, b"short"),
         message_key_item(EntryId(DEVICE, 1, 2**64 - 1), KEY),
         replace(MUTE, version=CEILING + 1),
     ]
     body = write_handover(*device(team, "phone"), [*invalid, MUTE]).body
 
     assert read(team, "anna", "phone", body) == [MUTE]
+
+
+def test_handover_without_an_envelope_shares_nothing(team: TeamBuilder) -> None:
+    assert read(team, "anna", "phone", b"junk") == []
+
+
+def test_read_position_is_dropped_if_it_is_malformed_newer_than_its_entry_or_not_ours(
+    team: TeamBuilder,
+) -> None:
+    own, berts = (
+        msgpack.encode(ReadPage(person=team.person(name), subject="#ops"))
+        for name in ("anna", "bert")
+    )
+    valid = SharedItem(ItemKind.READ_POSITION, b"page", own, version=1)
+    invalid = [
+        replace(valid, value=b"junk"),
+        replace(valid, version=2),
+        replace(valid, value=berts),
+    ]
+    body = write_handover(*device(team, "phone"), [*invalid, valid]).body
+
+    assert read(team, "anna", "phone", body) == [valid]
 
 
 def test_shared_preference_merges_to_the_same_value_in_any_arrival_order() -> None:

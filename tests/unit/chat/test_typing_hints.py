@@ -15,11 +15,12 @@ from gossipchat.gossip.wire.datagrams import (
 )
 from gossipchat.team.encryption_keys import seal
 from tests.ciphers import cipher_of, published_key_of
-from tests.multinode.room_nodes import Node
+from tests.multinode.room_nodes import ROOM, Node, play
 from tests.unit.chat.builders import (
     ANN,
     BOB,
     CARL,
+    LOBBY_ROOM,
     catch_up,
     chat_node,
     of_type,
@@ -114,3 +115,26 @@ def test_typing_indicators_are_rate_limited_and_cannot_be_replayed() -> None:
 
     bob.advance(MIN_HINT_INTERVAL)
     assert bob.feed(received) == []
+
+
+def test_no_typing_indicator_is_sent_where_a_message_would_be_refused() -> None:
+    (ann, _) = acquainted_nodes("ann", "bob")
+    impostor = chat_node("bob", seed="carl")
+    catch_up(ann, impostor)
+    ann.perform("archive", room=LOBBY_ROOM)
+
+    for conversation in (
+        DirectConversation.between(ann.owner, impostor.owner),
+        LOBBY_ROOM,
+    ):
+        ann.advance(MIN_HINT_INTERVAL)
+        assert ann.feed(LocalTyping(ann.owner, conversation)) == []
+
+
+def test_typing_indicator_for_a_private_room_that_is_still_unknown_is_dropped() -> None:
+    ann, bob = acquainted_nodes("ann", "bob")
+    play("ann found; ann invite bob", ann)
+
+    (sent,) = of_type(SendDatagram, ann.feed(LocalTyping(ann.owner, ROOM)))
+
+    assert bob.feed(DatagramMessage(ann.key, sent.datagram)) == []
