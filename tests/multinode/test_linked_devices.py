@@ -15,13 +15,16 @@ from twisted.trial.unittest import SynchronousTestCase
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import EntryId, Reference, RoomName
 from gossipchat.base.warnings import Audience
-from gossipchat.chat.core.encryption import Envelope
-from gossipchat.chat.core.events import SharePreferences
+from gossipchat.chat.config import ChatConfig
+from gossipchat.chat.core.encryption import DIRECT_CONTEXT, Envelope
+from gossipchat.chat.core.events import MessagesOpened, SharePreferences
 from gossipchat.chat.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
     MAX_ITEMS_PER_ENTRY,
     ReadPage,
     ReadRange,
+    message_key_item,
+    write_handover,
 )
 from gossipchat.chat.devices.handovers import (
     PREFERENCE_BURST,
@@ -29,15 +32,24 @@ from gossipchat.chat.devices.handovers import (
     RETRY_DELAY,
 )
 from gossipchat.chat.model.bodies import Edit, Invitation, Redaction, Say
-from gossipchat.chat.model.conversation import NotifyLevel, PublicRoom
+from gossipchat.chat.model.conversation import (
+    DirectConversation,
+    NotifyLevel,
+    PublicRoom,
+)
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ, Entry, lock_of
 from gossipchat.gossip.log.feed import Author, derive_deletion_key
+from gossipchat.store.handovers import MAX_STEP_BYTES
 from testbed.deferreds import result_of
+from testbed.team_builder import TeamBuilder
+from tests.ciphers import cipher_of, readers
 from tests.multinode.devices import Device, Devices
+from tests.multinode.room_nodes import Node
+from tests.unit.chat.builders import of_type, raw_entry, say
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 OPS = PublicRoom(RoomName("#ops"))
@@ -210,6 +222,77 @@ def test_key_transfer_to_a_new_device_is_retried_after_a_failed_write(
     phone.pull(laptop)
 
     assert phone.texts(direct) == ["hello"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "recipient", "is_shown"),
+    [
+        (EntryKind.DIRECT_MESSAGE, "anna", True),
+        (EntryKind.DIRECT_MESSAGE, "cleo", False),
+        (EntryKind.DIRECT_MESSAGE, None, False),
+        ("x-future", "anna", False),
+    ],
+)
+def test_shared_key_reveals_only_a_direct_message_of_the_devices_own_person(
+    kind: str, recipient: str | None, is_shown: bool
+) -> None:
+    builder = TeamBuilder.of("anna", "bert", "cleo")
+    builder.link("phone", to="anna")
+    laptop, phone, bert = (
+        Node(name, team=builder) for name in ("anna", "phone", "bert")
+    )
+    to = None if recipient is None else builder.person(recipient)
+    plaintext = msgpack.encode(MessagePayload(body=Say(text="psst"), to=to))
+    key, envelope = cipher_of(bert.signing_key).make_envelope(
+        DIRECT_CONTEXT, readers(laptop.signing_key), plaintext
+    )
+    entry = raw_entry(kind, msgpack.encode(envelope))
+    message = Author(bert.signing_key, 1 << 40).compose([entry])
+    item = message_key_item(message.feed.entry(message.first), key)
+    cipher = cipher_of(laptop.signing_key)
+    handover = write_handover(laptop.chat.people, laptop.owner, cipher, [item])
+
+    phone.receive([message, laptop.forge(handover)])
+
+    stored = phone.database.execute("SELECT text FROM entries").fetchall()
+    assert stored == [("psst",)] * is_shown
+
+
+def test_new_device_decrypts_long_messages_in_steps_of_limited_size() -> None:
+    builder = TeamBuilder.of("anna", "bert")
+    laptop = Node("anna", team=builder)
+    direct = DirectConversation.between(laptop.owner, builder.person("bert"))
+    text = "x" * 30_000
+    per_step = MAX_STEP_BYTES // len(text) + 1
+    for _ in range(per_step + 1):
+        laptop.feed(say(text, direct, sender=laptop.owner))
+    builder.link("phone", to="anna")
+    laptop.follow(builder)
+    phone = Node("phone", team=builder)
+
+    phone.receive(laptop.batches())
+
+    steps = of_type(MessagesOpened, phone.effects)
+    assert [len(step.messages) for step in steps if step.messages] == [per_step, 1]
+
+
+def test_reply_that_a_new_device_decrypts_before_its_parent_is_held_back() -> None:
+    builder = TeamBuilder.of("anna", "bert")
+    laptop, bert = (Node(name, team=builder) for name in ("anna", "bert"))
+    direct = DirectConversation.between(laptop.owner, bert.owner)
+    bert.feed(say("question", direct, sender=bert.owner))
+    laptop.receive(bert.batches())
+    parent = Reference(laptop.delivered[0].id, laptop.delivered[0].order_key)
+    laptop.feed(say(Say(text="answer", reply_to=parent), direct, sender=laptop.owner))
+    builder.link("phone", to="anna")
+    laptop.follow(builder)
+    phone = Node("phone", team=builder, config=ChatConfig())
+
+    phone.receive(each for each in laptop.batches() if each.feed.author == laptop.key)
+    assert phone.delivered_texts() == []
+    phone.receive(bert.batches())
+
+    assert phone.delivered_texts() == ["question", "answer"]
 
 
 def test_second_linked_device_passes_message_keys_on_to_a_third(team: Devices) -> None:

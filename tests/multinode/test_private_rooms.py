@@ -52,7 +52,6 @@ from gossipchat.team.roster.statements import (
     Team,
     TeamRank,
 )
-from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of, readers
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
@@ -1189,7 +1188,12 @@ def test_statement_cannot_serve_as_its_own_authority() -> None:
     ann, bob, *_, eve = family()
     unknown = {"authority": bytes(32), "rank": ADMIN}
     leave = sign_under(
-        eve.signing_key, grant_of(ann), eve.key, None, grant_fields=unknown, is_leave=True
+        eve.signing_key,
+        grant_of(ann),
+        eve.key,
+        None,
+        grant_fields=unknown,
+        is_leave=True,
     )
     ratifying = ann.change(bob, ADMIN, grant_fields={"ratified": (leave.id,)})
 

@@ -161,6 +161,45 @@ def test_request_to_move_entries_to_a_branch_is_ignored_unless_it_matches_the_st
     assert {message.id.feed for message in store.messages()} == {FEED}
 
 
+def test_truncated_batch_is_moved_to_its_branch_like_an_intact_one(
+    store: BlockingStore,
+) -> None:
+    store.put(TRUNK, LEFT, LEFT_NEXT)
+    store.restart("UPDATE batches SET encoded = x'00' WHERE first = 2")
+
+    move_to_branch(store, LEFT, first_hash=None)
+
+    assert [message.fork for message in store.messages()] == [False, True, True]
+
+
+def test_batch_that_ends_after_the_moved_range_stays_with_all_of_its_messages(
+    store: BlockingStore,
+) -> None:
+    longer = sign_batch(ANN, FEED, 3, LEFT.tip, LEFT_NEXT.contents * 2)
+    store.put(TRUNK, LEFT, longer)
+
+    move_to_branch(store, LEFT)
+
+    assert [message.fork for message in store.messages()] == [False, True, False, False]
+
+
+@pytest.mark.parametrize(
+    ("last", "old_floor"), [(LEFT, 3), (LEFT_NEXT, 1)], ids=["inside", "at the end"]
+)
+def test_expired_entries_that_move_to_a_branch_are_not_fetched_again(
+    store: BlockingStore, last: Batch, old_floor: int
+) -> None:
+    """If the floor lies in the moved range, the feed can take other entries there."""
+    store.put_earlier(TRUNK, LEFT, LEFT_NEXT)
+    store.trim(max_age=1)
+    part = Segment(first=LEFT.first, last=last.last, prev=LEFT.prev, tip=last.tip)
+
+    move_to_branch(store, LEFT, part=part)
+
+    feeds = store.restart().feeds
+    assert (feeds[FEED].floor, feeds[branch_id(LEFT)].floor) == (old_floor, last.last)
+
+
 def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
     store.put(TRUNK, LEFT_NEXT)
     move_to_branch(store, LEFT_NEXT)

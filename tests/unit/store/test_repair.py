@@ -16,8 +16,15 @@ from gossipchat.gossip.replication.events import CorruptionFound
 from gossipchat.store.engine.database import get_mark
 from gossipchat.store.log.local_feed import MARKER_SUFFIX
 from gossipchat.store.messages.pages import read_history
-from gossipchat.store.repair import salvage, salvage_arrivals, write_arrivals
+from gossipchat.store.people import read_people
+from gossipchat.store.repair import (
+    recovery_notice,
+    salvage,
+    salvage_arrivals,
+    write_arrivals,
+)
 from gossipchat.store.store import MAX_IDLE_BACKLOG
+from tests.multinode.room_nodes import Node, sync
 from tests.unit.store.builders import (
     LOBBY,
     WALL,
@@ -240,6 +247,65 @@ def test_corrupt_withheld_message_is_dropped_and_the_database_is_rebuilt(
 
     assert not store.reveal(WALL).has_due_messages
     assert salvaged_batches(store.restart().salvage_from) == [batch]
+
+
+def test_second_repair_within_a_second_does_not_overwrite_the_first_file(
+    store: BlockingStore,
+) -> None:
+    batch = store.write("1")
+    first = store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
+    store.raw.end_salvage()
+
+    second = store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
+
+    assert second == Path(f"{first}-2")
+    assert salvaged_batches(first) == [batch]
+
+
+@pytest.mark.parametrize("is_disk_failing", [False, True])
+def test_notice_of_a_repair_mentions_the_system_log_only_after_read_errors(
+    is_disk_failing: bool,
+) -> None:
+    notice = recovery_notice(Path("old"), is_disk_failing=is_disk_failing)
+
+    assert ("dmesg" in notice) == is_disk_failing
+
+
+@pytest.mark.parametrize(
+    "record", ["x'c1'", "(SELECT record FROM people WHERE id = :own)"]
+)
+def test_corrupt_record_of_a_person_is_skipped(record: str) -> None:
+    ann = Node("ann")
+    sync(ann, Node("bob"))
+
+    query = f"UPDATE people SET record = {record} WHERE id != :own"
+    assert ann.database.execute(query, {"own": ann.owner}).rowcount == 1
+
+    assert [person.id for person in read_people(ann.database)] == [ann.owner]
+
+
+def test_corrupt_table_of_revocations_lets_the_node_start_and_causes_a_rebuild(
+    store: BlockingStore,
+) -> None:
+    query = "SELECT rootpage FROM sqlite_schema WHERE tbl_name = 'revocations'"
+    pages = store.reader.database.execute(query).fetchall()
+    store.restart()
+    with store.path.open("r+b") as file:
+        for (page,) in pages:
+            file.seek((page - 1) * PAGE_SIZE)
+            file.write(bytes(PAGE_SIZE))
+
+    assert store.raw.find_revoked(["id"]) == set()
+    assert store.restart().salvage_from is not None
+
+
+def test_revocations_that_cannot_be_read_for_another_reason_are_an_error(
+    store: BlockingStore,
+) -> None:
+    store.path.rename(store.path.with_name("elsewhere"))
+
+    with pytest.raises(StoreError):
+        store.raw.find_revoked(["id"])
 
 
 def test_truncated_database_is_replaced(

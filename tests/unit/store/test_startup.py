@@ -1,5 +1,6 @@
 """Tests for the state that is loaded at startup, and for files that are rejected."""
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -20,11 +21,13 @@ from gossipchat.store.messages.conversations import (
     MAX_CONVERSATIONS,
     summarize_conversations,
 )
+from gossipchat.store.writing.facts import trim_members
 from tests.unit.store.builders import (
     ANN,
     BOB,
     WALL,
     BlockingStore,
+    call_and_wait,
     make_author,
     make_entry,
     persist_request_with,
@@ -150,6 +153,16 @@ def test_stored_members_are_limited_to_those_seen_most_recently(
 
     assert store.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS
     assert [member.name for member in members[:2]] == ["bob", f"m{count - 1}"]
+
+
+def test_stored_members_are_limited_in_size(store: BlockingStore) -> None:
+    """Each row takes about 3,000 bytes, because its name counts three times."""
+    members = [member(str(age) * 1000, WALL - age) for age in range(3)]
+    store.remember(*members)
+
+    call_and_wait(store.raw.write, partial(trim_members, max_bytes=7000))
+
+    assert set(store.restart().members) == set(members[:2])
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,7 @@
 """Tests for the store's writer: atomicity, ordering, group commit and failures."""
 
+import errno
+import os
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -16,6 +18,7 @@ from gossipchat.chat.core.events import News, Persist, Persisted, Revealed
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Segment
+from gossipchat.store.engine.database import to_store_error
 from gossipchat.store.messages.amendments import read_message
 from gossipchat.store.messages.conversations import summarize_conversations
 from gossipchat.store.store import MAX_QUEUED_JOBS, Store
@@ -24,7 +27,9 @@ from tests.unit.store.builders import (
     BOB,
     DUE,
     TIMEOUT,
+    WALL,
     BlockingStore,
+    call_and_wait,
     make_author,
     make_entry,
     persist_request,
@@ -54,6 +59,12 @@ def writer_blocked(store: BlockingStore) -> Iterator[None]:
     assert blocked.wait(TIMEOUT)
     yield
     released.set()
+
+
+def sqlite_error(code: int) -> sqlite3.Error:
+    error = sqlite3.DatabaseError("failed")
+    error.sqlite_errorcode = code
+    return error
 
 
 def without_news(result: object) -> Persisted:
@@ -226,6 +237,74 @@ def test_writes_fail_while_the_database_or_wal_is_missing(
     moved.rename(original)
     store.write("after restoring")
     assert store.raw.ok
+
+
+@pytest.mark.parametrize(
+    ("number", "message"),
+    [
+        (errno.ENOSPC, "is full: free some space"),
+        (errno.EDQUOT, "is full: free some space"),
+        (errno.EROFS, f"is not writable ({os.strerror(errno.EROFS)})"),
+    ],
+)
+def test_error_from_the_operating_system_is_explained(
+    tmp_path: Path, number: int, message: str
+) -> None:
+    exc = OSError(number, os.strerror(number))
+
+    assert message in str(to_store_error(exc, tmp_path / "chat.db"))
+
+
+def test_io_error_is_not_blamed_on_a_full_disk_if_the_free_space_is_unknown(
+    tmp_path: Path,
+) -> None:
+    error = to_store_error(sqlite_error(sqlite3.SQLITE_IOERR), tmp_path / "gone" / "db")
+
+    assert "is failing" in str(error)
+
+
+def test_failed_step_of_retention_reports_its_error(store: BlockingStore) -> None:
+    store.path.rename(store.path.with_name("elsewhere"))
+
+    with pytest.raises(StoreError, match="deleted or moved"):
+        call_and_wait(store.raw.trimmer.trim, WALL)
+
+
+def fail_a_write(store: BlockingStore, code: int) -> None:
+    def fail(database: sqlite3.Connection) -> None:
+        raise sqlite_error(code)
+
+    with pytest.raises(StoreError):
+        call_and_wait(store.raw.write, fail)
+
+
+def test_corruption_found_by_a_write_causes_a_rebuild_at_the_next_startup(
+    store: BlockingStore,
+) -> None:
+    fail_a_write(store, sqlite3.SQLITE_CORRUPT)
+
+    assert "restart the node" in store.raw.transactions.corruption
+    assert store.restart().salvage_from is not None
+
+
+def test_nothing_is_written_after_an_io_error_until_the_wal_has_been_emptied(
+    store: BlockingStore,
+) -> None:
+    """The WAL may have a hole, and another program's snapshot prevents emptying it."""
+    store.write("before")
+    call_and_wait(
+        store.raw.write, lambda db: db.execute("PRAGMA busy_timeout = 0").close()
+    )
+
+    with closing(sqlite3.connect(store.path)) as other_program:
+        other_program.execute("BEGIN")
+        other_program.execute("SELECT * FROM entries").fetchall()
+        fail_a_write(store, sqlite3.SQLITE_IOERR)
+        with pytest.raises(StoreError, match="locked by another program"):
+            store.write("refused", by=make_author(BOB))
+    store.write("after")
+
+    assert store.texts() == ["before", "after"]
 
 
 @pytest.mark.full

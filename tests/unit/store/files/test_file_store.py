@@ -1,5 +1,6 @@
 """Tests for attachments on disk: partial files, verification and the quota."""
 
+import os
 import shutil
 from collections import Counter
 from collections.abc import Iterator
@@ -254,3 +255,51 @@ def test_unfinished_upload_counts_toward_the_quota_and_is_deleted_after_a_crash(
     Disk(disk.directory)
 
     assert not draft.path.exists()
+
+
+def test_files_that_the_store_did_not_write_are_ignored_and_kept(disk: Disk) -> None:
+    file = disk.receive(ANNA)
+    (path,) = disk.directory.glob("*/*")
+    strays = [path.with_name("notes.txt"), disk.directory / "backup" / path.name]
+    for stray in strays:
+        stray.parent.mkdir(exist_ok=True)
+        stray.touch()
+
+    disk.restart()
+
+    assert disk.store.get(file) is not None
+    assert disk.store.usage().used_bytes == MIN_CHARGE
+    assert all(stray.exists() for stray in strays)
+
+
+@pytest.mark.parametrize("age", [-60, 60])
+def test_replica_wins_over_a_second_copy_that_a_backup_has_restored(
+    disk: Disk, age: int
+) -> None:
+    disk.receive(ANNA)
+    (replica,) = disk.directory.glob("*/*")
+    restored = replica.with_suffix(f".{FileRole.CACHED}")
+    restored.touch()
+    modified_at = replica.stat().st_mtime - age
+    os.utime(restored, (modified_at, modified_at))
+
+    disk.restart()
+
+    assert list(disk.directory.glob("*/*")) == [replica]
+
+
+def test_block_of_an_unknown_or_deleted_file_is_missing(disk: Disk) -> None:
+    file = disk.receive(ANNA)
+    (path,) = disk.directory.glob("*/*")
+    path.unlink()
+
+    assert disk.store.read_block(file, 0) is None
+    assert disk.store.read_block(file._replace(uploader=BERT), 0) is None
+
+
+def test_unusable_directory_is_reported_with_its_path(disk: Disk) -> None:
+    disk.receive(ANNA)
+    (disk.directory / BERT.hex()).touch()
+
+    with pytest.raises(StoreError, match=r"cannot use .*files"):
+        disk.receive(BERT)

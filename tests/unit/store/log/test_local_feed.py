@@ -153,6 +153,10 @@ def corrupt_the_last_batch(store: BlockingStore) -> None:
     )
 
 
+def truncate_the_last_batch(store: BlockingStore) -> None:
+    store.restart("UPDATE batches SET encoded = x'00' WHERE first = 2")
+
+
 def corrupt_the_file(store: BlockingStore) -> None:
     store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
@@ -165,6 +169,7 @@ def corrupt_the_file(store: BlockingStore) -> None:
         move_to_a_branch,
         lose_the_last_batch,
         corrupt_the_last_batch,
+        truncate_the_last_batch,
         corrupt_the_file,
     ],
 )

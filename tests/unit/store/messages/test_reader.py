@@ -23,7 +23,10 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import parse_query
 from gossipchat.gossip.effects import Gap
 from gossipchat.gossip.log.entry import Entry
-from gossipchat.store.messages.amendments import MAX_LOADED_REACTIONS, read_message
+from gossipchat.store.messages.amendments import (
+    MAX_LOADED_REACTIONS,
+    read_message,
+)
 from gossipchat.store.messages.conversations import (
     MAX_LISTED_TOPIC_CHARACTERS,
     ConversationSummary,
@@ -34,6 +37,7 @@ from gossipchat.store.messages.pages import (
     gaps_in,
     read_history,
     read_messages,
+    read_pinned,
 )
 from gossipchat.store.messages.reader import in_display_order
 from gossipchat.store.messages.scopes import Readable
@@ -695,3 +699,22 @@ def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStore) -> N
     (summary,) = summarize_conversations(store.reader, LOBBY)
 
     assert summary.topic == "x" * MAX_LISTED_TOPIC_CHARACTERS
+
+
+def test_pinned_messages_are_limited_to_those_pinned_last(store: BlockingStore) -> None:
+    store.write(*(make_entry(str(seq), order_key=seq) for seq in (1, 2, 3)))
+    for order_key, seq in enumerate((2, 3, 1), start=10):
+        target = Reference(store.ann.feed.entry(seq), order_key=seq)
+        pin = bodies.Pin(target=target, is_pinned=True)
+        store.write(make_entry(body=pin, order_key=order_key))
+
+    pinned = read_pinned(store.reader, LOBBY, limit=2)
+
+    assert [message.text for message in pinned] == ["1", "3"]
+
+
+def test_search_with_a_limit_of_zero_finds_nothing(store: BlockingStore) -> None:
+    store.write("word")
+    store.wait_for_index()
+
+    assert store.search("word", limit=0) == []

@@ -11,6 +11,8 @@ from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.ranges import NO_RANGES, span
 from gossipchat.store.messages.reader import in_display_order
+from gossipchat.store.messages.rows import Level
+from gossipchat.store.messages.threads import thread_of
 from gossipchat.store.reading.unread import (
     MAX_COUNT,
     UnreadQuery,
@@ -29,6 +31,7 @@ from tests.unit.store.builders import (
     make_author,
     make_entry,
 )
+from tests.unit.store.messages.builders import last_of
 from tests.unit.store.reading.builders import count, mark_read, query_of
 
 BOT_ACCOUNT = AccountId("b0")
@@ -65,6 +68,40 @@ def test_every_unread_direct_message_counts_as_a_mention(store: BlockingStore) -
     store.write(make_entry(room=direct.id))
 
     assert count(store, replace(QUERY, conversation=direct)).mentions == (1,)
+
+
+def write_two_threads(store: BlockingStore) -> list[Reference]:
+    """Let Ann reply in a thread of Bob's and in her own, and return the replies."""
+    firsts = [store.write("first", by=make_author(BOB)), store.write("first")]
+    replies = []
+    for text, first in zip(("followed", "not followed"), firsts, strict=True):
+        body = Say(text=text, thread=last_of(first))
+        replies.append(last_of(store.write(make_entry(body=body, wall_ms=WALL + 1))))
+    return replies
+
+
+def test_unread_replies_are_only_those_in_threads_that_the_person_follows(
+    store: BlockingStore,
+) -> None:
+    write_two_threads(store)
+    query = query_of(store, replace(QUERY, within=Level.REPLIES))
+
+    unread = first_unread(store.reader, query, None, MAX_COUNT)
+
+    assert [message.text for message in unread] == ["followed"]
+
+
+def test_reply_that_is_marked_as_unread_counts_only_in_its_own_thread(
+    store: BlockingStore,
+) -> None:
+    replies = write_two_threads(store)
+    reply = store.message(replies[0].id)
+    mark_read(store, span(1, 4))
+    thread = thread_of(store.reader, reply, LOBBY)
+
+    unread = count(store, replace(QUERY, within=thread, marked=tuple(replies)))
+
+    assert unread.messages == (reply.n,)
 
 
 def test_unread_mention_is_counted_however_many_messages_follow_it(
