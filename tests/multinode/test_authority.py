@@ -22,19 +22,20 @@ from gossipchat.chat.model.bodies import (
     Restrict,
     RoleChange,
     Say,
+    Topic,
 )
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.rules import RoomRules
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store.messages.actions import MAX_JUDGED_PER_STEP
+from gossipchat.store.messages.actions import MAX_JUDGED_BYTES, MAX_JUDGED_PER_STEP
 from gossipchat.team.roster.edits import RosterEdit, RosterEditor
 from gossipchat.team.roster.statements import RosterStatement, TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.multinode.authority import EPOCH, LOBBY, Forger, Office
 from tests.multinode.room_nodes import ROOM, Node, play
-from tests.unit.chat.builders import raw_entry, rejection_of
+from tests.unit.chat.builders import of_type, raw_entry, rejection_of
 
 
 def hide(label: str, authority: bytes | None) -> Hide:
@@ -406,6 +407,22 @@ def test_flood_of_rules_is_judged_in_steps_and_leaves_nothing_once_discarded() -
 
 
 # --- What ordinary members may do -----------------------------------------------------
+
+
+def test_long_actions_are_judged_in_steps_of_limited_size() -> None:
+    team = TeamBuilder.of("ann", "bob")
+    ann = Node("ann", team=team)
+    bob = Forger(team, "bob")
+    topic = Topic(text="x" * 30_000)
+    for _ in range(MAX_JUDGED_BYTES // len(topic.text) + 2):
+        bob.sign(topic)
+    ann.receive(bob.batches)
+    ann.effects.clear()
+
+    team.remove("bob", tips={})
+    ann.follow(team)
+
+    assert len(of_type(events.JudgeActions, ann.effects)) == 2
 
 
 def test_member_can_archive_a_room_unless_it_is_restricted() -> None:

@@ -13,16 +13,19 @@ from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import EntryId, Reference, RoomName
+from gossipchat.base.types import EntryId, Reference, RoomName, batched
 from gossipchat.base.warnings import Audience
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.encryption import DIRECT_CONTEXT, Envelope
 from gossipchat.chat.core.events import MessagesOpened, SharePreferences
 from gossipchat.chat.core.shared_items import (
     AUTHOR_PREFIX_BYTES,
+    MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
+    ItemKind,
     ReadPage,
     ReadRange,
+    deletion_secret_item,
     message_key_item,
     write_handover,
 )
@@ -367,6 +370,23 @@ def test_linked_device_can_edit_unreact_and_delete_while_the_sender_is_offline(
             device.entry(id).is_erased for id in (public, private, edit, reaction)
         )
         assert device.texts(LOBBY) == device.texts(direct) == [""]
+
+
+def test_oldest_deletion_secret_is_forgotten_at_the_limit() -> None:
+    builder = TeamBuilder.of("anna")
+    builder.link("phone", to="anna")
+    laptop, phone = (Node(name, team=builder) for name in ("anna", "phone"))
+    count = MAX_ITEMS[ItemKind.DELETION_SECRET] + 1
+    secrets = [number.to_bytes(32) for number in range(count)]
+    items = [deletion_secret_item(laptop.key, secret) for secret in secrets]
+    cipher = cipher_of(laptop.signing_key)
+
+    for part in batched(items, MAX_ITEMS_PER_ENTRY):
+        handover = write_handover(laptop.chat.people, laptop.owner, cipher, part)
+        phone.receive([laptop.forge(handover)])
+
+    held = phone.chat.handovers.deletion_secrets(phone.owner, laptop.key)
+    assert sorted(held) == secrets[1:]
 
 
 def test_edit_applies_if_it_arrives_before_its_targets_device_is_on_the_roster(

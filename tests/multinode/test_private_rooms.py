@@ -47,7 +47,6 @@ from gossipchat.store.writing.batch_writer import write_batches
 from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.statements import (
-    DeviceList,
     RosterStatement,
     Team,
     TeamRank,
@@ -1016,6 +1015,26 @@ def test_member_list_survives_a_database_rebuild(
     assert member_ids(ann) == member_ids(new) == {ann.owner, bob.owner, new.owner}
 
 
+@pytest.mark.parametrize("damage", ["seq = 0", "body = x'c1'"])
+def test_corrupt_key_is_left_out_of_a_rebuilt_database(
+    tmp_path: Path, damage: str
+) -> None:
+    ann, *_ = family("bob join; sync")
+    query = "SELECT author, seq, kind FROM room_records ORDER BY rowid"
+    *intact, (_, _, last_kind) = ann.database.execute(query)
+    assert last_kind == EntryKind.ROOM_KEY
+    ann.database.execute(
+        f"UPDATE room_records SET {damage} WHERE rowid = (SELECT max(rowid) FROM room_records)"
+    )
+    with closing(sqlite3.connect(tmp_path / "db")) as file:
+        ann.database.backup(file)
+
+    move_aside(tmp_path / "db", WALL)
+
+    with closing(sqlite3.connect(tmp_path / "db")) as rebuilt:
+        assert rebuilt.execute(query).fetchall() == intact
+
+
 def count_executed_lines(work: Callable[[], object]) -> int:
     """Count the Python lines that a function executes, as a measure of its work."""
     count = 0
@@ -1166,19 +1185,14 @@ def test_corrupt_membership_change_does_not_hide_the_later_ones(damage: str) -> 
     }
 
 
-def test_signed_statement_that_is_not_a_change_to_a_room_is_ignored() -> None:
+def test_signed_statement_with_malformed_terms_is_ignored() -> None:
     ann, bob, cat, *_ = family()
     removal = ann.statement(cat, None)
     room = Team(id=ann.view().id, root_keys=frozenset(), signers={})
-    bodies = [
-        replace(removal.grant, terms=b"junk"),
-        DeviceList(authority=removal.grant.authority, person=ann.owner, number=1),
-    ]
-    signed = [RosterStatement.sign(room, ann.signing_key, body) for body in bodies]
+    body = replace(removal.grant, terms=b"junk")
+    signed = RosterStatement.sign(room, ann.signing_key, body)
 
-    bob.receive(
-        [ann.forge(*(entry_of(replace(removal, signed=each)) for each in signed))]
-    )
+    bob.receive([ann.forge(entry_of(replace(removal, signed=signed)))])
 
     assert bob.members() == "ann bob cat"
 

@@ -8,10 +8,12 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, EntryId, batched
 from gossipchat.chat.core import events
 from gossipchat.chat.core.encryption import Envelope, RoomKey
 from gossipchat.chat.core.events import RoomRecord
+from gossipchat.chat.core.room_roster import MAX_READERS
 from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
 from gossipchat.chat.devices.handovers import RETRY_DELAY
 from gossipchat.chat.machine import REREAD_RETRY_DELAY
@@ -273,6 +275,17 @@ def test_invitee_gets_history_from_a_partition_with_many_membership_changes() ->
     sync(ann, bob, dan)
 
     assert dan.texts() == ["elsewhere"]
+
+
+def test_nothing_is_sent_while_a_room_has_more_devices_than_a_key_can_be_sealed_for() -> (
+    None
+):
+    ann = Node("ann")
+    ann.perform("found")
+    invite_strangers(ann, MAX_READERS)
+
+    with pytest.raises(RefusedError, match=r"have more than \d+ devices"):
+        ann.perform("say", "hello")
 
 
 def test_inviter_withholds_the_keys_after_a_concurrent_invitation_and_kick() -> None:

@@ -21,6 +21,7 @@ from gossipchat.chat.model.presence_types import (
     SessionsChanged,
     SessionState,
 )
+from gossipchat.chat.presence.profiles import profiles_in
 from gossipchat.chat.presence.tracker import PresenceTable
 from gossipchat.gossip.effects import MemberIdentified, Notify, Publish, StartTimer
 from gossipchat.gossip.log.batch import Batch
@@ -36,6 +37,7 @@ from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
 from gossipchat.team.person import AccountId, PersonId
 from tests.ciphers import cipher_of
 from tests.fakes import identity_of
+from tests.unit.chat.builders import raw_entry
 
 ADDRESS = Address("127.0.0.1", 7946)
 START_MS = 1_790_000_000_000
@@ -429,6 +431,15 @@ def test_malformed_presence_entry_lists_nobody_as_online(
     ann.meet(bob)
     ann.receive([register_batch(Author(identity_of("bob"), REGISTERS[0]), body)])
     assert ann.online() == []
+
+
+@pytest.mark.parametrize("kind", [EntryKind.PRESENCE, "x-future"])
+def test_only_a_presence_entry_is_read_as_a_profile(kind: str) -> None:
+    entry = raw_entry(kind, encode({"state": {}}))
+
+    profiles = profiles_in(Author(identity_of("bob"), 1).compose([entry]))
+
+    assert bool(profiles) == (kind == EntryKind.PRESENCE)
 
 
 PROFILES = st.builds(

@@ -13,7 +13,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Segment
 from gossipchat.gossip.membership.events import PersistCounter
 from gossipchat.gossip.replication.events import CorruptionFound
-from gossipchat.store.engine.database import get_mark
+from gossipchat.store.engine.database import connect, get_mark
 from gossipchat.store.log.local_feed import MARKER_SUFFIX
 from gossipchat.store.messages.pages import read_history
 from gossipchat.store.people import read_people
@@ -24,6 +24,10 @@ from gossipchat.store.repair import (
     write_arrivals,
 )
 from gossipchat.store.store import MAX_IDLE_BACKLOG
+from gossipchat.store.writing.maintenance import Indexer
+from gossipchat.store.writing.tables import LogTables
+from gossipchat.store.writing.transactions import Transactions
+from gossipchat.store.writing.wal import WriteAheadLog
 from tests.multinode.room_nodes import Node, sync
 from tests.unit.store.builders import (
     LOBBY,
@@ -156,6 +160,26 @@ def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> No
     second = store.write("2", is_local=True)
 
     assert salvaged_batches(store.restart().salvage_from) == [first, second]
+
+
+def test_unwritable_disk_is_not_mistaken_for_a_corrupt_search_index(
+    store: BlockingStore,
+) -> None:
+    store.write("word")
+    store.raw.close()
+    with (
+        closing(connect(store.path)) as database,
+        closing(WriteAheadLog(database, store.path)) as wal,
+    ):
+        tables = LogTables(database, 2, None)
+        transactions = Transactions(tables, wal, store.path)
+        indexer = Indexer(tables, transactions, wal, indexed_up_to=0)
+        database.execute("PRAGMA query_only = ON")
+
+        with pytest.raises(sqlite3.OperationalError, match="readonly"):
+            indexer.step()
+
+    assert not transactions.corruption
 
 
 def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> None:

@@ -4,7 +4,7 @@ from random import Random
 
 import pytest
 
-from gossipchat.base.errors import DecodeError
+from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files.format import (
     FileEncryptor,
@@ -15,7 +15,12 @@ from gossipchat.chat.files.format import (
     is_valid_page,
     read_block,
 )
-from gossipchat.chat.files.reference import CHUNK_BYTES, CHUNKS_PER_PAGE, FileRef
+from gossipchat.chat.files.reference import (
+    CHUNK_BYTES,
+    CHUNKS_PER_PAGE,
+    MAX_FILE_BYTES,
+    FileRef,
+)
 
 UPLOADER = AuthorKey(b"u" * 32)
 KEY = b"k" * 32
@@ -90,3 +95,17 @@ def test_file_id_depends_on_the_uploader_and_size_as_well_as_the_digest() -> Non
     copies = [file._replace(uploader=AuthorKey(b"m" * 32)), file._replace(size=9)]
 
     assert file.id not in [copy.id for copy in copies]
+
+
+def test_file_is_refused_once_it_exceeds_the_size_limit() -> None:
+    class LargestFile(bytes):
+        """Claims the maximum length without taking any memory."""
+
+        def __len__(self) -> int:
+            return MAX_FILE_BYTES
+
+    encryptor = FileEncryptor(UPLOADER, KEY)
+    encryptor.update(LargestFile())
+
+    with pytest.raises(UsageError, match="the limit is 4 GiB"):
+        encryptor.update(b"x")

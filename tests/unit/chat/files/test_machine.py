@@ -7,7 +7,12 @@ from msgspec import msgpack
 
 from gossipchat.base.types import Address, AuthorKey
 from gossipchat.chat.files import events
-from gossipchat.chat.files.channels import MAX_CONNECTIONS, TransferChannels
+from gossipchat.chat.files.channels import (
+    MAX_CONNECTIONS,
+    MAX_WAITING_MESSAGES,
+    TransferChannels,
+)
+from gossipchat.chat.files.congestion import MESSAGE_OVERHEAD
 from gossipchat.chat.files.downloads import (
     MAX_QUEUED_REPLICAS,
     MAX_QUEUED_REPLICAS_PER_MEMBER,
@@ -206,6 +211,19 @@ def test_calls_make_a_node_dial_only_members_and_only_a_limited_number() -> None
 
     dialed = [dial.peer for dial in of_type(events.DialTransfer, effects)]
     assert dialed == PEERS[: MAX_CONNECTIONS // 2]
+
+
+def test_limited_number_of_messages_waits_for_a_connection() -> None:
+    channels = TransferChannels(Members(), effects=[], secret=bytes(32))
+    query = FileQuery(FILE)
+    for _ in range(MAX_WAITING_MESSAGES + 1):
+        channels.send(ANNA, query, now=0)
+    assert channels.room_for(ANNA) == 0
+
+    channels.handle(events.TransferOpened(0, ANNA, dialed=True), now=0)
+
+    size = len(encode_message(query)) + MESSAGE_OVERHEAD
+    assert channels.memory_usage().used == MAX_WAITING_MESSAGES * size
 
 
 def test_other_connection_is_used_if_both_sides_dialed_and_one_closes() -> None:

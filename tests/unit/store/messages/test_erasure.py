@@ -1,5 +1,7 @@
 """Tests for erasing deleted messages from the database's rows and files."""
 
+from contextlib import closing
+
 import pytest
 from msgspec.structs import replace
 
@@ -21,9 +23,12 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_SEQ, lock_of
 from gossipchat.gossip.log.feed import Segment, branch_of, derive_deletion_key
 from gossipchat.gossip.replication.events import BatchesErased, CorruptionFound
-from gossipchat.store.engine.database import get_mark
+from gossipchat.store.engine.database import fetch_value, get_mark
 from gossipchat.store.messages.amendments import read_message
-from gossipchat.store.messages.erasure import MAX_BATCHES_PER_STEP
+from gossipchat.store.messages.erasure import MAX_BATCHES_PER_STEP, MAX_STEP_BYTES
+from gossipchat.store.writing.batch_writer import write_batches
+from gossipchat.store.writing.tables import LogTables
+from testbed.databases import memory_database
 from testbed.sqlite_pages import without_unused_space
 from tests.unit.store.builders import (
     ANN,
@@ -366,3 +371,19 @@ def test_corrupt_batch_that_awaits_erasure_is_reported_again_after_a_restart(
 
     assert reports[0].segment.tip == message.tip
     assert_is_erased_from_files(store)
+
+
+def test_step_of_erasing_ends_when_it_has_read_enough_bytes() -> None:
+    ann = Sender()
+    messages = [ann.send("x" * (MAX_STEP_BYTES // 2)) for _ in range(6)]
+    deletions = ann.send(*(Redaction(target=last_of(each)) for each in messages))
+    query = "SELECT count(*) FROM erasure_queue"
+    with closing(memory_database()) as database:
+        tables = LogTables(database, 1, None)
+        write_batches(tables, persist_request(*messages))
+        write_batches(tables, persist_request(deletions))
+        queued = fetch_value(database, query)
+
+        tables.eraser.step()
+
+        assert fetch_value(database, query) == queued - 2
