@@ -204,8 +204,7 @@ class RoomSharing:
         room = self._rooms.get(request.room)
         # A person may still read a room after leaving it.
         known = people.devices.encryption_keys_of(person)
-        if room is not None:
-            known.update(room.roster.encryption_keys())
+        known.update(room.roster.encryption_keys())
         return {
             device: known[device] for device in request.recipient.readers & known.keys()
         }
