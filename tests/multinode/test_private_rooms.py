@@ -1024,7 +1024,8 @@ def test_corrupt_key_is_left_out_of_a_rebuilt_database(
     *intact, (_, _, last_kind) = ann.database.execute(query)
     assert last_kind == EntryKind.ROOM_KEY
     ann.database.execute(
-        f"UPDATE room_records SET {damage} WHERE rowid = (SELECT max(rowid) FROM room_records)"
+        f"UPDATE room_records SET {damage}"
+        " WHERE rowid = (SELECT max(rowid) FROM room_records)"
     )
     with closing(sqlite3.connect(tmp_path / "db")) as file:
         ann.database.backup(file)

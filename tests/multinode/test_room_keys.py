@@ -277,9 +277,7 @@ def test_invitee_gets_history_from_a_partition_with_many_membership_changes() ->
     assert dan.texts() == ["elsewhere"]
 
 
-def test_nothing_is_sent_while_a_room_has_more_devices_than_a_key_can_be_sealed_for() -> (
-    None
-):
+def test_nothing_is_sent_while_a_room_has_too_many_devices_for_a_key() -> None:
     ann = Node("ann")
     ann.perform("found")
     invite_strangers(ann, MAX_READERS)

@@ -167,6 +167,31 @@ def test_linked_device_gets_nothing_that_only_a_bot_may_read() -> None:
     assert phone.texts() == ["for both"]
 
 
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_member_writes_a_snapshot_for_a_new_device_only_if_the_inviters_is_lost(
+    is_lost: bool,
+) -> None:
+    office = Office("bob join; sync")
+    bob = office["bob"]
+    if is_lost:
+        bob.database.execute(
+            "DELETE FROM batches WHERE feed IN (SELECT id FROM feeds WHERE author = ?)",
+            (office["ann"].key,),
+        )
+    bob.start()
+    bob.end_hold()
+
+    phone = office.link("phone", to="bob")
+
+    snapshots = [
+        msgpack.decode(entry.body, type=RoomKey)
+        for batch in bob.batches()
+        for entry in batch.entries()
+        if batch.feed.author == bob.key and entry.kind == EntryKind.ROOM_SNAPSHOT
+    ]
+    assert [each.envelope.is_for(phone.key) for each in snapshots] == [True] * is_lost
+
+
 def test_device_linked_after_all_messages_have_expired_still_gets_the_room() -> None:
     office = Office("ann kick cat; bob join; sync")
     for node in office.nodes.values():
