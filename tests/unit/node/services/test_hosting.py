@@ -350,3 +350,18 @@ def test_phone_uses_its_host_unless_only_another_server_accepts_browsers() -> No
     accept_browsers("hub")
     host, _ = team.wait(hosting.sign_in_phone(None, None, has_agreed=False))
     assert host == team["hub"].key
+
+
+def test_offline_host_does_not_end_the_search_for_a_waiting_computer(
+    team: AdministeredTeam,
+) -> None:
+    """Bert has lost his computer, and one of his two hosts is offline."""
+    builder = team.builder
+    team.host("phone", on="hub", to="bert")
+    builder.add_server("spare")
+    builder.host("tablet", on="spare", to="bert")
+    builder.remove_device("bert", by="anna", tips=team.tips_on("anna"))
+    team.announce("anna", "hub")
+
+    with pytest.raises(RefusedError, match="bert has no computer that is waiting"):
+        team.wait(team.hosting("anna").waiting_computer(builder.person("bert")))

@@ -1,5 +1,8 @@
 """Tests for choosing one of a team's servers, and for who may add one."""
 
+from types import SimpleNamespace
+from typing import Any
+
 import pytest
 from twisted.internet.defer import Deferred
 
@@ -75,3 +78,21 @@ def test_only_an_admins_primary_device_adds_a_server_and_never_a_removed_one() -
     ]:
         with pytest.raises(RefusedError, match=reason):
             result_of(Deferred.fromCoroutine(add_server(node.member, code.format())))
+
+
+@pytest.mark.parametrize(
+    ("address", "expected"),
+    [("hub.example:7946", [("hub.example", 7946)]), ("hub.example:port", [])],
+)
+def test_lost_server_is_sought_only_at_a_valid_address(
+    address: str, expected: list[tuple[str, int]]
+) -> None:
+    team = team_with_server()
+    team["hub"].people.announce(ServerProfile(address=address))
+    team.run()
+    team.disconnect("hub")
+    member: Any = team["anna"].member
+    member.joining = SimpleNamespace(has_live_peers=lambda: True)
+    member.peer.routing = SimpleNamespace(is_relayed=False)
+
+    assert team["anna"].servers.addresses_to_try() == expected
