@@ -16,7 +16,7 @@ from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.types import Address, EntryId, NodeName
 from gossipchat.chat.core import events
 from gossipchat.chat.devices.erasing import RETRY_DELAY
-from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.bodies import Restrict, Say
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.gossip.effects import MemberIdentified, Notify
 from gossipchat.gossip.wire.datagrams import (
@@ -42,7 +42,7 @@ from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.multinode.room_nodes import Node
 from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.chat.builders import of_type
+from tests.unit.chat.builders import of_type, rejection_of
 from tests.unit.node.builders import outcome
 
 
@@ -303,6 +303,20 @@ def test_new_server_is_not_announced_as_a_person_but_a_new_bot_is(
     notified = [each.event for each in of_type(Notify, anna.effects)]
     assert of_type(ServerChanged, notified) == [ServerChanged(builder.person("spare"))]
     assert {each.person.id for each in of_type(PersonChanged, notified)} == {bot}
+
+
+def test_admin_cannot_moderate_a_room_from_a_hosted_device(
+    builder: TeamBuilder,
+) -> None:
+    builder.host("phone", on="hub", to="anna")
+    hub = Node("hub", team=builder)
+    hub.feed(events.AddHostedDevice(builder.hosted["phone"]))
+
+    reason = rejection_of(
+        hub, Restrict(is_restricted=True), sender=builder.person("anna")
+    )
+
+    assert "only on your own computer" in reason
 
 
 @pytest.mark.promise("restarts")

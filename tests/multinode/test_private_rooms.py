@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey, RoomName, batched
 from gossipchat.chat.core.encryption import SEEN_TAG_BYTES, RoomKey
-from gossipchat.chat.core.events import MAX_ROOM_NAMES, RememberRoom
+from gossipchat.chat.core.events import MAX_ROOM_NAMES, FindRoomKeys, RememberRoom
 from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
@@ -1153,6 +1153,23 @@ def test_nothing_is_sent_to_a_room_while_its_members_cannot_be_read_from_disk() 
     ann.perform("say", "two")
 
     assert ann.texts() == ["two"]
+
+
+def test_no_keys_are_shared_while_a_rooms_members_cannot_be_read_from_disk() -> None:
+    """The invitee may have been kicked since the store began to look for the keys."""
+    ann, _, _, dan, _ = family("bob say one; sync")
+    ann.key_searches_left = 0
+    ann.perform("invite", "dan history")
+    (search,) = (each for each in ann.effects if isinstance(each, FindRoomKeys))
+    found = ann.tables.room_keys.find_keys(search)
+    assert found.keys
+    ann.access.known(ROOM).is_stale = True
+
+    with unreadable_rooms(ann):
+        ann.feed(found)
+
+    dan.receive(ann.batches())
+    assert dan.texts() == []
 
 
 def test_removal_that_could_not_be_read_from_disk_takes_effect_on_a_retry() -> None:
