@@ -32,7 +32,7 @@ def test_user_list_tracks_logins_logouts_and_node_restarts(lab: Lab) -> None:
         client.request("join", room="garden")
         client.request("away", text="tea")
         lab.wait_for(lambda: online(bob).get("ann", {}).get("away") == "tea")
-        assert "#garden" in online(bob)["ann"]["rooms"]
+        lab.wait_for(lambda: "#garden" in online(bob)["ann"]["rooms"])
 
         bob.say("hello", "garden")
         lab.wait_for(lambda: "bob" in online(ann), "ann sees bob after he posts")
