@@ -49,6 +49,11 @@ PRUNE_DELAY = 6.0
 """Seconds that a live member has to finish leaving before a prune request is
 applied."""
 
+PRUNE_LEAD = 16
+"""Lamport ticks by which a prune request is ahead of this node's clock. A Serf agent
+advances the time of a member's leave in every push/pull, without telling anyone, and
+ignores a request that is not newer."""
+
 REJOIN_TIMEOUT = 15.0
 """Seconds after its join intent at which a member that had left counts as dead, unless
 it is alive by then. The alive message may be late, or may have to be verified."""
@@ -68,8 +73,7 @@ def broadcast_join(state: MembershipState) -> list[Effect]:
 
 def broadcast_prune(state: MembershipState, name: NodeName) -> list[Effect]:
     """Ask every node to forget a member, like ``serf force-leave -prune``."""
-    intent = LeaveIntent(ltime=state.serf.clock.value, node=name, prune=True)
-    return _broadcast(state, intent)
+    return _broadcast(state, _prune_intent(state, name))
 
 
 def force_leave(
@@ -80,8 +84,15 @@ def force_leave(
 
     If the member is still alive, it refutes the announcement.
     """
-    intent = LeaveIntent(ltime=state.serf.clock.value, node=name, prune=prune)
+    if prune:
+        intent = _prune_intent(state, name)
+    else:
+        intent = LeaveIntent(ltime=state.serf.clock.value, node=name)
     return handle_intent(state, intent, encode_serf(intent), now)
+
+
+def _prune_intent(state: MembershipState, name: NodeName) -> LeaveIntent:
+    return LeaveIntent(ltime=state.serf.clock.value + PRUNE_LEAD, node=name, prune=True)
 
 
 def handle_intent(

@@ -7,7 +7,7 @@ from gossipchat.gossip.effects import LeaveRequest
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.events import LeaveDone, PersistMember, Status
-from gossipchat.gossip.membership.serf.intents import REJOIN_TIMEOUT
+from gossipchat.gossip.membership.serf.intents import PRUNE_LEAD, REJOIN_TIMEOUT
 from gossipchat.gossip.wire.frames import Claims
 from gossipchat.gossip.wire.memberlist import (
     Ack,
@@ -148,14 +148,25 @@ def test_leave_intent_that_ties_with_this_nodes_join_intent_is_refuted() -> None
     assert set(node.advance(9).sent(UserMessage)) == {b.serf(JoinIntent(52, ME))}
 
 
-def test_forgetting_a_member_gossips_a_prune_intent() -> None:
+@pytest.mark.parametrize(
+    "request_",
+    [events.ForgetMemberRequest(BOB), events.ForceLeaveRequest(BOB, prune=True)],
+    ids=["forget", "force-leave"],
+)
+def test_prune_intent_is_newer_than_a_leave_that_agents_have_advanced(
+    request_: events.Event,
+) -> None:
+    """Each push/pull of a Serf agent adds one to the time of a member's leave."""
     node = b.idle_node(BOB, EVE)
-    node.receive(NEWER_JOIN_INTENT, dead(BOB))
+    node.receive(LEAVE_INTENT, dead(BOB, by=BOB))
+    node.advance(5)
+    time_on_agents = 5 + 3
 
-    node.handle(events.ForgetMemberRequest(BOB))
+    node.handle(request_)
 
-    gossiped = node.advance(5).serf_sent(LeaveIntent)
-    assert set(gossiped) == {LeaveIntent(7, BOB, prune=True)}
+    (intent,) = set(node.advance(5).serf_sent(LeaveIntent))
+    assert (intent.node, intent.prune) == (BOB, True)
+    assert intent.ltime > time_on_agents
 
 
 @pytest.mark.parametrize(
@@ -188,7 +199,7 @@ def test_forced_leave_applies_to_a_dead_member_and_is_gossiped(
 
     assert node.status(BOB) is expected
     assert set(node.advance(5).serf_sent(LeaveIntent)) == {
-        LeaveIntent(1, BOB, prune=prune)
+        LeaveIntent(1 + PRUNE_LEAD if prune else 1, BOB, prune=prune)
     }
 
 
