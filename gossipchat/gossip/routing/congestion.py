@@ -19,8 +19,9 @@ likewise add no packet until an earlier one has left the network.
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.events import OpenStream, RelayCongested
+from gossipchat.gossip.replication.events import Link
 from gossipchat.gossip.routing import paths
-from gossipchat.gossip.routing.events import Effect, PassUp
+from gossipchat.gossip.routing.events import Effect, PassUp, SendIfRoom
 from gossipchat.gossip.routing.state import (
     MAX_PENDING,
     LinkQuestion,
@@ -39,8 +40,8 @@ CHECK_INTERVAL = 0.5
 MAX_WAIT = 20.0
 """Seconds after which a query counts as lost."""
 
-_Questions = tuple[tuple[AuthorKey, LinkQuestion], ...]
-"""The relays on one path, each with the query that it was sent."""
+_Questions = tuple[tuple[Link, LinkQuestion], ...]
+"""The links to the relays on one path, each with the query that was sent on it."""
 
 
 def check_relays(state: RoutingState, ping: OpenStream, now: float) -> list[Effect]:
@@ -54,13 +55,14 @@ def check_relays(state: RoutingState, ping: OpenStream, now: float) -> list[Effe
     questions = []
     effects: list[Effect] = []
     for hop in hops:
-        if hop in state.links and len(state.questions) < MAX_PENDING:
+        link = state.links.get(hop)
+        if link is not None and len(state.questions) < MAX_PENDING:
             nonce = state.rng.getrandbits(32)
             question = LinkQuestion(request=ping, target=target, nonce=nonce)
             state.questions[nonce] = question
-            questions.append((hop, question))
+            questions.append((link.number, question))
             query = LinkQuery(nonce=nonce, target=target)
-            effects += paths.send_to_hop(state, hop, query, now)
+            effects.append(SendIfRoom(link=link.number, frame=query))
     delay = RESPONSE_SHARE * ping.timeout
     return [*effects, after(delay, _check, tuple(questions), now, now + MAX_WAIT)]
 
@@ -72,7 +74,12 @@ def _check(
     deadline: float,
     now: float,
 ) -> list[Effect]:
-    late = [hop for hop, question in questions if not question.has_report]
+    # A query is lost when its link ends, and says nothing about the next link.
+    late = [
+        state.peers_by_link[link]
+        for link, question in questions
+        if link in state.peers_by_link and not question.has_report
+    ]
     if not late or now >= deadline:
         for _, question in questions:
             state.questions.pop(question.nonce, None)
@@ -83,7 +90,8 @@ def _check(
     # Several probes can be waiting at once, and the time must count only once.
     waited = now - max(checked_at, state.congested_at)
     state.congested_at = now
-    event = RelayCongested(seconds=waited, has_detour=len(late) < len(questions))
+    has_detour = any(question.has_report for _, question in questions)
+    event = RelayCongested(seconds=waited, has_detour=has_detour)
     return [PassUp(event), Count("routing.congested"), timer]
 
 

@@ -99,3 +99,17 @@ def test_lost_query_does_not_stop_failure_detection_forever() -> None:
 
     assert not scene.wait(3, sending="r1 r2")
     assert not scene.node.routing.state.questions
+
+
+@pytest.mark.parametrize("has_ended", [True, False])
+def test_query_on_an_earlier_link_does_not_make_a_relay_congested(
+    has_ended: bool,
+) -> None:
+    scene = LateAck()
+    for relay in ("r1", "r2"):
+        if has_ended:
+            scene.node.break_link(relay)
+        scene.node.link(relay)
+
+    assert not scene.wait(3, sending="r1 r2")
+    assert not scene.node.routing.state.questions
