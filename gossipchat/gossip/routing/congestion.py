@@ -21,6 +21,7 @@ from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.events import OpenStream, RelayCongested
 from gossipchat.gossip.replication.events import Link
 from gossipchat.gossip.routing import paths
+from gossipchat.gossip.routing.directory import relay_id
 from gossipchat.gossip.routing.events import Effect, PassUp, SendIfRoom
 from gossipchat.gossip.routing.state import (
     MAX_PENDING,
@@ -48,6 +49,10 @@ def check_relays(state: RoutingState, ping: OpenStream, now: float) -> list[Effe
     """Query the relays toward a member whose ack is so late that it gets a TCP ping."""
     target = paths.key_at(state, ping.to)
     if target is None or not paths.needs_route(state, ping.to):
+        return []
+    member = state.members.get(target)
+    if member is not None and relay_id(state.key) in member.route.relays:
+        # The member's ack does not have to pass through any other relay.
         return []
     hops = paths.choose_hops(state, target, now)
     if target in state.relays:

@@ -4,10 +4,15 @@ import pytest
 
 from gossipchat.gossip.membership.events import OpenStream, RelayCongested
 from gossipchat.gossip.routing.congestion import MAX_WAIT
-from gossipchat.gossip.routing.events import SendIfRoom
+from gossipchat.gossip.routing.events import Reachable, SendIfRoom
 from gossipchat.gossip.wire.frames import LinkQuery, LinkReport
 from gossipchat.gossip.wire.memberlist import Ping
-from tests.unit.gossip.routing.builders import RoutingHarness, relayed, routed
+from tests.unit.gossip.routing.builders import (
+    RoutingHarness,
+    reachable,
+    relayed,
+    routed,
+)
 
 BOB = relayed("bob", "r1", "r2")
 
@@ -113,3 +118,16 @@ def test_query_on_an_earlier_link_does_not_make_a_relay_congested(
 
     assert not scene.wait(3, sending="r1 r2")
     assert not scene.node.routing.state.questions
+
+
+@pytest.mark.parametrize(("relay", "queried"), [("me", []), ("r1", ["r2"])])
+def test_relay_does_not_wait_for_the_other_relay_of_its_own_client(
+    relay: str, queried: list[str]
+) -> None:
+    node = RoutingHarness(Reachable.YES)
+    client = relayed("bob", relay, "r2")
+    node.learn(reachable("r2"), client)
+    node.link("r2")
+    ping = OpenStream("probe", client.address, Ping(1, client.name), timeout=1.0)
+
+    assert node.hops(node.handle(ping)) == queried
