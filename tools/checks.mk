@@ -54,13 +54,15 @@ test-lowest: .venv/lowest/installed
 # Measure branch coverage in the tests and in the processes that they start, and write a
 # report to build/coverage. Python 3.14 and newer run almost as fast as without it.
 # Browsers, Wine and installations take long and reach little else, so they are left out.
+# So are the tests that would count the memory of coverage.py as the node's.
 COVERAGE := $(CURDIR)/build/coverage
 UNMEASURED := tests/e2e/web tests/e2e/windows tests/packaging tests/bench
 coverage: export COVERAGE_FILE := $(COVERAGE)/data
 coverage: .venv/covered
 	rm -rf $(COVERAGE) && mkdir -p $(COVERAGE)
 	-COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) \
-		-m "not soak and not exclusive" $(UNMEASURED:%=--ignore=%) $(PYTEST_ARGS)
+		-m "not soak and not exclusive" $(UNMEASURED:%=--ignore=%) \
+		-k "not memory_that_a_flood_really_uses" $(PYTEST_ARGS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage html --quiet --directory $(COVERAGE)/html
 	$(BIN)/coverage json --quiet -o $(COVERAGE)/report.json
