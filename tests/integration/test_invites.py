@@ -13,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, DeferredList, succeed
+from twisted.internet.task import Clock
 
 from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.api.handlers.invites import describe_code
@@ -24,7 +25,7 @@ from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
 from gossipchat.node.net.joins import send_invite_query
 from gossipchat.node.services.people.accounts import SessionKind
-from gossipchat.node.services.team.add_server import add_server
+from gossipchat.node.services.team.add_server import RESTART_TIMEOUT, add_server
 from gossipchat.node.services.team.cluster_kind import admission_mode_of
 from gossipchat.node.services.team.host_requests import Asker
 from gossipchat.node.services.team.join_relay import JoinRelay, RequestLimiter
@@ -508,6 +509,7 @@ class InviteTests(NodeTestCase):
 
         for_another_key = server_application(team, Ed25519PrivateKey.generate())
         await assert_fails("too many requests", InviteDelivery.BUSY)
+        await assert_fails("not the one that printed", InviteDelivery.UNKNOWN_INVITER)
         await assert_fails("unexpected response", ServerJoined())
         await assert_fails("unexpected response", for_another_key)
         self.assertEqual(anna.member.team.roster.servers, {})
@@ -517,3 +519,42 @@ class InviteTests(NodeTestCase):
         await assert_fails("not confirmed.*cannot write", application, full_disk)
         await assert_fails("its server is in the team", used)
         self.assertEqual(list(anna.member.team.roster.servers), [public_key_of(key)])
+
+    async def test_server_is_not_reported_as_added_unless_it_is_admitted_and_responds(
+        self,
+    ) -> None:
+        team = TeamBuilder()
+        anna = await self.start_device_without_chat(team, "anna")
+        key = Ed25519PrivateKey.generate()
+        application = server_application(team, key)
+        clock = Clock()
+        dialed: list[Address] = []
+
+        async def join_seed(address: Address) -> None:
+            dialed.append(address)
+
+        def add_with(driver: object) -> Deferred[Any]:
+            code = script_replies(anna, key, application, InviteDelivery.BUSY)
+            stand_in: Any = SimpleNamespace(
+                key=anna.member.key,
+                peer=anna.member.peer,
+                team=anna.member.team,
+                transport=anna.member.transport,
+                driver=driver,
+                reactor=clock,
+                is_leaving=False,
+                joining=SimpleNamespace(seeds=SimpleNamespace(join=join_seed)),
+            )
+            text = replace(code, is_for_server=True).format()
+            return Deferred.fromCoroutine(add_server(stand_in, text))
+
+        without_effect = SimpleNamespace(request=lambda request: succeed(None))
+        await self.assert_refused(add_with(without_effect), "has lost the right")
+
+        adding = add_with(anna.member.driver)
+        await wait_until(clock.getDelayedCalls)
+        clock.advance(RESTART_TIMEOUT)
+        self.assertNoResult(adding)
+        clock.advance(1)
+        await self.assert_refused(adding, "has not confirmed it")
+        self.assertEqual(set(dialed), {anna.member.address})

@@ -479,3 +479,22 @@ def test_demoted_private_admins_concurrent_actions_are_void_but_messages_stay() 
     for name in ("bob", "cat"):
         assert office[name].texts() == ["", "b", "c"]
         assert not office[name].chat.rules.for_room(ROOM).is_archived
+
+
+def test_demoted_private_admins_action_counts_only_once_its_cutoff_is_proven() -> None:
+    """Until the cutoff's batch arrives, the action could be in a fork of Ann's feed."""
+    office = Office()
+    nodes = office.nodes.values()
+    ann, bob, cat = office["ann"], office["bob"], office["cat"]
+    play("bob found; bob invite ann; bob invite cat; sync; ann join; cat join", *nodes)
+    play("cat say a; bob promote ann; sync; ann hide a; ann say b", *nodes)
+    action, last = ann.batches()[-2:]
+    bob.receive([action, last])
+    bob.perform("demote", "ann")
+
+    cat.receive(batch for batch in bob.batches() if batch.feed.author == bob.key)
+    cat.receive([action])
+    assert cat.texts() == ["a"]
+
+    cat.receive([last])
+    assert cat.texts() == ["", "b"]

@@ -13,12 +13,14 @@ from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
-from gossipchat.base.types import Address, EntryId, NodeName
+from gossipchat.base.types import Address, EntryId, NodeName, RoomName
 from gossipchat.chat.core import events
+from gossipchat.chat.devices import handovers
 from gossipchat.chat.devices.erasing import RETRY_DELAY
 from gossipchat.chat.model.bodies import Restrict, Say
-from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.gossip.effects import MemberIdentified, Notify
+from gossipchat.chat.model.conversation import DirectConversation, PrivateRoom
+from gossipchat.chat.model.entries import EntryKind
+from gossipchat.gossip.effects import MemberIdentified, Notify, RequestRejected
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
     ReceiptQueryDatagram,
@@ -42,7 +44,7 @@ from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.multinode.room_nodes import Node
 from tests.unit.api.builders import InMemoryClient, items
-from tests.unit.chat.builders import of_type, rejection_of
+from tests.unit.chat.builders import of_type, rejection_of, say
 from tests.unit.node.builders import outcome
 
 
@@ -274,6 +276,75 @@ def test_removed_device_is_not_reported_as_erased_until_erasing_has_succeeded(
     assert len(of_type(events.ErasePrivateData, hub.effects)) == 2
     assert erased not in hub.effects
     assert erased in hub.feed(events.PrivateDataErased())
+
+
+def test_queued_message_is_rejected_if_its_device_is_removed_before_it_is_signed(
+    builder: TeamBuilder,
+) -> None:
+    builder.host("wren", on="hub")
+    hub = Node("hub", team=builder)
+    hub.feed(events.AddHostedDevice(builder.hosted["wren"]))
+    wren = builder.person("wren")
+    (write,) = hub.begin_writes(say("signed", sender=wren), say("queued", sender=wren))
+    builder.remove("wren")
+    hub.follow(builder)
+
+    effects = hub.feed(write)
+
+    assert of_type(RequestRejected, effects) == [
+        RequestRejected("queued", "this device has been removed from the team")
+    ]
+
+
+def test_keys_for_a_device_that_is_removed_during_their_batch_do_not_become_the_hosts(
+    builder: TeamBuilder,
+) -> None:
+    builder.host("phone", on="hub", to="bert")
+    bert = Node("bert", team=builder, is_clock_manual=True)
+    bert.advance(60)
+    entries = (entry for batch in bert.batches() for entry in batch.entries())
+    handover = next(entry for entry in entries if entry.kind == EntryKind.HANDOVER)
+    hub = Node("hub", team=builder, is_clock_manual=True)
+    hub.feed(events.AddHostedDevice(builder.hosted["phone"]))
+    account = hub.chat.people.devices.local_account(bert.owner)
+    effects = hub.receive_together(bert.author.compose([handover] * 40))
+    assert not of_type(events.Persist, effects), "decoded in a single turn"
+
+    builder.unlink("phone", by="bert")
+    hub.follow(builder)
+    writes = of_type(events.Persist, hub.advance(0))
+
+    batches = (stored for write in writes for stored in write.batches)
+    assert [stored.account for stored in batches if stored.shared] == [account]
+
+
+@pytest.mark.parametrize("has_search_failed", [False, True])
+def test_host_goes_on_sharing_room_keys_if_the_current_sender_is_removed(
+    builder: TeamBuilder, has_search_failed: bool
+) -> None:
+    """Wren's keys wait to be signed, or for a retry, and Ida's are next in line."""
+    rooms = {name: PrivateRoom(RoomName(f"&{name}")) for name in ("wren", "ida")}
+    for name in rooms:
+        builder.host(name, on="hub")
+    hub = Node("hub", team=builder)
+    hub.key_searches_left = 0
+    for name, room in rooms.items():
+        hub.feed(events.AddHostedDevice(builder.hosted[name]))
+        for action, text in (("found", ""), ("say", name), ("invite", "anna history")):
+            hub.perform(action, text, room, sender=builder.person(name))
+    (search,) = of_type(events.FindRoomKeys, hub.effects)
+    hub.key_searches_left = 99
+    (write,) = hub.begin_writes(say("busy", sender=builder.person("ida")))
+    hub.feed(events.failure_of(search) if has_search_failed else search)
+
+    builder.remove("wren")
+    hub.follow(builder)
+    hub.feed(write)
+    hub.fire_timers(handovers.RETRY_DELAY)
+
+    anna = Node("anna", team=builder)
+    anna.receive(hub.batches())
+    assert anna.texts(rooms["ida"]) == ["ida"]
 
 
 def test_typing_indicator_for_a_hosted_device_goes_to_its_host(

@@ -22,7 +22,10 @@ from gossipchat.chat.core.events import MAX_ROOM_NAMES, FindRoomKeys, RememberRo
 from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
+    MAX_READERS,
     RATIFIED_PER_STATEMENT,
+    TAGS_BESIDE_MAX_READERS,
+    TAGS_PER_READER,
     RoomChange,
     RoomStatement,
 )
@@ -37,7 +40,7 @@ from gossipchat.chat.private_rooms.room_keys import MAX_BACKFILLED_KEYS
 from gossipchat.chat.private_rooms.tracker import MAX_KEY_BOX_BYTES
 from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch, sign_batch, verify_batch
-from gossipchat.gossip.log.chains import CutoffTip
+from gossipchat.gossip.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.gossip.log.feed import Author
 from gossipchat.store import startup
@@ -494,6 +497,22 @@ def test_member_with_too_many_feeds_is_kicked_after_a_warning() -> None:
     assert ann.members() == "ann cat"
 
 
+@pytest.mark.full
+def test_demotion_that_does_not_fit_in_an_entry_is_refused_but_a_kick_is_not() -> None:
+    """The demotion would list Bob's feeds, and the invitations that stay valid."""
+    ann, bob, *_ = family("ann promote bob; sync")
+    invitations = [entry_of(invite_stranger(bob)) for _ in range(350)]
+    ann.receive(bob.forge(*part) for part in batched(invitations, 100))
+    give_feeds(bob, MAX_APPOINTMENT_TIPS - 10, ann)
+
+    with pytest.raises(RefusedError, match="remove them from &family instead"):
+        ann.perform("demote", "bob")
+    assert ann.access.known(ROOM).roster.role_of(bob.owner) is TeamRank.ADMIN
+
+    ann.perform("kick", "bob")
+    assert bob.owner not in ann.access.known(ROOM).roster.members
+
+
 def test_member_cannot_keep_writing_after_leaving() -> None:
     """
     Bob forges a leave statement whose cutoff is an entry that he has not written yet.
@@ -594,6 +613,21 @@ def test_room_has_space_for_250_members_and_then_refuses_invitations() -> None:
     ann.perform("say", "all here")
     bob.receive(ann.batches())
     assert bob.texts() == ["all here"]
+
+
+def test_invitation_is_refused_if_a_key_has_no_space_for_the_invitees_devices() -> None:
+    ann, *_ = family()
+    known = ann.access.known(ROOM)
+    # Stand in for so many past memberships that a key has space for only four devices.
+    memberships = TAGS_BESIDE_MAX_READERS + (MAX_READERS - 4) * TAGS_PER_READER
+
+    known.seen = bytes(memberships * SEEN_TAG_BYTES)
+    with pytest.raises(RefusedError, match=r"is full \(3 devices\)"):
+        ann.perform("invite", "dan")
+
+    known.seen = bytes((memberships - 1) * SEEN_TAG_BYTES)
+    ann.perform("invite", "dan")
+    assert ann.members() == "ann bob cat dan"
 
 
 @pytest.mark.full
@@ -1153,6 +1187,19 @@ def test_nothing_is_sent_to_a_room_while_its_members_cannot_be_read_from_disk() 
     ann.perform("say", "two")
 
     assert ann.texts() == ["two"]
+
+
+def test_new_room_that_cannot_be_read_from_disk_is_not_mistaken_for_another() -> None:
+    ann, *_ = family()
+    new_room = PrivateRoom(RoomName("&new"))
+    (write,) = ann.begin_writes(ann.request("found", room=new_room))
+    persisted = write_batches(ann.tables, write)
+
+    with unreadable_rooms(ann):
+        results = ann.feed(persisted)
+        (done,) = (e for e in results if isinstance(e, effects.RequestCompleted))
+        with pytest.raises(RefusedError, match="created, but could not be read"):
+            ann.chat.private_rooms.room_created_by(done.result)
 
 
 def test_no_keys_are_shared_while_a_rooms_members_cannot_be_read_from_disk() -> None:

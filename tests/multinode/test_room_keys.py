@@ -228,6 +228,21 @@ def test_sharing_is_retried_after_a_failed_write() -> None:
     assert dan.texts() == ["one"]
 
 
+def test_sharing_goes_on_without_an_entry_after_a_step_that_finds_no_keys() -> None:
+    ann, _, _, dan, _ = family("bob say one; sync")
+    ann.key_searches_left = 0
+    ann.perform("invite", "dan history")
+    (search,) = (each for each in ann.effects if isinstance(each, events.FindRoomKeys))
+    found = ann.tables.room_keys.find_keys(search)
+    ann.key_searches_left = 99
+
+    ann.feed(replace(found, keys=(), copies=()))
+
+    dan.receive(ann.batches())
+    assert dan.texts() == ["one"]
+    assert len(written(ann, EntryKind.ROOM_HISTORY)) == 1
+
+
 @pytest.mark.parametrize("error_ms", [-YEAR_MS, 0, YEAR_MS])
 @pytest.mark.parametrize("change", ["", "bob kick cat"])
 def test_invitee_gets_what_a_member_wrote_before_hearing_of_the_invitation(

@@ -13,6 +13,7 @@ from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind, MessagePayl
 from gossipchat.chat.model.validation import clean_body
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import BatchesPersisted
+from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
@@ -266,6 +267,31 @@ def test_unreadable_batch_does_not_affect_other_batches_in_the_frame() -> None:
     assert isinstance(notification, effects.Notify)
     assert isinstance(notification.event, effects.HandlingFailed)
     assert shown_texts(ann) == "question other"
+
+
+class UndecodableBatch:
+    """A batch that makes the decoder raise an exception, as a bug in it would."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(BATCHES["answer"], name)
+
+    def entries(self) -> list[Entry]:
+        return [replace(entry, body=1) for entry in BATCHES["answer"].entries()]
+
+
+def test_exception_while_a_batch_is_decoded_does_not_affect_the_other_batches() -> None:
+    ann = chat_node()
+    later = next_batch(Author(CARL, 1), "later", wall_ms=WALL + 2)
+    batches: Any = BATCHES["question"], UndecodableBatch(), later
+
+    notification, *others = ann.chat.handle(
+        effects.BatchesArrived(batches), effects.Moment(0, WALL)
+    )
+    ann.feed(*others)
+
+    assert isinstance(notification, effects.Notify)
+    assert isinstance(notification.event, effects.HandlingFailed)
+    assert shown_texts(ann) == "question later"
 
 
 def test_batches_that_arrive_together_are_shown_in_the_order_of_their_keys() -> None:

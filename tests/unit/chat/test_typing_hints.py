@@ -1,6 +1,7 @@
 """Tests for typing hints, the datagrams that report that a person is typing."""
 
 import pytest
+from msgspec import msgpack
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.events import LocalTyping, PersonTyping
@@ -138,3 +139,24 @@ def test_typing_indicator_for_a_private_room_that_is_still_unknown_is_dropped() 
     (sent,) = of_type(SendDatagram, ann.feed(LocalTyping(ann.owner, ROOM)))
 
     assert bob.feed(DatagramMessage(ann.key, sent.datagram)) == []
+
+
+@pytest.mark.parametrize("is_disk_failing", [False, True])
+def test_typing_indicator_is_dropped_if_the_rooms_members_cannot_be_read_from_disk(
+    is_disk_failing: bool,
+) -> None:
+    ann, bob = acquainted_nodes("ann", "bob")
+    hint = {"person": ann.owner, "order_key": 1, "public_room": LOBBY_ROOM.name}
+    plaintext = msgpack.encode(hint) + b"\x80"
+    context = DOMAIN + ann.key + bob.key + bytes(32)
+    signed = ANN.sign(context + plaintext) + plaintext
+    box = seal(published_key_of(BOB).key, context, signed)
+    assert box is not None
+    bob.chat.rules.clear()
+    if is_disk_failing:
+        bob.database.execute("ALTER TABLE actions RENAME TO elsewhere")
+
+    effects = bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box)))
+
+    typing = Notify(PersonTyping(ann.owner, LOBBY_ROOM))
+    assert effects == ([] if is_disk_failing else [typing])

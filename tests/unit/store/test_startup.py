@@ -1,6 +1,9 @@
 """Tests for the state that is loaded at startup, and for files that are rejected."""
 
+import sqlite3
+from contextlib import closing
 from functools import partial
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -16,7 +19,11 @@ from gossipchat.gossip.membership.events import (
     PersistMember,
 )
 from gossipchat.gossip.membership.remembered import MAX_MEMBERS
-from gossipchat.store.engine.database import SCHEMA_VERSION, check_sqlite_version
+from gossipchat.store.engine.database import (
+    SCHEMA_VERSION,
+    check_sqlite_version,
+    prepare,
+)
 from gossipchat.store.messages.conversations import (
     MAX_CONVERSATIONS,
     summarize_conversations,
@@ -195,3 +202,12 @@ def test_old_sqlite_is_rejected_with_the_found_and_required_versions() -> None:
     check_sqlite_version((3, 37, 0))
     with pytest.raises(StoreError, match=r"SQLite 3\.34\.1, but 3\.37 or newer"):
         check_sqlite_version((3, 34, 1))
+
+
+def test_database_that_cannot_have_a_wal_is_rejected() -> None:
+    """SQLite reports that only by keeping its old mode, as it does here in memory."""
+    with (
+        closing(sqlite3.connect(":memory:")) as database,
+        pytest.raises(StoreError, match="does not support SQLite's write-ahead log"),
+    ):
+        prepare(database, Path("chat.db"))

@@ -12,17 +12,21 @@ from threading import Event
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import DecodeError, StoreError
 from gossipchat.base.types import EntryId
-from gossipchat.chat.core.events import News, Persist, Persisted, Revealed
+from gossipchat.chat.core.events import JudgeActions, News, Persist, Persisted, Revealed
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Segment
 from gossipchat.store.engine.database import to_store_error
 from gossipchat.store.messages.amendments import read_message
 from gossipchat.store.messages.conversations import summarize_conversations
-from gossipchat.store.store import MAX_QUEUED_JOBS, Store
+from gossipchat.store.store import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Store
+from gossipchat.store.writing import revisions
+from gossipchat.store.writing.batch_writer import write_batches
+from gossipchat.store.writing.tables import LogTables
 from gossipchat.store.writing.wal import MAX_WAL_BYTES
+from testbed.databases import memory_database
 from tests.unit.store.builders import (
     BOB,
     DUE,
@@ -305,6 +309,61 @@ def test_nothing_is_written_after_an_io_error_until_the_wal_has_been_emptied(
     store.write("after")
 
     assert store.texts() == ["before", "after"]
+
+
+def test_error_in_background_work_is_reported_and_the_writer_keeps_running(
+    store: BlockingStore,
+) -> None:
+    """Another program takes the lock between a write and the indexing of its texts."""
+    call_and_wait(
+        store.raw.write, lambda db: db.execute("PRAGMA busy_timeout = 0").close()
+    )
+    batch = store.ann.compose([make_entry()] * (MAX_IDLE_BACKLOG + 1))
+
+    with closing(sqlite3.connect(store.path, check_same_thread=False)) as other_program:
+
+        def take_lock(result: object) -> None:
+            other_program.execute("BEGIN IMMEDIATE")
+
+        store.raw.persist(persist_request(batch), take_lock)
+        wait_until(lambda: store.raw.transactions.failure)
+        assert "locked by another program" in store.raw.transactions.failure
+        assert not store.raw.transactions.corruption
+    store.write("after")
+
+    assert store.raw.ok
+
+
+@pytest.mark.full
+def test_store_notices_that_the_disk_has_recovered_without_anything_to_write(
+    store: BlockingStore,
+) -> None:
+    states: SimpleQueue[bool] = SimpleQueue()
+
+    def fail(database: sqlite3.Connection) -> None:
+        raise sqlite_error(sqlite3.SQLITE_FULL)
+
+    store.raw.write(fail, lambda result: states.put(store.raw.ok))
+
+    assert not states.get(timeout=TIMEOUT)
+    wait_until(lambda: store.raw.ok)
+
+
+def test_judging_a_corrupt_action_fails_with_the_name_of_its_column() -> None:
+    batch = make_author().compose([make_entry(kind="archive")])
+    judge = JudgeActions(
+        admins=None,
+        is_discarded=lambda id: False,
+        is_cut_off=lambda id: False,
+        wall_ms=WALL,
+    )
+    with closing(memory_database()) as database:
+        tables = LogTables(database, 1, None)
+        write_batches(tables, persist_request(batch))
+        database.execute("UPDATE actions SET message = x'00'")
+
+        with pytest.raises(DecodeError, match=r"actions\.message"):
+            revisions.execute(tables, judge)
 
 
 @pytest.mark.full

@@ -9,12 +9,14 @@ import pytest
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.log.feed import REGISTERS, Feed, Segment
 from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.gossip.replication.config import MAX_RANGES_PER_FEED
+from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.gossip.replication.events import EndLink
 from gossipchat.gossip.replication.history import MAX_RECENT_EVENTS
 from gossipchat.gossip.replication.outbox import MAX_DETAILED_FEEDS
+from gossipchat.gossip.replication.pull import next_haves
 from gossipchat.gossip.wire.frames import (
     MAX_FEEDS_PER_FRAME,
+    MAX_RANGES,
     Digest,
     FeedRanges,
     Frame,
@@ -186,6 +188,20 @@ def test_requests_for_one_neighbor_are_limited_to_what_fits_in_a_frame() -> None
         neighbor.want(feed_of(1, epoch=number), span(1, 1))
 
     assert len(neighbor.wants) == MAX_FEEDS_PER_FRAME
+
+
+def test_feeds_with_many_gaps_are_advertised_one_frame_at_a_time() -> None:
+    """Each of these feeds has too many ranges for one item, and takes up two."""
+    segments = list(map(Segment.of, make_batches(1, 2 * MAX_RANGES + 1)[::2]))
+    ids = [feed_of(1, epoch=1000 + n) for n in range(FEEDS_PER_FRAME // 2 + 1)]
+    node = ReplicationHarness(1, feeds=[Feed(id, list(segments)) for id in ids])
+    neighbor = node.core.state.links[1]
+    neighbor.haves.update(dict.fromkeys(ids, False))
+
+    (first,) = next_haves(node.core.state, neighbor)
+    (second,) = next_haves(node.core.state, neighbor)
+
+    assert (len(first.feeds), len(second.feeds)) == (FEEDS_PER_FRAME, 2)
 
 
 def test_link_with_the_most_state_is_closed_when_all_links_exceed_their_limit() -> None:

@@ -20,6 +20,7 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.routing.directory import RouteTag, relay_id, site_of
 from gossipchat.gossip.routing.events import PassUp, Reachable
 from gossipchat.gossip.routing.reachability import (
+    FIRST_INTERVAL,
     MAX_ANNOUNCEMENT_DELAY,
     MAX_DIAL_BACKS,
     RELAYED_COUNTER,
@@ -467,3 +468,31 @@ def test_second_new_address_is_not_announced_by_the_timeout_of_the_first() -> No
     assert node.advance(MAX_ANNOUNCEMENT_DELAY).of(AddressChanged) == [
         AddressChanged(second)
     ]
+
+
+def test_later_test_that_a_serf_agent_answers_does_not_cause_another_join() -> None:
+    node = node_in_office()
+    node.learn(SEED)
+    (request,) = node.advance(1).of(OpenStream)
+
+    assert node.handle(StreamResponseReceived(request.stream, Ack(1))) == []
+
+
+def test_member_that_has_become_relayed_is_not_asked_for_its_planned_test() -> None:
+    node = node_in_office()
+    node.learn(SEED)
+
+    node.learn(relayed("seed", "colleague"))
+
+    assert node.advance(1) == []
+
+
+def test_members_on_new_networks_are_asked_for_tests_without_backoff() -> None:
+    node = node_in_office()
+    addresses = [Address(f"{number}.1.1.1", 7946) for number in range(11, 17)]
+    for address in addresses:
+        node.learn(replace(reachable(address.host), address=address))
+
+    requests = node.advance(len(addresses) * FIRST_INTERVAL).of(OpenStream)
+
+    assert [request.to for request in requests] == addresses

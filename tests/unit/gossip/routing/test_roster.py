@@ -4,9 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.gossip.membership.events import PacketReceived
+from gossipchat.gossip.routing.transfers import TransferRoutes
 from gossipchat.team.roster.events import RosterChanged
 from testbed.team_builder import TeamBuilder
-from tests.unit.gossip.routing.builders import RoutingHarness, key_of, routed
+from tests.unit.gossip.routing.builders import RoutingHarness, key_of, relayed, routed
 
 
 @pytest.mark.promise("removal")
@@ -19,3 +20,18 @@ def test_packet_from_a_removed_device_is_dropped_even_if_a_relay_forwards_it() -
 
     assert node.receive("hub", routed("bert", "me")).of(PacketReceived)
     assert not node.receive("hub", routed("carl", "me")).of(PacketReceived)
+
+
+def test_files_are_relayed_only_to_a_member_that_is_on_the_roster() -> None:
+    team = TeamBuilder.of("anna")
+    names = ["me", "hub", "bert", "unknown"]
+    devices = dict.fromkeys(map(key_of, names), team.person("anna"))
+    roster = replace(team.roster, devices=devices)
+    node = RoutingHarness.behind_nat("hub")
+    node.learn(relayed("bert", "hub"), relayed("carl", "hub"))
+    node.handle(RosterChanged(roster=roster, previous=roster))
+    routes = TransferRoutes(node.routing.state)
+
+    assert routes.relays_to(key_of("bert")) == [key_of("hub")]
+    assert routes.relays_to(key_of("carl")) == []
+    assert routes.relays_to(key_of("unknown")) == []

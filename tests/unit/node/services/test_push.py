@@ -1,15 +1,23 @@
 """Tests for push subscriptions whose push service never answers."""
 
 from base64 import urlsafe_b64encode
+from collections.abc import Callable
+from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from twisted.internet.defer import Deferred, execute
 from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.node.net.web_push import REQUEST_TIMEOUT, PushError
-from gossipchat.node.services.push import PushSubscription
+from gossipchat.node.net.web_push import (
+    REQUEST_TIMEOUT,
+    PushClient,
+    PushError,
+    SubscriptionGoneError,
+)
+from gossipchat.node.services.push import EXPIRED, PushSubscription
 from testbed.deferreds import result_of
 from testbed.inline import InlineReactor
 from tests.fakes import FakeNode
@@ -69,3 +77,32 @@ def test_failure_is_recorded_unless_its_subscription_has_been_replaced(
     (error,) = results
     assert isinstance(error, PushError)
     assert browser.push.error_of(browser.session) == ("" if is_replaced else str(error))
+
+
+class ForgetfulClient:
+    """A ``PushClient`` whose push service no longer knows any subscription."""
+
+    async def check(self, target: object) -> None:
+        pass
+
+    async def send(self, target: object, text: bytes, **options: object) -> None:
+        raise SubscriptionGoneError("gone")
+
+
+def test_subscription_that_its_push_service_has_forgotten_is_not_used_again() -> None:
+    def in_thread(function: Callable[..., Any], *args: object) -> Deferred[Any]:
+        return execute(function, *args).addCallback(
+            lambda made: ForgetfulClient() if isinstance(made, PushClient) else made
+        )
+
+    browser = Browser()
+    transport: Any = browser.node.member.transport
+    transport.in_thread = in_thread
+    browser.subscribe("old")
+
+    with pytest.raises(SubscriptionGoneError):
+        result_of(browser.push.send_test(browser.session))
+
+    assert browser.push.error_of(browser.session) == EXPIRED
+    with pytest.raises(RefusedError, match="no push subscription"):
+        result_of(browser.push.send_test(browser.session))

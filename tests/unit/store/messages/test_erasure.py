@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import FeedId
-from gossipchat.chat.core.events import StoredBatch
+from gossipchat.chat.core.events import ApplyRemoval, RemovalApplied, StoredBatch
 from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Edit,
@@ -22,10 +22,12 @@ from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_SEQ, lock_of
 from gossipchat.gossip.log.feed import Segment, branch_of, derive_deletion_key
+from gossipchat.gossip.log.ranges import span
 from gossipchat.gossip.replication.events import BatchesErased, CorruptionFound
 from gossipchat.store.engine.database import fetch_value, get_mark
 from gossipchat.store.messages.amendments import read_message
 from gossipchat.store.messages.erasure import MAX_BATCHES_PER_STEP, MAX_STEP_BYTES
+from gossipchat.store.writing import revisions
 from gossipchat.store.writing.batch_writer import write_batches
 from gossipchat.store.writing.tables import LogTables
 from testbed.databases import memory_database
@@ -387,3 +389,24 @@ def test_step_of_erasing_ends_when_it_has_read_enough_bytes() -> None:
         tables.eraser.step()
 
         assert fetch_value(database, query) == queued - 2
+
+
+def test_deletions_of_a_removed_device_are_discarded_only_after_erasing_ends() -> None:
+    ann = Sender()
+    messages = [ann.send("x" * (MAX_STEP_BYTES // 2)) for _ in range(6)]
+    deletions = ann.send(*(Redaction(target=last_of(each)) for each in messages))
+    feed = deletions.feed
+    valid = {feed.epoch: span(1, messages[-1].last)}
+    removal = ApplyRemoval(device=feed.author, valid=valid)
+    with closing(memory_database()) as database:
+        tables = LogTables(database, 1, None)
+        write_batches(tables, persist_request(*messages))
+        write_batches(tables, persist_request(deletions))
+
+        for is_erasing in (True, False):
+            step = revisions.execute(tables, removal)
+
+            assert isinstance(step, RemovalApplied)
+            assert tables.eraser.has_backlog is is_erasing
+            assert (step.resume_from is not None) is is_erasing
+            assert len(step.discarded) == (0 if is_erasing else len(messages))

@@ -16,7 +16,13 @@ from gossipchat.team.roster.edits import (
     void_in_fair_order,
 )
 from gossipchat.team.roster.evaluation import TeamRoster
-from gossipchat.team.roster.statements import DeviceProof, RosterStatement, TeamRank
+from gossipchat.team.roster.statements import (
+    MAX_RATIFIED,
+    DeviceProof,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+)
 from testbed.team_builder import TeamBuilder
 from tests.unit.team.roster.builders import FakeTeam
 
@@ -435,3 +441,23 @@ def test_admin_cannot_change_the_cutoffs_of_the_owners_removal(
     team.forge(admin.device, forged)
 
     assert team.roster().former_devices[member.person, member.device].tips == (tip(5),)
+
+
+def test_removal_cannot_approve_more_earlier_changes_than_a_statement_may_list(
+    team: FakeTeam,
+) -> None:
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    team.invite(admin, TeamRank.MEMBER)
+    invitation = team.statements[-1]
+    roster = team.roster()
+
+    def remove_after(invitations: int) -> RosterStatement:
+        # Copies stand in for invitations, which would take too long to sign.
+        ids = (StatementId(number.to_bytes(32)) for number in range(invitations - 1))
+        copies = {id: replace(invitation, id=id) for id in ids}
+        view = replace(roster, counting={**roster.counting, **copies})
+        return team.grant(team.owner, admin.person, None, view=view)
+
+    remove_after(MAX_RATIFIED)
+    with pytest.raises(RefusedError, match="discard at least 1 of them"):
+        remove_after(MAX_RATIFIED + 1)
