@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import DecodeError, StoreError
 from gossipchat.gossip.effects import Rename
 from gossipchat.store.engine import database
 from gossipchat.store.engine.database import (
@@ -95,6 +95,9 @@ class Transactions:
             self._tables.roll_back()
             if isinstance(exc, sqlite3.Error | OSError):
                 self.record_failure(exc)
+            elif isinstance(exc, DecodeError):
+                # The row would make the same job fail forever.
+                self.mark_corrupt()
             if len(jobs) > 1:
                 for job in jobs:
                     self.run([job])

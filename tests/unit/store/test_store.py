@@ -291,6 +291,19 @@ def test_corruption_found_by_a_write_causes_a_rebuild_at_the_next_startup(
     assert store.restart().salvage_from is not None
 
 
+def test_unreadable_row_found_by_a_write_causes_a_rebuild_at_the_next_startup(
+    store: BlockingStore,
+) -> None:
+    def read_row(database: sqlite3.Connection) -> None:
+        raise DecodeError("actions.message", 1, "a valid message")
+
+    with pytest.raises(StoreError, match=r"actions\.message"):
+        call_and_wait(store.raw.write, read_row)
+
+    assert "restart the node" in store.raw.transactions.corruption
+    assert store.restart().salvage_from is not None
+
+
 def test_nothing_is_written_after_an_io_error_until_the_wal_has_been_emptied(
     store: BlockingStore,
 ) -> None:
