@@ -104,7 +104,7 @@ def appointment_cutoffs(tips: TipsByDevice) -> dict[AuthorKey, tuple[CutoffTip, 
     if sum(map(len, cutoffs.values())) > MAX_APPOINTMENT_TIPS:
         raise RefusedError(
             "this person has used or restored too many devices to be demoted;"
-            " remove them from the team instead"
+            " remove them instead"
         )
     return cutoffs
 

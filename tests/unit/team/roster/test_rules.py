@@ -336,7 +336,7 @@ def test_admin_with_too_many_feeds_cannot_be_demoted(team: FakeTeam) -> None:
     admin = team.invite(team.owner, ADMIN)
 
     team.tips[admin.device] = tips_of_feeds(MAX_APPOINTMENT_TIPS + 1)
-    with pytest.raises(RefusedError, match="remove them from the team instead"):
+    with pytest.raises(RefusedError, match="remove them instead"):
         team.grant(team.owner, admin.person, MEMBER, [admin])
 
     team.tips[admin.device] = tips_of_feeds(MAX_APPOINTMENT_TIPS)
