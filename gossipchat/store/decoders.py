@@ -1,5 +1,5 @@
 """
-Prepare msgspec for the types that the store's threads decode.
+Prepare msgspec for the types that the store's threads, or those of two members, decode.
 
 msgspec analyzes a type when it first decodes it, and other threads can see the result
 before it is complete. If two threads meet a new type at once, the process crashes with
@@ -11,10 +11,16 @@ from msgspec import msgpack
 from gossipchat.chat.core.encryption import Envelope, RoomKey
 from gossipchat.chat.core.events import RoomsChecked
 from gossipchat.chat.core.room_roster import RoomChange, RoomTerms
-from gossipchat.chat.core.shared_items import ReadPage, SharedItem
+from gossipchat.chat.core.shared_items import ReadPage, SharedItem, SharedRoomKeys
 from gossipchat.chat.model.attachments import FileRecord
-from gossipchat.chat.model.entries import BroadcastPayload, MessagePayload, Revocation
+from gossipchat.chat.model.entries import (
+    AuthorIntroduction,
+    BroadcastPayload,
+    MessagePayload,
+    Revocation,
+)
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import Profile
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.gossip.log.feed import FeedEnd
 from gossipchat.store.reading.outages import Absence, ContactState
@@ -23,6 +29,7 @@ from gossipchat.team.identity.statements import NameStatement
 
 DECODED_TYPES = (
     Absence,
+    AuthorIntroduction,
     BroadcastPayload,
     ChatMessage,
     ContactState,
@@ -32,6 +39,7 @@ DECODED_TYPES = (
     MessagePayload,
     NameStatement,
     PrivateRoomSummary,
+    Profile,
     ReadPage,
     Revocation,
     RoomChange,
@@ -39,9 +47,10 @@ DECODED_TYPES = (
     RoomTerms,
     RoomsChecked,
     SharedItem,
+    SharedRoomKeys,
     Skippable,
 )
-"""The types that the store, or code that it calls, decodes without a ``Decoder``."""
+"""The types that the store and chat decode without a ``Decoder``."""
 
 
 def prepare_decoding() -> None:

@@ -15,7 +15,7 @@ To add a message, define a class with an unused tag, add it to ``Datagram``, and
 it to a state machine in ``gossipchat.node.peer.ROUTES``.
 """
 
-from typing import Annotated, get_args
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
@@ -158,7 +158,7 @@ Datagram = (
     | HopMessage
     | UnknownFrame
 )
-_CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Datagram)}
+_CLASSES_BY_TAG = frames.classes_by_tag(Datagram)
 
 
 class DatagramMessage(Struct, frozen=True):

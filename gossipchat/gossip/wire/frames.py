@@ -616,7 +616,21 @@ Frame = (
     | SegmentAck
     | UnknownFrame
 )
-_CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}
+
+
+def classes_by_tag(union: object) -> dict[object, Any]:
+    """
+    Index the classes of a union for ``read_array``. Call this at import time.
+
+    msgspec analyzes a class when it first reads it, and crashes the process if the
+    threads of two members do so at once. The analysis is therefore done here.
+    """
+    for cls in get_args(union):
+        msgspec.msgpack.Decoder(cls)
+    return {cls.__struct_config__.tag: cls for cls in get_args(union)}
+
+
+_CLASSES_BY_TAG = classes_by_tag(Frame)
 
 
 # --- Encoding and decoding ------------------------------------------------------------

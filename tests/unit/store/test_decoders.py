@@ -9,7 +9,9 @@ import pytest
 
 from gossipchat.store import decoders
 
-DECODED_TYPE = re.compile(r"(?:try_decode\(.*?, |decode\(.*, type=)(?:list\[)?(\w+)")
+DECODED_TYPE = re.compile(
+    r"(?:try_decode\(.*?, |decode\(.*, type=)(?:list\[)?([A-Z]\w+)"
+)
 
 LIST_PYTHON_CALLS = """
 import sys
@@ -27,13 +29,35 @@ sys.setprofile(None)
 print(*(code.co_name for code in calls))
 """
 
+LIST_PYTHON_CALLS_FOR_FRAMES = """
+import sys
+from typing import get_args
+import msgspec
+from gossipchat.gossip.wire.datagrams import Datagram
+from gossipchat.gossip.wire.frames import Frame
 
-def test_every_type_that_the_store_decodes_is_listed_in_decoded_types() -> None:
-    paths = Path(decoders.__file__).parent.rglob("*.py")
+classes = get_args(Frame | Datagram)
+calls = set()
+sys.setprofile(lambda frame, event, _: event == "call" and calls.add(frame.f_code))
+for cls in classes:
+    try:
+        msgspec.convert(None, cls)
+    except msgspec.ValidationError:
+        pass
+sys.setprofile(None)
+print(*(code.co_name for code in calls))
+"""
+
+
+def test_every_type_that_the_store_or_chat_decodes_is_in_decoded_types() -> None:
+    package = Path(decoders.__file__).parents[1]
+    paths = [*package.glob("store/**/*.py"), *package.glob("chat/**/*.py")]
     sources = [path.read_text(encoding="utf-8") for path in paths]
     decoded = {name for source in sources for name in DECODED_TYPE.findall(source)}
 
     assert "RoomKey" in decoded
+    # Only a node with people decodes these, and a process has just one such node.
+    decoded.remove("RoomSnapshot")
     assert decoded <= {each.__name__ for each in decoders.DECODED_TYPES}
 
 
@@ -45,3 +69,13 @@ def test_first_decoding_runs_no_python_code_once_a_store_exists() -> None:
     result = subprocess.run(command, capture_output=True, text=True, check=True)
 
     assert result.stdout.split() == ["try_decode"]
+
+
+@pytest.mark.full
+def test_first_reading_of_a_frame_or_datagram_runs_no_python_code() -> None:
+    """Two members in one process read the same new frame when their link closes."""
+    command = [sys.executable, "-c", LIST_PYTHON_CALLS_FOR_FRAMES]
+
+    result = subprocess.run(command, capture_output=True, text=True, check=True)
+
+    assert result.stdout.split() == []
