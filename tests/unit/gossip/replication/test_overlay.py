@@ -9,6 +9,7 @@ import pytest
 from gossipchat.base.types import AuthorKey, NodeName, relayed_address
 from gossipchat.gossip.effects import (
     CloseLink,
+    Count,
     KeepLinks,
     LeaveRequest,
     LinkLost,
@@ -385,6 +386,17 @@ def test_members_displace_non_members_when_inbound_slots_are_full() -> None:
         node.open_link(number, dialed=False)
 
     assert node.core.links() == tuple(key(number) for number in members[:14])
+
+
+def test_link_that_a_member_displaces_is_counted_as_refused() -> None:
+    node = node_with_members(*range(1, 30))
+    for stranger in range(120, 220):
+        node.open_link(stranger, dialed=False)
+
+    effects = node.handle(LinkOpened(1, peer=key(1), dialed=False))
+
+    assert key(1) in node.core.links()
+    assert Count("links.refused.full") in effects
 
 
 @pytest.mark.parametrize("peer", [key(3), key(200)], ids=["smaller", "larger"])

@@ -269,3 +269,13 @@ def test_invalid_coordinate_can_be_neither_decoded_nor_encoded() -> None:
     for vec in ((0.0,) * 7, (float("nan"),) * 8):
         with pytest.raises(UsageError):
             encode_serf(serf.Coordinate(vec))
+
+
+def test_member_can_have_256_tags_but_no_more() -> None:
+    def meta(count: int) -> bytes:
+        tags = {str(number): "" for number in range(count)}
+        return b"\xff" + bytes(msgpack.packb(tags))
+
+    assert len(decode_tags(meta(256))) == 256
+    with pytest.raises(DecodeError):
+        decode_tags(meta(257))

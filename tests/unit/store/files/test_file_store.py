@@ -303,3 +303,17 @@ def test_unusable_directory_is_reported_with_its_path(disk: Disk) -> None:
 
     with pytest.raises(StoreError, match=r"cannot use .*files"):
         disk.receive(BERT)
+
+
+@pytest.mark.skipif(not Path("/proc/self/fd").is_dir(), reason="needs Linux's /proc")
+def test_file_is_closed_before_it_is_renamed(disk: Disk) -> None:
+    """Windows cannot rename a file that is open."""
+    file, blocks = encrypted(bytes(100))
+    disk.store.open_download(file, LOCK, SpacePurpose.DOWNLOAD)
+    disk.store.write_blocks(file, blocks)
+    assert disk.store.read_block(file, 0)
+
+    disk.store.finish_download(file, is_replica=True)
+
+    open_paths = [os.path.realpath(link) for link in Path("/proc/self/fd").iterdir()]
+    assert not [path for path in open_paths if path.startswith(str(disk.directory))]
