@@ -446,7 +446,9 @@ class FullScreenApp:
 
     def _draw_title_bar(self, columns: int, height: int) -> list[Row]:
         if self.session.panel is not None:
-            row: Row = [("bar current", f" {self.session.panel.title} ")]
+            title = self.session.panel.title
+            text = title if isinstance(title, str) else title()
+            row: Row = [("bar current", f" {text} ")]
         else:
             row = self.session.title
         return [[*row, ("bar", " " * columns)]]

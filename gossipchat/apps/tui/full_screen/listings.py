@@ -197,15 +197,18 @@ class ListingPanels:
         self._session.refresh_members()
         if last_sent is not None:
             self._session.request_receipt(last_sent.id, on_receipt)
-        title = member_table_title(
-            self._session.network.devices, self._session.node_status
-        )
         self._session.panel = Panel(
-            title=title if self._session.is_current else "Members",
+            title=self._cluster_title,
             prompt="Filter members> ",
             get_rows=get_rows,
             selected_index=1,  # Skip the header.
         )
+
+    def _cluster_title(self) -> str:
+        session = self._session
+        if not session.is_current:
+            return "Members"
+        return member_table_title(session.network.devices, session.node_status)
 
     def _go_to_owner(self, device: Device) -> None:
         for person in self._session.people.by_id.values():

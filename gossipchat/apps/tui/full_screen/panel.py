@@ -23,7 +23,8 @@ class PanelRow(NamedTuple):
 class Panel(Struct, eq=False, kw_only=True):
     """A list that temporarily replaces the timeline. Typing filters the list."""
 
-    title: str
+    title: str | Callable[[], str]
+    """The title, or a function that returns it if it describes the present."""
     prompt: str
     get_rows: Callable[[str], list[PanelRow]]
     """Returns the rows that match the filter text."""

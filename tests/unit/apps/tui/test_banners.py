@@ -283,3 +283,14 @@ def test_people_panel_has_a_row_for_each_of_a_persons_devices() -> None:
     ui.press("meta p", "down", "enter")
 
     assert ui.input_box == "@bert>"
+
+
+def test_title_of_an_open_member_panel_follows_the_members() -> None:
+    ui = ui_with_colleagues("bob", "carol")
+    ui.press("meta c")
+    assert "3 members, all online" in ui.title_bar
+
+    set_status(ui, Status.DEAD, "bob")
+    ui.refresh()
+
+    assert "3 members, 1 offline" in ui.title_bar
