@@ -526,3 +526,28 @@ def test_extra_probes_cannot_hold_up_the_regular_order_beyond_a_limit() -> None:
     probed = [target.name for target in targets if target is not None]
     assert probed[:MAX_EXTRA_PROBES] == names[:MAX_EXTRA_PROBES]
     assert probed[MAX_EXTRA_PROBES:] != names[MAX_EXTRA_PROBES:]
+
+
+@pytest.mark.parametrize(
+    ("has_detour", "expected"), [(True, Status.SUSPECT), (False, Status.ALIVE)]
+)
+def test_late_ack_causes_no_suspicion_if_every_relay_is_congested(
+    has_detour: bool, expected: Status
+) -> None:
+    node, ping = start_probing(BOB, EVE)
+    node.advance(0.7)
+
+    node.handle(events.RelayCongested(seconds=0.5, has_detour=has_detour))
+
+    assert node.status_after(1.5, ping.node) is expected
+
+
+def test_node_probes_less_often_while_one_of_its_relays_is_congested() -> None:
+    node = b.idle_node(BOB, EVE)
+
+    for _ in range(60):
+        node.handle(events.RelayCongested(seconds=0.5, has_detour=True))
+        node.advance(0.5)
+
+    probes = node.effects.counters().count("probes")
+    assert probes == pytest.approx(30 / MAX_SLOWDOWN, abs=2)
