@@ -13,34 +13,84 @@ it imports anything else.
 # Type checkers recognize this name, so there is no need to import it from typing.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from gossipchat.base.errors import (
+        ForkedError,
+        GossipChatError,
+        JoinTimeoutError,
+        NodeNotRunningError,
+        NodeStartingError,
+        NodeStoppedError,
+        PositionError,
+        RateLimitError,
+        RefusedError,
+        SlowConsumerError,
+        StoreError,
+        UsageError,
+    )
     from gossipchat.library import (
+        Address,
+        AuthorKey,
         BroadcastMessage,
         Change,
         ChangeKind,
         Cluster,
+        EntryId,
         IncomingQuery,
+        KeysResult,
         Member,
+        NodeName,
         NodeStatus,
+        Outcome,
+        QueryReply,
+        Reachability,
         Status,
+        StatusWarning,
+        Subscription,
         TwistedCluster,
+        TwistedSubscription,
         UserEvent,
+        WarningSeverity,
         leave_on_sigterm,
         owner_of,
     )
     from gossipchat.library.service import ClusterService
 
 __all__ = [
+    "Address",
+    "AuthorKey",
     "BroadcastMessage",
     "Change",
     "ChangeKind",
     "Cluster",
     "ClusterService",
+    "EntryId",
+    "ForkedError",
+    "GossipChatError",
     "IncomingQuery",
+    "JoinTimeoutError",
+    "KeysResult",
     "Member",
+    "NodeName",
+    "NodeNotRunningError",
+    "NodeStartingError",
     "NodeStatus",
+    "NodeStoppedError",
+    "Outcome",
+    "PositionError",
+    "QueryReply",
+    "RateLimitError",
+    "Reachability",
+    "RefusedError",
+    "SlowConsumerError",
     "Status",
+    "StatusWarning",
+    "StoreError",
+    "Subscription",
     "TwistedCluster",
+    "TwistedSubscription",
+    "UsageError",
     "UserEvent",
+    "WarningSeverity",
     "leave_on_sigterm",
     "owner_of",
 ]
@@ -63,7 +113,9 @@ def __getattr__(name: str) -> object:
     if name in __all__:
         from importlib import import_module
 
-        return getattr(import_module("gossipchat.library"), name)
+        # A bot that only catches the client's errors does not need Twisted.
+        module = "base.errors" if name.endswith("Error") else "library"
+        return getattr(import_module(f"gossipchat.{module}"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 

@@ -82,7 +82,7 @@ def _broadcast(cluster: Cluster, senders: int, seconds: float) -> list[float]:
         cluster.broadcast(PAYLOAD)
 
     durations = run_loops(lambda: nullcontext(send), senders, seconds)
-    cluster.broadcast(b"", END_TOPIC)
+    cluster.broadcast(b"", topic=END_TOPIC)
     return durations
 
 

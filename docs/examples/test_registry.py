@@ -19,7 +19,7 @@ async def join_and_crash() -> None:
         assert second.members()[0].tags["web"] == "10.0.0.1"
 
         # To the other members, this looks as if the process had been killed.
-        await second.stop()
+        await second.abort()
         change = await anext(changes)
         while change.kind is not ChangeKind.FAILED:
             change = await anext(changes)

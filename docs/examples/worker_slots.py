@@ -3,8 +3,7 @@
 from pathlib import Path
 from typing import Any
 
-from gossipchat import Cluster
-from gossipchat.base.errors import GossipChatError
+from gossipchat import Cluster, GossipChatError
 
 
 def start_in_free_slot(data: Path, host: str, ports: range, **options: Any) -> Cluster:

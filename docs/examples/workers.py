@@ -20,7 +20,7 @@ JOBS = [f"job-{number}" for number in range(100)]
 
 async def work(name: str, listen: str, *seeds: str) -> None:
     """Print this worker's jobs at startup and after every membership change."""
-    async with Cluster(listen, seeds, name) as cluster:
+    async with Cluster(listen, seeds, name=name) as cluster:
         changes = cluster.changes()
         while True:
             our_jobs = [job for job in JOBS if cluster.owns(job)]

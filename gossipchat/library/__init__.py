@@ -7,27 +7,48 @@ both. Unless asked to, the library installs no signal handler and stops no loop.
 See docs/reference/library.md.
 """
 
-from gossipchat.base.status import NodeStatus
-from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.base.status import NodeStatus, StatusWarning, WarningSeverity
+from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName
+from gossipchat.gossip.membership.events import (
+    KeysResult,
+    Member,
+    QueryReply,
+    Reachability,
+    Status,
+)
 from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.library.futures import Outcome
 from gossipchat.library.hashing import owner_of
 from gossipchat.library.queries import IncomingQuery
+from gossipchat.library.subscriptions import Subscription, TwistedSubscription
 from gossipchat.library.termination import leave_on_sigterm
 from gossipchat.library.threaded_cluster import Cluster
 from gossipchat.library.twisted_cluster import TwistedCluster
 from gossipchat.node.member.changes import Change, ChangeKind, UserEvent
 
 __all__ = [
+    "Address",
+    "AuthorKey",
     "BroadcastMessage",
     "Change",
     "ChangeKind",
     "Cluster",
+    "EntryId",
     "IncomingQuery",
+    "KeysResult",
     "Member",
+    "NodeName",
     "NodeStatus",
+    "Outcome",
+    "QueryReply",
+    "Reachability",
     "Status",
+    "StatusWarning",
+    "Subscription",
     "TwistedCluster",
+    "TwistedSubscription",
     "UserEvent",
+    "WarningSeverity",
     "leave_on_sigterm",
     "owner_of",
 ]

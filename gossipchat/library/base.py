@@ -107,11 +107,11 @@ class BaseCluster(ABC):
         self,
         listen: str = "127.0.0.1:0",
         seeds: Sequence[str] = (),
+        *,
         name: str | None = None,
         keyring: Sequence[str] | Path | None = None,
         tags: Mapping[str, str] | None = None,
         data: Path | str | None = None,
-        *,
         chat: bool = False,
         advertise: str | None = None,
         reachable: str = "auto",
@@ -224,7 +224,7 @@ class BaseCluster(ABC):
         Wait until this member has stopped and released its port and data directory.
 
         Returns:
-            None after ``leave`` or ``stop``, or an error message if the member crashed
+            None after ``leave`` or ``abort``, or an error message if the member crashed
             or failed to start.
         """
         self._check_may_wait()
@@ -262,8 +262,8 @@ class BaseCluster(ABC):
         return self._shut_down(graceful=True)
 
     @operation
-    def stop(self) -> Deferred[None]:
-        """Shut down without leaving the cluster, so other members detect a failure."""
+    def abort(self) -> Deferred[None]:
+        """Shut down without telling the cluster, so other members detect a failure."""
         return self._shut_down(graceful=False)
 
     # --- Membership -------------------------------------------------------------------
@@ -535,7 +535,7 @@ class BaseCluster(ABC):
     # --- Broadcasts -------------------------------------------------------------------
 
     @operation
-    def broadcast(self, payload: bytes, topic: str = "") -> Deferred[EntryId]:
+    def broadcast(self, payload: bytes, *, topic: str = "") -> Deferred[EntryId]:
         """
         Send a message through the replicated log to every member that has chat enabled.
 

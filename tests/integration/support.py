@@ -97,7 +97,7 @@ class IntegrationTestCase(TestCase):
         """
         addresses = [str(seed.address) for seed in seeds]
         member = TwistedCluster(seeds=addresses, name=name, **options)
-        self.addCleanup(member.stop)
+        self.addCleanup(member.abort)
         if before_start is not None:
             before_start(member)
         await member.start()

@@ -81,7 +81,7 @@ class MembershipTests(IntegrationTestCase):
         kinds: list[ChangeKind] = []
         alice.subscribe(lambda change: kinds.append(change.kind))
 
-        await bob.stop()
+        await bob.abort()
 
         await wait_until(lambda: kinds == [ChangeKind.FAILED])
         status = await alice.status()
@@ -176,7 +176,7 @@ class MessagingTests(IntegrationTestCase):
             await alice.event("missed", b"")
 
             member = TwistedCluster(name=name, data=data, replay=replay)
-            self.addCleanup(member.stop)
+            self.addCleanup(member.abort)
             user_events = member.events()
             await member.start()
             await member.join(str(alice.address))
@@ -374,7 +374,7 @@ class LifecycleTests(IntegrationTestCase):
         alice = await self.start_member("alice")
         joining = alice.join("localhost:1")
 
-        await alice.stop()
+        await alice.abort()
 
         with self.raises(RefusedError, "has stopped"):
             await joining

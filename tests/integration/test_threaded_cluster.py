@@ -167,7 +167,7 @@ def interrupt(step):
     def handler(frame, event, arg):
         if next(steps) == step:
             interrupted.append(step)
-            cluster.stop()
+            cluster.abort()
             cluster.gone()
 
     sys.setprofile(handler)
@@ -218,7 +218,7 @@ class ThreadedTestCase(IntegrationTestCase):
         """Start a member on its own thread, and wait until it has joined."""
         addresses = [str(seed.address) for seed in seeds]
         cluster = Cluster(seeds=addresses, name=name, **options).start()
-        self.addCleanup(cluster.stop)
+        self.addCleanup(cluster.abort)
         cluster.joined()
         return cluster
 
@@ -360,7 +360,7 @@ class BlockingTests(ThreadedTestCase):
         errors = self.call_from_log_observer(calls)
 
         cluster.start()
-        self.addCleanup(cluster.stop)
+        self.addCleanup(cluster.abort)
 
         for _ in calls:
             error = errors.get(timeout=WAIT_TIMEOUT)
@@ -375,7 +375,7 @@ class BlockingTests(ThreadedTestCase):
         errors = self.call_from_log_observer(calls)
 
         cluster.start()
-        self.addCleanup(cluster.stop)
+        self.addCleanup(cluster.abort)
 
         for _ in calls:
             error = errors.get(timeout=WAIT_TIMEOUT)
@@ -386,7 +386,7 @@ class BlockingTests(ThreadedTestCase):
         seed = self.start("seed")
         first = self.start("web", seed)
         second = Cluster(seeds=[str(seed.address)], name="web")
-        self.addCleanup(second.stop)
+        self.addCleanup(second.abort)
         changes = watch(second)
 
         def next_name() -> str:
@@ -570,7 +570,7 @@ class AsyncioTests(ThreadedTestCase):
                     with self.assertRaises(TimeoutError):
                         await asyncio.wait_for(waiting, 0.01)
 
-                self.addCleanup(Cluster(seed).start().stop)
+                self.addCleanup(Cluster(seed).start().abort)
                 await alice.joined()
                 await alice.event("deploy")
                 self.assertEqual((await anext(events)).name, "deploy")

@@ -155,9 +155,9 @@ def test_recycled_web_worker_takes_over_a_free_slot_with_its_broadcasts(
     slots = (lab.home, lab.host, range(7950, 7953))
     with ExitStack() as workers:
         first = start(*slots)
-        workers.callback(first.stop)
+        workers.callback(first.abort)
         second = start(*slots, seeds=[str(first.address)])
-        workers.callback(second.stop)
+        workers.callback(second.abort)
         address = second.address
         key = second.key
         second.joined()
@@ -165,7 +165,7 @@ def test_recycled_web_worker_takes_over_a_free_slot_with_its_broadcasts(
         first.broadcast(b"missed")
 
         third = start(*slots, seeds=[str(first.address)])
-        workers.callback(third.stop)
+        workers.callback(third.abort)
         payloads: list[bytes] = []
         third.subscribe_broadcasts(lambda each: payloads.append(each.payload), since=0)
 

@@ -242,7 +242,7 @@ def test_recipe_keeps_serving_while_its_seeds_are_down_and_workers_are_recycled(
         os.kill(pid, signal.SIGTERM)
         lab.wait_for(lambda: not is_running(pid), "the worker exits", TIMEOUT)
 
-    site.seed.stop()
+    site.seed.abort()
     recycle(first)
     wait_for_job_counts([0, 100], without=first)
     recycle(second)

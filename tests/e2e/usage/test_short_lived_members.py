@@ -139,12 +139,12 @@ def test_job_warns_if_it_leaves_with_the_only_copy_of_a_broadcast(
     with Cluster(chat=seed_state != "without chat", data=lab.home / "seed") as seed:
         seeds = [str(seed.address)]
         if seed_state == "down":
-            seed.stop()
+            seed.abort()
         with Cluster(seeds=seeds, chat=True, data=lab.home / "job") as job:
             if seed_state == "stopped after joining":
                 job.joined()
                 name = seed.name
-                seed.stop()
+                seed.abort()
                 lab.wait_for(lambda: name not in live_names(job))
             job.broadcast(b"done")
 

@@ -2,16 +2,17 @@
 
 import asyncio
 import gc
+import inspect
 import sys
 from collections import Counter
-from typing import Any
+from typing import Any, get_args, get_type_hints
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs, formatEvent
 
-from gossipchat import TwistedCluster
-from gossipchat.base.errors import SlowConsumerError, UsageError
+import gossipchat
+from gossipchat import SlowConsumerError, TwistedCluster, UsageError
 from gossipchat.base.types import NodeName
 from gossipchat.library import Cluster, IncomingQuery, owner_of
 from gossipchat.library.queries import (
@@ -30,6 +31,39 @@ from gossipchat.node.async_utils import Watchers, deferred
 from tests.unit.node.builders import logging_failures, outcome
 
 MAX_UNREAD = MAX_UNREAD_BYTES // ITEM_BYTES
+
+# --- Public names ---------------------------------------------------------------------
+
+
+def _our_types_in(hint: object) -> set[object]:
+    """Return the types from this package that an annotation mentions."""
+    if arguments := get_args(hint):
+        return {each for argument in arguments for each in _our_types_in(argument)}
+    is_ours = getattr(hint, "__module__", "").startswith("gossipchat.")
+    return {hint} if is_ours else set()
+
+
+@pytest.mark.parametrize("cluster_type", [Cluster, TwistedCluster])
+def test_package_exports_every_type_that_a_public_method_returns(
+    cluster_type: type,
+) -> None:
+    exported = {getattr(gossipchat, name) for name in gossipchat.__all__}
+    returned: set[object] = set()
+    for name, attribute in inspect.getmembers(cluster_type):
+        if not name.startswith("_"):
+            method = attribute.fget if isinstance(attribute, property) else attribute
+            returned |= _our_types_in(get_type_hints(inspect.unwrap(method))["return"])
+
+    assert gossipchat.EntryId in returned
+    assert returned <= exported
+
+
+def test_name_and_topic_must_be_passed_by_keyword() -> None:
+    with pytest.raises(TypeError, match="positional"):
+        Cluster("127.0.0.1:0", [], "alice")  # type: ignore[misc]
+    with pytest.raises(TypeError, match="positional"):
+        Cluster().broadcast(b"payload", "topic")  # type: ignore[misc]
+
 
 # --- Constructor arguments ------------------------------------------------------------
 
