@@ -14,7 +14,7 @@ fails, every queued request is rejected. The batch's IDs are then reused, which 
 because no other node has seen them.
 
 Replication decides when to push a published batch, and the requests do not wait for
-that (see ``gossipchat.gossip.replication.pacing``).
+that (see ``gossipchat.gossip.replication.push_rate``).
 """
 
 from collections import deque

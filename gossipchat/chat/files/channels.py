@@ -9,8 +9,8 @@ To reach a member, a node tries these *hops* in order:
 3. **A relay**, if both are behind NAT. We dial the relay, and the datagram asks the
    member to do the same. The relay forwards messages between the two connections.
 
-Each connection is paced separately (see ``congestion``), so a relay protects its own
-uplink whatever its clients do.
+Each connection is paced separately (see ``transfer_window``), so a relay protects its
+own uplink whatever its clients do.
 """
 
 from collections import deque
@@ -24,7 +24,6 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import AuthorKey, BoundedDict
 from gossipchat.chat.files import events
-from gossipchat.chat.files.congestion import PacedConnection, SegmentSender
 from gossipchat.chat.files.events import Effect, SendTransferFrame
 from gossipchat.chat.files.members import MemberView
 from gossipchat.chat.files.messages import (
@@ -37,6 +36,7 @@ from gossipchat.chat.files.messages import (
     decode_message,
     encode_message,
 )
+from gossipchat.chat.files.transfer_window import PacedConnection, SegmentSender
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.wire.datagrams import SendDatagram, TransferCall
 from gossipchat.gossip.wire.frames import SegmentAck, TransferSegment

@@ -7,7 +7,7 @@ This module tracks which files are on disk, and dispatches events to the other p
 - ``downloads`` schedules the files to fetch, and ``fetch`` pulls the blocks of one.
 - ``serving`` reads the blocks that other members request.
 - ``channels`` finds a path to a member, through a relay if necessary.
-- ``congestion`` keeps the traffic from delaying chat and failure detection.
+- ``transfer_window`` keeps the traffic from delaying chat and failure detection.
 
 See docs/explanation/files.md for the design.
 """
@@ -20,7 +20,6 @@ from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files import events
 from gossipchat.chat.files.channels import TransferChannels
-from gossipchat.chat.files.congestion import PauseEnded
 from gossipchat.chat.files.downloads import DownloadQueue, PendingDownload
 from gossipchat.chat.files.events import Effect
 from gossipchat.chat.files.members import MemberView, is_uploaded_here, ranks_within
@@ -35,6 +34,7 @@ from gossipchat.chat.files.messages import (
 from gossipchat.chat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.chat.files.replicas import MAX_ACCEPTED_RANK, ReplicaPlanner
 from gossipchat.chat.files.serving import BlockServer
+from gossipchat.chat.files.transfer_window import PauseEnded
 from gossipchat.gossip.effects import Count, MemberIdentified, StartTimer, TimerFired
 from gossipchat.gossip.wire.datagrams import DatagramMessage, TransferCall
 from gossipchat.team.roster.events import RosterChanged

@@ -32,7 +32,6 @@ from gossipchat.gossip.membership.core.members import (
     MemberRecord,
     SerfStatus,
 )
-from gossipchat.gossip.membership.core.pacing import WorkDue
 from gossipchat.gossip.membership.core.serf_state import MAX_EVENT_BYTES
 from gossipchat.gossip.membership.core.state import (
     Callback,
@@ -43,6 +42,7 @@ from gossipchat.gossip.membership.core.state import (
     ProbeRound,
     after,
 )
+from gossipchat.gossip.membership.core.workload import WorkDue
 from gossipchat.gossip.membership.events import Effect, Event, Member, Status
 from gossipchat.gossip.membership.extensions import (
     claims,

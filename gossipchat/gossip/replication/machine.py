@@ -7,7 +7,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``overlay`` decides which members to link to.
 - ``intake`` verifies incoming batches and inserts them into their feeds.
 - ``comparison`` and ``forks`` handle batches that overlap or contradict stored entries.
-- ``push`` broadcasts live batches, and ``pacing`` limits how often we push our own.
+- ``push`` broadcasts live batches, and ``push_rate`` limits how often we push our own.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
 - ``health`` finds the members with which messages are stuck.
@@ -52,8 +52,8 @@ from gossipchat.gossip.replication.history import History, salvaged_history
 from gossipchat.gossip.replication.intake import FROM_DISK
 from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
 from gossipchat.gossip.replication.overlay import Overlay, RedialDue
-from gossipchat.gossip.replication.pacing import PushPacer
 from gossipchat.gossip.replication.progress import STALL_TIMEOUT
+from gossipchat.gossip.replication.push_rate import PushPacer
 from gossipchat.gossip.replication.removals import FOR_TRACING, Removals
 from gossipchat.gossip.replication.restricted import RestrictedLogs
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey

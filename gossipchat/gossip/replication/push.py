@@ -44,7 +44,7 @@ are treated as history and backfilled."""
 
 
 def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
-    """Push a batch that this node has written, as soon as ``pacing`` allows."""
+    """Push a batch that this node has written, as soon as ``push_rate`` allows."""
     state.pacer.hold(batch, now)
     delay = state.pacer.time_until_push(now)
     if delay:

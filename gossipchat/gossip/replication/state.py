@@ -36,8 +36,8 @@ from gossipchat.gossip.replication.events import Effect, Link
 from gossipchat.gossip.replication.history import History, RecentJoins
 from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
 from gossipchat.gossip.replication.outbox import Outbox
-from gossipchat.gossip.replication.pacing import PushPacer
 from gossipchat.gossip.replication.progress import Backfill
+from gossipchat.gossip.replication.push_rate import PushPacer
 from gossipchat.gossip.wire.frames import MAX_FEEDS_PER_FRAME, MAX_RANGES
 
 MAX_DOUBTED_FEEDS = 64

@@ -8,7 +8,7 @@ This module dispatches them to the parts of the package:
 - ``relays`` chooses them and keeps their links open.
 - ``paths`` sends, forwards and receives packets.
 - ``streams`` substitutes for the TCP connections that NAT prevents.
-- ``congestion`` keeps failure detection from overloading a slow relay.
+- ``relay_congestion`` keeps failure detection from overloading a slow relay.
 - ``identities`` substitutes for the handshakes that verify new addresses.
 - ``departed`` looks for members that have left, after this host has moved.
 - ``remembered`` checks that an old address still belongs to a member.
@@ -31,12 +31,12 @@ from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.routing import (
-    congestion,
     departed,
     events,
     identities,
     paths,
     reachability,
+    relay_congestion,
     relays,
     remembered,
     serf,
@@ -216,7 +216,7 @@ class Routing:
             case membership.OpenStream():
                 effects = [*map(_check_address_first, self._open_stream(effect, now))]
                 if isinstance(effect.message, Ping):
-                    effects += congestion.check_relays(state, effect, now)
+                    effects += relay_congestion.check_relays(state, effect, now)
                 return effects
             case membership.RespondOnStream(message=PushPull() as response):
                 return [replace(effect, message=self._filter_response(response))]

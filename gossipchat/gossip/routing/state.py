@@ -203,7 +203,7 @@ class RoutingState:
     had_relay_at: float = 0.0
     announced: AddressChanged | None = None
 
-    # Used by ``congestion``.
+    # Used by ``relay_congestion``.
     congested_at: float = -inf
     """When a congested relay was last reported to membership."""
 

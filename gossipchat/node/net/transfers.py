@@ -6,7 +6,7 @@ as a link, and differs by a flag in its hello frame. It has its own manager, so 
 files cannot use up the buffers or the reading budget of the links that carry chat.
 
 The transfer state machine limits what is written (see
-``gossipchat.chat.files.congestion``).
+``gossipchat.chat.files.transfer_window``).
 """
 
 from gossipchat.base.memory import MemoryCap

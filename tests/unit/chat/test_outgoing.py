@@ -33,7 +33,7 @@ from gossipchat.chat.model.validation import validate_body
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import RequestCompleted, RequestRejected
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES
-from gossipchat.gossip.replication.pacing import PushPacer
+from gossipchat.gossip.replication.push_rate import PushPacer
 from gossipchat.gossip.replication.state import TimerKey
 from gossipchat.team.person import AccountId
 from tests.multinode.room_nodes import Node

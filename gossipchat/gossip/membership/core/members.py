@@ -16,8 +16,8 @@ from msgspec import Struct, field
 from gossipchat.base.memory import MIB, MemoryCap, cache_small, text_size
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.core.pacing import NEVER
 from gossipchat.gossip.membership.core.suspicion_timeout import Suspicion
+from gossipchat.gossip.membership.core.workload import NEVER
 from gossipchat.gossip.membership.events import (
     Member,
     MemberChanged,

@@ -24,13 +24,13 @@ from msgspec.structs import replace
 
 from gossipchat.gossip.effects import RoundTrip
 from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.pacing import Limit
 from gossipchat.gossip.membership.core.state import (
     Measurement,
     MembershipState,
     after,
     on_ack,
 )
+from gossipchat.gossip.membership.core.workload import Limit
 from gossipchat.gossip.membership.events import Effect, MemberResponding
 from gossipchat.gossip.wire.memberlist import NO_NAME
 

@@ -12,7 +12,7 @@ from gossipchat.base.types import Address, BoundedDict, NodeName
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.pacing import NEVER
+from gossipchat.gossip.membership.core.workload import NEVER
 from gossipchat.gossip.membership.events import Effect, PersistCounter
 from gossipchat.gossip.wire.memberlist import Alive
 from gossipchat.gossip.wire.serf import EVENT_SLOTS, Intent, Query

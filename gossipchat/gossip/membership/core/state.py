@@ -30,8 +30,8 @@ from gossipchat.gossip.membership.core.broadcasts import Broadcasts
 from gossipchat.gossip.membership.core.coordinates import Coordinates
 from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION, HealProgress
 from gossipchat.gossip.membership.core.members import LocalNode, MemberRecord, Members
-from gossipchat.gossip.membership.core.pacing import NEVER, Cooldowns, Pace, WorkQueue
 from gossipchat.gossip.membership.core.serf_state import SerfLayer
+from gossipchat.gossip.membership.core.workload import NEVER, Cooldowns, Pace, WorkQueue
 from gossipchat.gossip.membership.events import Effect
 from gossipchat.gossip.wire.frames import ShortClaim
 from gossipchat.gossip.wire.memberlist import (

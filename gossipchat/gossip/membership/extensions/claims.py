@@ -14,8 +14,8 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import AuthorKey, batched
 from gossipchat.gossip.effects import Count, SendOverLinks
 from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.pacing import Limit
 from gossipchat.gossip.membership.core.state import FloodItem, MembershipState, after
+from gossipchat.gossip.membership.core.workload import Limit
 from gossipchat.gossip.membership.events import (
     ClaimsRead,
     Effect,

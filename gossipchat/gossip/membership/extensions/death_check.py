@@ -13,8 +13,8 @@ from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.core import round_trips
 from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.pacing import Limit
 from gossipchat.gossip.membership.core.state import DeathCheck, MembershipState, after
+from gossipchat.gossip.membership.core.workload import Limit
 from gossipchat.gossip.membership.events import Effect
 from gossipchat.gossip.membership.extensions.check_pings import (
     check_on_suspect,

@@ -19,8 +19,8 @@ from itertools import islice
 from gossipchat.base.types import AuthorKey, NodeName, batched
 from gossipchat.gossip.effects import SendOverLinks
 from gossipchat.gossip.membership.core.members import MemberRecord
-from gossipchat.gossip.membership.core.pacing import NEVER, Limit
 from gossipchat.gossip.membership.core.state import FloodItem, MembershipState, after
+from gossipchat.gossip.membership.core.workload import NEVER, Limit
 from gossipchat.gossip.membership.events import Effect, Spread
 from gossipchat.gossip.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
 from gossipchat.gossip.wire.memberlist import (

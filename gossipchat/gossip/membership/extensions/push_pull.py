@@ -23,9 +23,9 @@ from gossipchat.gossip.membership.core.members import (
     MemberRecord,
     digest_term,
 )
-from gossipchat.gossip.membership.core.pacing import Step
 from gossipchat.gossip.membership.core.state import MembershipState, after
 from gossipchat.gossip.membership.core.versions import PROTOCOL_LAYERS, version_range
+from gossipchat.gossip.membership.core.workload import Step
 from gossipchat.gossip.membership.events import Effect
 from gossipchat.gossip.membership.extensions.death_check import ping_accused
 from gossipchat.gossip.membership.identity import verified_key

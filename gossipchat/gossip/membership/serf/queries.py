@@ -27,7 +27,6 @@ from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.effects import Count, Notify, RequestCompleted
 from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.core.pacing import Limit
 from gossipchat.gossip.membership.core.serf_state import (
     KeyTally,
     NameVote,
@@ -35,6 +34,7 @@ from gossipchat.gossip.membership.core.serf_state import (
     RunningQuery,
 )
 from gossipchat.gossip.membership.core.state import MembershipState, after
+from gossipchat.gossip.membership.core.workload import Limit
 from gossipchat.gossip.membership.events import Effect, QueryRequest, SendPacket
 from gossipchat.gossip.membership.identity import verified_key
 from gossipchat.gossip.membership.serf import filters

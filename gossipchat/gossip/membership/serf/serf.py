@@ -30,8 +30,8 @@ from gossipchat.gossip.effects import Count, Notify, RequestCompleted, RequestRe
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.coordinates import distance
 from gossipchat.gossip.membership.core.members import SerfStatus
-from gossipchat.gossip.membership.core.pacing import Step
 from gossipchat.gossip.membership.core.state import LeavePhase, MembershipState, after
+from gossipchat.gossip.membership.core.workload import Step
 from gossipchat.gossip.membership.events import Effect, Status
 from gossipchat.gossip.membership.serf import queries
 from gossipchat.gossip.membership.serf.intents import handle_intent, merge_intent

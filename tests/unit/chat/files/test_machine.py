@@ -12,7 +12,6 @@ from gossipchat.chat.files.channels import (
     MAX_WAITING_MESSAGES,
     TransferChannels,
 )
-from gossipchat.chat.files.congestion import MESSAGE_OVERHEAD
 from gossipchat.chat.files.downloads import (
     MAX_QUEUED_REPLICAS,
     MAX_QUEUED_REPLICAS_PER_MEMBER,
@@ -38,6 +37,7 @@ from gossipchat.chat.files.messages import (
 )
 from gossipchat.chat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.chat.files.serving import MAX_READING
+from gossipchat.chat.files.transfer_window import MESSAGE_OVERHEAD
 from gossipchat.gossip.effects import Count, Notify, StartTimer, TimerFired
 from gossipchat.gossip.wire.datagrams import DatagramMessage, TransferCall
 from gossipchat.gossip.wire.frames import NONCE_BYTES, SegmentAck, TransferSegment

@@ -8,7 +8,7 @@ from gossipchat.gossip.effects import LeaveRequest, Stalled, Started, TimerFired
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.members import LocalNode
-from gossipchat.gossip.membership.core.pacing import Cooldowns
+from gossipchat.gossip.membership.core.workload import Cooldowns
 from gossipchat.gossip.membership.events import (
     PersistCounter,
     SendPacket,

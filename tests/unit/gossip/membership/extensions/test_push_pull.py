@@ -9,7 +9,7 @@ from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import Count, HandlingFailed, Notify
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
-from gossipchat.gossip.membership.core.pacing import (
+from gossipchat.gossip.membership.core.workload import (
     MAX_WAITING_BYTES,
     STEPS_PER_SLICE,
     Step,

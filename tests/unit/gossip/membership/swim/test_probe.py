@@ -10,7 +10,7 @@ from gossipchat.gossip.effects import Notify, Stalled, WarningCleared, WarningRa
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.members import MAX_EXTRA_PROBES, ring_position
-from gossipchat.gossip.membership.core.pacing import MAX_SLOWDOWN
+from gossipchat.gossip.membership.core.workload import MAX_SLOWDOWN
 from gossipchat.gossip.membership.events import (
     OpenStream,
     SendPacket,

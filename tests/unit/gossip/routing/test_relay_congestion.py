@@ -3,8 +3,8 @@
 import pytest
 
 from gossipchat.gossip.membership.events import OpenStream, RelayCongested
-from gossipchat.gossip.routing.congestion import MAX_WAIT
 from gossipchat.gossip.routing.events import Reachable, SendIfRoom
+from gossipchat.gossip.routing.relay_congestion import MAX_WAIT
 from gossipchat.gossip.wire.frames import LinkQuery, LinkReport
 from gossipchat.gossip.wire.memberlist import Ping
 from tests.unit.gossip.routing.builders import (

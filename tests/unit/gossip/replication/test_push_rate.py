@@ -6,7 +6,7 @@ from gossipchat.base.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.gossip.effects import LeaveRequest, Publish
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.replication.events import EndLink, SendFrames
-from gossipchat.gossip.replication.pacing import PushPacer
+from gossipchat.gossip.replication.push_rate import PushPacer
 from gossipchat.gossip.wire.frames import Digest
 from tests.unit.gossip.replication.builders import (
     ReplicationHarness,
