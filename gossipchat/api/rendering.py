@@ -193,9 +193,7 @@ class MessageRenderer:
             replies=self._replies(replies) if replies and replies.count else None,
             target=None if target is None else str(target.id),
             claimed_time=None if claimed_ms is None else iso_time(claimed_ms),
-            late=message.late or message.is_overtaken,
-            overtaken=message.is_overtaken,
-            gap=message.gap,
+            late=message.is_overtaken or message.gap,
             fork=message.fork,
         )
 
@@ -279,7 +277,7 @@ class MessageRenderer:
     ) -> schema.Message | Deferred[schema.Message]:
         if message.target is not None:
             return Deferred.fromCoroutine(self._render_amendment(message))
-        # A parent sorts before its replies, so it is late if any of them came first.
+        # If a reply came first, its parent sorts before a message that was shown.
         if self._is_following and message.late:
             return self._render_quotable(message)
         return self.render(message)

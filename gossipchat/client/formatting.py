@@ -262,7 +262,7 @@ def format_annotations(message: schema.Message) -> str:
         "edited": message.edited and MessageKind.EDIT not in changed,
         "pinned": bool(message.pinned_by) and MessageKind.PIN not in changed,
         "from a forked log": message.fork,
-        "arrived out of order": message.gap or message.overtaken,
+        "arrived out of order": message.late,
     }
     labels = [label for label, value in applies.items() if value]
     if message.is_delayed:

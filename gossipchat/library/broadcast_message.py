@@ -23,8 +23,8 @@ class BroadcastMessage(Struct, frozen=True):
     """The value to pass as ``since``, to resume after this broadcast. Positions
     increase but are not consecutive, and are valid only for this data directory."""
     late: bool = False
-    """Whether this member had stopped waiting for the broadcast, because no reachable
-    member had it. Later broadcasts from its sender may have come first."""
+    """Whether this member's streams delivered the broadcast out of order, because they
+    had stopped waiting for it. It came after a later broadcast from the same sender."""
 
     @property
     def key(self) -> AuthorKey:

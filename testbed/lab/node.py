@@ -23,8 +23,6 @@ LOCAL_MESSAGE_FIELDS = (
     "late",
     "is_delayed",
     "changes",
-    "gap",
-    "overtaken",
     "is_own",
     "is_mention",
 )

@@ -75,7 +75,7 @@ def count_events(events: Sequence[Event]) -> Counter[str]:
             case Write():
                 kind = "thread reply" if event.thread else event.kind
                 counts[f"{kind}, {event.outcome}"] += 1
-            case ShownLive() if event.is_overtaken or event.is_flagged:
+            case ShownLive() if event.is_late:
                 counts["ShownLive, marked as out of order"] += 1
             case Fault():
                 counts[f"fault: {event.kind}"] += 1

@@ -242,15 +242,12 @@ class Shown(Event, frozen=True, kw_only=True):
 
     device: str
     row: Row
-    is_flagged: bool = False
-    """Whether the node said that the message's context may be missing."""
+    is_late: bool = False
+    """Whether the node marked the message as out of order."""
 
 
 class ShownLive(Shown, frozen=True, kw_only=True):
     """A message has appeared in a live stream. Both tails resume after restarts."""
-
-    is_overtaken: bool = False
-    """Whether the node said that it had sent a later message of the sender first."""
 
 
 class Downloaded(Event, frozen=True, kw_only=True):

@@ -164,7 +164,7 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
             yield f"{device} sorts {row.id} before its parent"
     for shown in facts.all(Shown):
         row = shown.row
-        if row.reply_to is None or shown.is_flagged:
+        if row.reply_to is None or shown.is_late:
             continue
         if facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at:
             yield f"{shown.device} streamed {row.id} before its parent, without a flag"
@@ -180,10 +180,10 @@ def live_streams_are_in_order(facts: Facts) -> Violations:
     for shown in facts.all(ShownLive):
         device = shown.device
         row = shown.row
-        if not shown.is_flagged:
+        if not shown.is_late:
             answered.add((device, row.reply_to or row.thread))
         write = facts.write_of(row)
-        if write is None or shown.is_overtaken:
+        if write is None or shown.is_late:
             continue
         if (device, row.id) in answered:
             yield f"{device} streamed {row.id} after a reply to it, without a mark"

@@ -137,7 +137,7 @@ class User:
                 at=self._recorder.now(),
                 device=self._device.name,
                 row=row,
-                is_flagged=message.gap,
+                is_late=message.late,
             )
         )
         self._recent.append(row)
@@ -148,8 +148,7 @@ class User:
                 at=self._recorder.now(),
                 device=self._device.name,
                 row=row_of(message),
-                is_flagged=message.gap,
-                is_overtaken=message.overtaken,
+                is_late=message.late,
             )
         )
 

@@ -676,7 +676,7 @@ def test_message_that_depends_on_a_discarded_one_appears_without_delay() -> None
 
     (answer,) = team["anna"].api.items_of("history", room="#lobby")
     assert (answer["text"], answer["quote"]["state"]) == ("answer", "unavailable")
-    assert "gap" not in answer
+    assert "late" not in answer
 
 
 def test_private_room_message_sent_after_its_authors_removal_is_discarded(

@@ -41,8 +41,7 @@ TOPIC = "the real topic"
 
 LOCAL_FIELDS = {
     # These depend on when, and in which order, entries reached a node.
-    *("n", "arrived", "time", "claimed_time", "late", "is_delayed", "gap", "overtaken"),
-    "changes",
+    *("n", "arrived", "time", "claimed_time", "late", "is_delayed", "changes"),
     *("as_quote", "updated"),
     *("read", "newest", "last", "revision", "since"),
     # A node that has seen a fork has other IDs for the entries in it.

@@ -196,12 +196,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """In ``tail`` with ``follow``, the value to save in order to resume after this
     message. It is valid only on this node."""
     late: bool = False
-    """Whether the message sorts before one that was already shown."""
-    overtaken: bool = False
-    """Whether ``tail`` sent a later message from the same device first, because this
-    one was unavailable."""
-    gap: bool = False
-    """Whether the message is a reply that was shown before its parent."""
+    """Whether this node's live streams delivered the message out of order, because they
+    had stopped waiting for a message that was unavailable. It came after a later
+    message from the same device, or before the message that it answers."""
     fork: bool = False
     """Whether the message is in a branch of a forked feed."""
 
@@ -425,8 +422,8 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
     """
     Stream messages in each sender's order, with replies after what they answer.
 
-    With ``follow``, the history that the node fetched when it first joined is left out,
-    except from the ``last`` messages.
+    The exceptions are marked as ``late``. With ``follow``, the history that the node
+    fetched when it first joined is left out, except from the ``last`` messages.
 
     If a message in a private room turns out to be invalid because its sender had been
     removed, it is sent again with the kind ``void``.

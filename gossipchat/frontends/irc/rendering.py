@@ -141,7 +141,7 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
         text = f"{_describe_delay(message)}\n{text}".removeprefix("\n")
     elif message.is_delayed:
         text = f"{text} {_describe_delay(message) or '(delayed)'}"
-    if message.overtaken:
+    if message.late:
         text = f"(arrived out of order) {text}"
     notes = [note] if note else []
     if message.thread:

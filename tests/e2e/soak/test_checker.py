@@ -385,18 +385,18 @@ def test_checker_reports_a_reply_that_sorts_before_its_parent(story: Story) -> N
     }
 
 
-@pytest.mark.parametrize("is_flagged", [False, True])
+@pytest.mark.parametrize("is_late", [False, True])
 def test_reply_may_be_streamed_before_its_parent_only_if_marked_as_lacking_context(
-    story: Story, is_flagged: bool
+    story: Story, is_late: bool
 ) -> None:
     story.events = [
-        replace(event, at=0, is_flagged=is_flagged)
+        replace(event, at=0, is_late=is_late)
         if isinstance(event, h.Shown) and event.row.reply_to
         else event
         for event in story.events
     ]
 
-    expected = set() if is_flagged else {"replies_follow_their_parents"}
+    expected = set() if is_late else {"replies_follow_their_parents"}
     assert story.violated_rules() == expected
 
 
@@ -417,14 +417,14 @@ def test_checker_reports_a_reply_that_is_backfilled_before_its_parent(
     assert "replies_follow_their_parents" in story.violated_rules()
 
 
-@pytest.mark.parametrize("is_overtaken", [False, True])
+@pytest.mark.parametrize("is_late", [False, True])
 def test_live_stream_may_break_a_senders_order_only_with_a_marked_message(
-    story: Story, is_overtaken: bool
+    story: Story, is_late: bool
 ) -> None:
     shown = story.take_from_live_stream("bert", story.file)
-    story.events.append(replace(shown, is_overtaken=is_overtaken))
+    story.events.append(replace(shown, is_late=is_late))
 
-    expected = set() if is_overtaken else {"live_streams_are_in_order"}
+    expected = set() if is_late else {"live_streams_are_in_order"}
     assert story.violated_rules() == expected
 
 
@@ -434,14 +434,14 @@ def test_live_stream_may_interleave_senders_in_any_order(story: Story) -> None:
     assert not story.violated_rules()
 
 
-@pytest.mark.parametrize("is_flagged", [False, True])
+@pytest.mark.parametrize("is_late", [False, True])
 def test_live_stream_may_put_a_reply_before_its_parent_only_if_it_is_marked(
-    story: Story, is_flagged: bool
+    story: Story, is_late: bool
 ) -> None:
     shown = story.take_from_live_stream("carl", story.reply)
-    story.events.insert(0, replace(shown, is_flagged=is_flagged))
+    story.events.insert(0, replace(shown, is_late=is_late))
 
-    expected = set() if is_flagged else {"live_streams_are_in_order"}
+    expected = set() if is_late else {"live_streams_are_in_order"}
     assert story.violated_rules() == expected
 
 

@@ -213,7 +213,6 @@ function Notes({ message }) {
     message.pinned_by &&
       html`<${Icon} name="pin" />Pinned by <bdi>${safeName(message.pinned_by)}</bdi>`,
     ...delayedChanges.map((change) => html`<${DelayedChange} change=${change} />`),
-    message.gap && !message.late && "An earlier message is missing",
     message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
     message.fork && "Sent by a copy of this device",
   ];
