@@ -323,6 +323,15 @@ MEMBERS_DEAD = WarningKind(
     hidden_by=(PARTITION,),
     is_quiet=True,
 )
+SUBSCRIPTION_ENDED = WarningKind(
+    code="subscription_ended",
+    title="Broadcasts are not being received",
+    meaning="A library callback's subscription to broadcasts has ended with an error.",
+    advice="Deal with the error, and subscribe again. If broadcasts may be missing,"
+    " reload your state, and go on from the position that the error gives.",
+    severity=WarningSeverity.CRITICAL,
+    audience=Audience.OWNER,
+)
 
 # --- Something is impaired ------------------------------------------------------------
 
@@ -529,14 +538,6 @@ MEMORY_LIMIT = WarningKind(
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_quiet=True,
-)
-SUBSCRIPTION_ENDED = WarningKind(
-    code="subscription_ended",
-    title="Broadcasts are not being received",
-    meaning="A library subscription to broadcasts has ended with an error.",
-    advice="Fix the error, and subscribe again from the last position.",
-    severity=WarningSeverity.WARNING,
-    audience=Audience.OWNER,
 )
 CLOCKS_DISAGREE = WarningKind(
     code="clocks_disagree",

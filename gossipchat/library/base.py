@@ -23,7 +23,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, split_host_port
-from gossipchat.base.warnings import NOT_JOINED, SUBSCRIPTION_ENDED, Problem
+from gossipchat.base.warnings import NOT_JOINED, Problem
 from gossipchat.gossip.membership.events import (
     DeclaredDead,
     KeysResult,
@@ -557,7 +557,7 @@ class BaseCluster(ABC):
         Call a function with each broadcast that ``broadcasts(since)`` would yield.
 
         If the broadcasts cannot be read any further, the calls end. The member then
-        logs the error, and its status has a warning.
+        logs the error, and is unhealthy until the program subscribes again.
 
         Returns:
             A function that cancels the subscription.
@@ -571,8 +571,8 @@ class BaseCluster(ABC):
                 receiver(item)
                 return
             unsubscribe()
-            warning = f"a subscription to broadcasts has ended: {item}"
-            self._running().warnings.add(SUBSCRIPTION_ENDED.problem(warning))
+            log.error("a subscription to broadcasts has ended: {error}", error=item)
+            self._require_log().report_ended_subscription(item)
 
         def unsubscribe() -> None:
             stop_reading()

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import closing
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
 from functools import partial
 
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.types import EntryId, SortPosition
+from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
 from gossipchat.chat.core.events import BroadcastRequest, DeliverBroadcasts
 from gossipchat.gossip.replication.events import JoinReported
 from gossipchat.library.broadcast_message import BroadcastMessage
@@ -46,6 +48,7 @@ class BroadcastLog:
         self.last_position: int | None = None
         self.changes: Watchers[None] = Watchers()
         self._unchecked_positions: list[int] = []
+        self._subscription_errors: deque[Exception] = deque()
         self._may_send: Signal[None] = Signal()
 
     def connect(self, member: RunningMember) -> None:
@@ -57,6 +60,7 @@ class BroadcastLog:
             self._check(position)
         self.last_position = self.storage.stored.last_broadcast
         self.changes.notify(None)
+        member.warnings.add_source(self._problems)
         member.resources.add_job(self._wait_for_seeds)
         # Whatever is sent from then on is news, even if no other member is known yet.
         member.joined.wait().addCallback(lambda _: member.driver.feed(JoinReported()))
@@ -74,16 +78,18 @@ class BroadcastLog:
     def cursor(self, since: int | None) -> BroadcastCursor:
         """Return a cursor after a position, or at the end of the log. Thread-safe."""
         if since is None:
-            return BroadcastCursor(self, self.last_position, with_history=False)
-        if not 0 <= since < 2**63:
-            raise UsageError(
-                f"since is {since}, but must be 0 or a broadcast's position"
-            )
-        if self.last_position is None:
-            self._unchecked_positions.append(since)
+            cursor = BroadcastCursor(self, self.last_position, with_history=False)
         else:
-            self._check(since)
-        return BroadcastCursor(self, since, with_history=True)
+            self._validate(since)
+            cursor = BroadcastCursor(self, since, with_history=True)
+        with suppress(IndexError):
+            self._subscription_errors.popleft()
+        return cursor
+
+    def report_ended_subscription(self, error: Exception) -> None:
+        """Make the member unhealthy until a new subscription replaces a failed one."""
+        self._subscription_errors.append(error)
+        self._member.warnings.check_soon()
 
     def send(self, payload: bytes, topic: str) -> Deferred[EntryId]:
         """Write a broadcast to the log, or raise ``UsageError`` if it is invalid."""
@@ -122,6 +128,21 @@ class BroadcastLog:
             await self._member.joining.seeds.first_attempt_errors(MAX_JOIN_WAIT)
         finally:
             self._may_send.fire(None)
+
+    def _problems(self) -> Iterator[Problem]:
+        # The program's threads can change the queue, so iterate over a copy.
+        for error in self._subscription_errors.copy():
+            yield SUBSCRIPTION_ENDED.problem(f"a subscription has ended: {error}")
+
+    def _validate(self, since: int) -> None:
+        if not 0 <= since < 2**63:
+            raise UsageError(
+                f"since is {since}, but must be 0 or a broadcast's position"
+            )
+        if self.last_position is None:
+            self._unchecked_positions.append(since)
+        else:
+            self._check(since)
 
     def _check(self, position: int) -> None:
         # This blocks for two lookups, so that the caller itself gets the error.
