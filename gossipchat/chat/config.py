@@ -32,7 +32,7 @@ class ChatConfig:
 
     alert_interval: float = 5.0
     """Seconds between a webhook's alerts once its burst is used up. A sender that is
-    stuck in a loop then needs about a year to use up its node's allowance."""
+    stuck in a loop then needs about a year to use up a team's allowance."""
 
     alert_burst: int = 3000
     """Number of alerts that a webhook can post in a burst. ``say_rate = 0`` turns this

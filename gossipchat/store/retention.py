@@ -42,9 +42,6 @@ MAX_DELETIONS_PER_STEP = 256
 MAX_BYTES_PER_STEP = 8 << 20
 """Estimated number of bytes after which a transaction frees no more."""
 
-WARNING_FRACTION = 0.8
-"""The part of ``max_bytes`` at which the node warns that it will delete messages."""
-
 _SENT_AT = f"min((order_key >> 16) + {2**47}, arrived)"
 """An SQL expression on ``batches`` for the wall time in a batch's signed order key. It
 is capped at the arrival, or the messages of a clock that is ahead would never be
@@ -102,7 +99,6 @@ class Retention:
 
     Attributes:
         config: The limits.
-        is_nearly_full: Whether the last check found the database near ``max_bytes``.
         is_limit_too_low: Whether the data that is never deleted exceeds ``max_bytes``.
     """
 
@@ -110,7 +106,6 @@ class Retention:
         self._database = database
         self._clock = RetentionClock(database)
         self.config = StoreConfig()
-        self.is_nearly_full = False
         self.is_limit_too_low = False
 
     def kept_since(self, arrived_ms: int) -> int:
@@ -142,7 +137,6 @@ class Retention:
         page_size, pages, free_pages = database.execute(
             "SELECT * FROM pragma_page_size, pragma_page_count, pragma_freelist_count"
         ).fetchone()
-        self.is_nearly_full = pages * page_size > max_bytes * WARNING_FRACTION
 
         # Deleted words are about to leave the search index. If they counted, more
         # messages would be deleted in their place.

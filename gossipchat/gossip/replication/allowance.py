@@ -1,13 +1,16 @@
 """
-Limit how much one person can make this node store.
+Limit how much one person in a team can make this node store.
 
 Every person has the same *allowance*, which all of their devices share. It starts at
 ten years of heavy use, so that a new node can fetch a team's whole history, and grows
 at the same rate while the node is running. It does not depend on timestamps, which an
-author can invent. Outside a team, each identity counts as a person.
+author can invent.
 
 Beyond the allowance, the node stops fetching that person's entries. Nothing is lost,
 because their own devices still have those entries.
+
+Outside a team there is no allowance. Whoever has the key can make new identities, so it
+would stop only honest services.
 """
 
 from __future__ import annotations

@@ -84,10 +84,10 @@ class ReplicationConfig:
     batches from the busiest authors are dropped and fetched again later."""
 
     allowance_bytes: int = field(default=8192 * MIB, metadata={"least": 1})
-    """Bytes of history that this node accepts from one person, across all of their
-    devices. The default is about seven million messages. The allowance grows by a tenth
-    for each year that the node runs. Beyond it, the node pauses fetching that person's
-    messages, and `status` names them."""
+    """In a team, the bytes of history that this node accepts from one person, across
+    all of their devices. The default is about seven million messages. The allowance
+    grows by a tenth for each year that the node runs. Beyond it, the node pauses
+    fetching that person's messages, and `status` names them."""
 
     max_feeds: int = field(default=50_000, metadata={"least": 1})
     """Maximum number of feeds that this node stores, at about 1 kB of memory each. Each

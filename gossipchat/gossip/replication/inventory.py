@@ -146,6 +146,11 @@ class Inventory:
         """Return a feed for reading, or an empty placeholder if it is unknown."""
         return self.feeds.get(feed_id) or Feed(feed_id, signed=self.hints.get(feed_id))
 
+    @property
+    def is_team(self) -> bool:
+        """Whether this node is in a team, which is where allowances apply."""
+        return self.restricted is not None
+
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the inventory's tables."""
         feeds = MemoryUsage(
@@ -383,7 +388,7 @@ class Inventory:
         match reason:
             case RefusalReason.ALLOWANCE:
                 used = self.allowances.fraction_used(author)
-                return used >= self.limit_for(author, 1)
+                return self.is_team and used >= self.limit_for(author, 1)
             case RefusalReason.MAX_FEEDS:
                 return self._is_index_full and feed_id not in self.feeds
             case RefusalReason.BRANCHES:

@@ -210,6 +210,8 @@ class Replication:
     @property
     def own_allowance_used(self) -> float:
         """The part of a new node's allowance that this node's person would use."""
+        if not self._inventory.is_team:
+            return 0.0
         return self._inventory.allowances.fraction_of_initial(self.local_key)
 
     def refusals(self) -> list[RefusedAuthor]:

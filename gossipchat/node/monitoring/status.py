@@ -222,14 +222,31 @@ def removed_author_warnings(
 def limit_warnings(
     *, feed_limit_used: float, own_allowance_used: float, room_limit_used: float
 ) -> Iterator[Problem]:
-    """Warn of each limit that fills up over the years, and is close."""
-    if feed_limit_used >= LIMIT_WARNING_FRACTION:
+    """
+    Warn of each limit that fills up over the years, and is close or has been reached.
+
+    Other nodes do not say that they refuse our entries, so this goes by our own count.
+    """
+    if feed_limit_used >= 1:
+        yield warnings.MESSAGES_REFUSED.problem(
+            "the number of feeds has reached replication.max_feeds, so messages from"
+            " new devices are refused; raise it on every node and restart them",
+            subject=RefusalReason.MAX_FEEDS.name,
+        )
+    elif feed_limit_used >= LIMIT_WARNING_FRACTION:
         yield _near_limit(
             "feeds",
             "the number of feeds is close to replication.max_feeds; raise it and"
             " restart, or this node will refuse the messages of new devices",
         )
-    if own_allowance_used >= LIMIT_WARNING_FRACTION:
+    if own_allowance_used >= 1:
+        yield warnings.MESSAGES_REFUSED.problem(
+            "this node's owner has used up their allowance, so other nodes may pause"
+            " the messages that it sends; raise replication.allowance_bytes on every"
+            " node and restart them",
+            subject="own_allowance",
+        )
+    elif own_allowance_used >= LIMIT_WARNING_FRACTION:
         yield _near_limit(
             "allowance",
             "you have used most of your allowance, beyond which other nodes pause your"
@@ -259,26 +276,16 @@ def file_warnings(usage: FileUsage) -> list[Problem]:
     ]
 
 
-def retention_warnings(
-    *, is_nearly_full: bool, is_limit_too_low: bool
-) -> list[Problem]:
-    """Return a warning if ``max_bytes`` is deleting messages, or soon will."""
-    if is_limit_too_low:
-        return [
-            _near_limit(
-                "store",
-                "this node is deleting every message, even new ones, because the data"
-                " that never expires, such as room keys and names, exceeds"
-                " store.max_bytes; raise that limit and restart the node",
-            )
-        ]
-    if not is_nearly_full:
+def retention_warnings(*, is_limit_too_low: bool) -> list[Problem]:
+    """Return a warning if ``max_bytes`` leaves no room for messages."""
+    if not is_limit_too_low:
         return []
     return [
         _near_limit(
             "store",
-            "the database is close to store.max_bytes; beyond it, this node deletes the"
-            " oldest messages",
+            "this node is deleting every message, even new ones, because the data that"
+            " never expires, such as room keys and names, exceeds store.max_bytes;"
+            " raise that limit and restart the node",
         )
     ]
 

@@ -230,11 +230,13 @@ class Trimmer:
         self._scrubber = scrubber
         self._queue_write = queue_write
         self._on_floor: Callable[[FloorRaised], None] = ignore_result
+        self._counted_up_to = tables.counters.last_n
+        self._excess_arrivals = 0
 
     @property
-    def is_nearly_full(self) -> bool:
-        """Whether ``max_bytes`` is causing messages to be deleted, or soon will."""
-        return self._tables.retention.is_nearly_full
+    def is_outpaced(self) -> bool:
+        """Whether more is due for deletion, and entries arrive faster than they go."""
+        return self._excess_arrivals > 0
 
     @property
     def is_limit_too_low(self) -> bool:
@@ -270,6 +272,7 @@ class Trimmer:
             if isinstance(step, StoreError):
                 done(step)
                 return
+            self._compare_with_arrivals(step)
             self._report_deletions(step)
             done(bool(step.deleted_bytes) or step.has_shrunk_file)
 
@@ -290,6 +293,13 @@ class Trimmer:
                 WAL_BYTES_PER_ROW * step.deleted_entries
             )
         return step
+
+    def _compare_with_arrivals(self, step: Step) -> None:
+        last_n = self._tables.counters.last_n
+        arrivals = last_n - self._counted_up_to
+        self._counted_up_to = last_n
+        excess = self._excess_arrivals + arrivals - step.deleted_entries
+        self._excess_arrivals = max(0, excess) if step.is_finished else 0
 
     def _report_deletions(self, step: Step) -> None:
         deleted = Counter({f"deleted.{step.reason}": step.deleted_entries})

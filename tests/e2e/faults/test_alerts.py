@@ -264,17 +264,15 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
 
 
 def test_refusal_fires_an_alert_but_does_not_fail_the_readiness_probe(lab: Lab) -> None:
-    settings = lab.config_option("replication.allowance_bytes = 1")
+    settings = lab.config_option("replication.max_feeds = 1")
     anna = lab.start("anna", *METRICS, *settings)
     bert = lab.start("bert", *METRICS, "--seed", anna.address)
     recording = Recording(lab, [anna, bert], minute=0)
 
-    def is_refused() -> bool:
-        # What Bert wrote before the link opened can be accepted in a single step.
-        bert.say("over the allowance")
-        return "messages_refused" in anna.warning_codes()
-
-    lab.wait_for(is_refused, "anna refuses messages")
+    lab.wait_for(
+        lambda: "no room for more feeds" in str(anna.status()["warnings"]),
+        "anna refuses messages",
+    )
 
     recording.record(7)
     recording.expect_alerts(Unhealthy=[anna])

@@ -104,7 +104,8 @@ def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
     assert not status["healthy"]
     assert "messages from evil are paused" in status["warnings"][0]["text"]
     assert http_request(anna, "/readyz")[0] == 200
-    assert "most of your allowance" in str(evil.status()["warnings"])
+    assert "used up their allowance" in str(evil.status()["warnings"])
+    assert not evil.status()["healthy"]
     bert.say("during the flood")
     lab.wait_for(lambda: "during the flood" in anna.texts())
     assert "before the flood" in anna.texts()

@@ -15,7 +15,7 @@ from gossipchat.gossip.replication.allowance import batch_cost
 from gossipchat.gossip.replication.events import FloorRaised
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.engine.database import connect
-from gossipchat.store.retention import Retention
+from gossipchat.store.retention import MAX_DELETIONS_PER_STEP, Retention
 from gossipchat.store.startup import resume_arrival_numbers
 from tests.unit.store.builders import (
     BOB,
@@ -45,6 +45,30 @@ def write_daily_batches(store: BlockingStore, days: int) -> list[Batch]:
 
 def unpadded_texts(store: BlockingStore) -> list[str]:
     return [text.removesuffix(PADDING) for text in store.texts()]
+
+
+@pytest.mark.full
+def test_retention_is_outpaced_only_until_it_has_deleted_as_much_as_has_arrived(
+    store: BlockingStore,
+) -> None:
+    """A backlog from before the start is deleted at leisure."""
+
+    def receive(steps: int) -> None:
+        count = steps * MAX_DELETIONS_PER_STEP
+        batches = [store.ann.compose([make_entry()]) for _ in range(count)]
+        request = persist_request(*batches)
+        store.persist(replace(request, arrived_ms=WALL - 2 * DAY_MS))
+
+    def is_outpaced_after_a_step() -> bool:
+        assert call_and_wait(store.raw.trimmer.trim, WALL)
+        return store.raw.trimmer.is_outpaced
+
+    receive(steps=1)
+    store.restart()
+    receive(steps=2)
+    store.enforce(max_age=60)
+
+    assert [is_outpaced_after_a_step() for _ in range(3)] == [True, False, False]
 
 
 @pytest.mark.full

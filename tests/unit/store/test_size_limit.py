@@ -94,14 +94,6 @@ def files_containing(directory: Path, text: str) -> list[str]:
 
 
 @pytest.mark.promise("limits")
-def test_store_reports_that_it_is_nearly_full_before_it_deletes_anything(
-    store: BlockingStore,
-) -> None:
-    while not store.raw.trimmer.is_nearly_full:
-        store.write(raw_entry("x-pad", bytes(31_000)))
-        assert store.trim(max_bytes=LIMIT) == []
-
-
 def test_store_reports_when_permanent_data_exceeds_max_bytes(
     store: BlockingStore,
 ) -> None:

@@ -259,10 +259,7 @@ class ChatStorage:
         rooms = self._peer.chat.private_rooms.memory
         removed = self._refused_authors(is_admitted=False)
         return [
-            *retention_warnings(
-                is_nearly_full=self.store.trimmer.is_nearly_full,
-                is_limit_too_low=self.store.trimmer.is_limit_too_low,
-            ),
+            *retention_warnings(is_limit_too_low=self.store.trimmer.is_limit_too_low),
             *limit_warnings(
                 feed_limit_used=replication.feed_limit_used,
                 own_allowance_used=replication.own_allowance_used,
@@ -341,9 +338,10 @@ class ChatStorage:
 
     def problems(self) -> Iterator[Problem]:
         """Yield what is wrong with the log and the database."""
+        yield from self._capacity_warnings()
+        # A refusal names the senders, and replaces the warning about the same limit.
         yield from self._refusals()
         yield from self._relay_warnings()
-        yield from self._capacity_warnings()
 
     def _relay_warnings(self) -> list[Problem]:
         member = self._member

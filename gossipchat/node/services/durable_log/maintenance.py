@@ -90,8 +90,13 @@ class StoreMaintenance(Struct):
                 has_deleted = await call_in_worker(
                     self.reactor, self.store.trimmer.trim, wall_ms()
                 )
-            # One step deletes only a little, so continue soon if it found anything.
-            delay = STEP_PAUSE if has_deleted else config.trim_interval
+            if not has_deleted:
+                delay = config.trim_interval
+            elif self.store.trimmer.is_outpaced:
+                # Pauses cap the rate of deletion, and a steady load can exceed the cap.
+                delay = 0
+            else:
+                delay = STEP_PAUSE
 
     async def count_uptime(self, seconds: int) -> None:
         """Add to the uptime of earlier runs, and report the total to replication."""

@@ -7,7 +7,8 @@ import pytest
 from gossipchat.base.memory import MIB
 from gossipchat.base.types import FeedId
 from gossipchat.gossip.effects import BatchesNotPersisted
-from gossipchat.gossip.log.feed import Feed
+from gossipchat.gossip.log.feed import Author, Feed
+from gossipchat.gossip.log.ranges import span
 from gossipchat.gossip.replication.allowance import (
     FEED_COST,
     TEN_YEARS,
@@ -18,25 +19,33 @@ from gossipchat.gossip.replication.allowance import (
 )
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import UptimeCounted
-from gossipchat.gossip.replication.inventory import Inventory
 from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.frames import Want
+from gossipchat.gossip.wire.frames import FeedRanges, Have, Want
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.unit.gossip.replication.builders import (
-    FEED,
     LOCAL_KEY,
     ReplicationHarness,
     author,
-    feed_of,
-    have,
-    key,
-    make_batches,
     next_batch,
 )
 
-BATCHES = make_batches(1, 6, size=1000)
+TEAM = TeamBuilder.of("anna", "bert")
+ROSTER = TEAM.roster
+
+
+def writer(name: str, epoch: int = 1) -> Author:
+    return Author(TEAM.identities[name], epoch)
+
+
+ANNA = writer("anna")
+FEED = ANNA.feed
+BATCHES = [next_batch(ANNA, size=1000) for _ in range(6)]
 THREE_BATCHES = FEED_COST + 3 * batch_cost(BATCHES[0])
+
+
+def team_node(allowance_bytes: int) -> ReplicationHarness:
+    return ReplicationHarness(1, roster=ROSTER, allowance_bytes=allowance_bytes)
 
 
 def has_requested(node: ReplicationHarness) -> bool:
@@ -45,11 +54,11 @@ def has_requested(node: ReplicationHarness) -> bool:
 
 @pytest.mark.promise("limits")
 def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
-    node = ReplicationHarness(1, allowance_bytes=THREE_BATCHES)
+    node = team_node(allowance_bytes=THREE_BATCHES)
 
     node.receive_singly(1, *BATCHES)
-    node.receive(1, have(1, 6))
-    node.receive_batches(1, next_batch(author(2)))
+    node.receive(1, Have((FeedRanges.of(FEED, span(1, 6)),)))
+    node.receive_batches(1, next_batch(writer("bert")))
 
     assert node.core.entries == 3 + 1
     assert not has_requested(node)
@@ -63,10 +72,30 @@ def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
     assert node.core.refusals() == []
 
 
+@pytest.mark.promise("limits")
+def test_there_is_no_allowance_outside_a_team() -> None:
+    node = ReplicationHarness(1, allowance_bytes=1)
+
+    node.receive_singly(1, *BATCHES)
+
+    assert node.core.contiguous_end(FEED) == 6
+    assert node.core.refusals() == []
+
+
+def test_sender_outside_a_team_has_no_allowance_to_use_up() -> None:
+    config = ReplicationConfig(allowance_bytes=1000)
+
+    core = Replication(LOCAL_KEY, config, Random(1), {}, received={LOCAL_KEY: 2000})
+
+    assert core.own_allowance_used == 0
+
+
 def test_own_usage_is_measured_against_the_allowance_of_a_node_without_uptime() -> None:
     """Otherwise, newcomers would pause a server before it has warned anyone."""
     config = ReplicationConfig(allowance_bytes=1000)
-    core = Replication(LOCAL_KEY, config, Random(1), {}, received={LOCAL_KEY: 900})
+    core = Replication(
+        LOCAL_KEY, config, Random(1), {}, roster=ROSTER, received={LOCAL_KEY: 900}
+    )
 
     core.handle(UptimeCounted(TEN_YEARS), now=0.0)
 
@@ -74,7 +103,7 @@ def test_own_usage_is_measured_against_the_allowance_of_a_node_without_uptime() 
 
 
 def test_batches_that_could_not_be_written_do_not_use_up_the_allowance() -> None:
-    node = ReplicationHarness(1, allowance_bytes=THREE_BATCHES)
+    node = team_node(allowance_bytes=THREE_BATCHES)
 
     for _ in range(5):
         node.receive_batches(1, BATCHES[0])
@@ -85,13 +114,13 @@ def test_batches_that_could_not_be_written_do_not_use_up_the_allowance() -> None
 
 
 def test_flood_of_feeds_uses_up_only_its_own_authors_allowance() -> None:
-    node = ReplicationHarness(1, allowance_bytes=10 * FEED_COST)
+    node = team_node(allowance_bytes=10 * FEED_COST)
     for epoch in range(30):
-        node.receive_batches(1, next_batch(author(2, epoch)))
+        node.receive_batches(1, next_batch(writer("bert", epoch)))
 
     node.receive_batches(1, *BATCHES)
 
-    assert len(node.core.feeds_by(author(2).feed.author)) == 10
+    assert len(node.core.feeds_by(TEAM.device("bert"))) == 10
     assert node.core.contiguous_end(FEED) == 6
 
 
@@ -110,7 +139,8 @@ def test_known_device_keeps_writing_after_invented_identities_fill_max_feeds() -
 
 def test_gaps_count_toward_max_feeds_until_they_are_filled() -> None:
     node = ReplicationHarness(1, max_feeds=2)
-    batches = make_batches(1, 7)
+    anna = writer("anna")
+    batches = [next_batch(anna) for _ in range(7)]
 
     node.receive_batches(1, *batches[::2])
 
@@ -127,16 +157,18 @@ def test_new_node_accepts_ten_years_from_a_busy_person_who_began_a_feed_daily() 
     """The person has two devices, and sends 1,000 messages every day."""
     days = 3650
     message_cost = batch_cost(next_batch(author(1), size=120))
-    ids = [feed_of(1, epoch) for epoch in range(2 * days)]
+    ids = [FeedId(FEED.author, epoch) for epoch in range(2 * days)]
 
-    inventory = Inventory(
+    core = Replication(
         LOCAL_KEY,
         ReplicationConfig(),
+        Random(1),
         feeds={feed_id: Feed(feed_id, floor=1) for feed_id in ids},
-        received={key(1): 1000 * days * message_cost},
+        roster=ROSTER,
+        received={FEED.author: 1000 * days * message_cost},
     )
 
-    assert inventory.has_room_for(FeedId(key(1), 2 * days))
+    assert core.state.inventory.has_room_for(FeedId(FEED.author, 2 * days))
 
 
 def test_current_and_former_devices_of_a_person_share_one_allowance() -> None:

@@ -47,7 +47,7 @@ def store(node: FakeNode) -> Any:
     """Replace the node's store with a stub, which reports that all is well."""
     node.storage.store = MagicMock(
         transactions=MagicMock(failure="", corruption=""),
-        trimmer=MagicMock(is_nearly_full=False, is_limit_too_low=False, counts={}),
+        trimmer=MagicMock(is_limit_too_low=False, counts={}),
         read=node.store.read,
     )
     return node.storage.store
@@ -168,17 +168,33 @@ def test_status_warns_before_the_limits_on_feeds_allowance_and_rooms_are_reached
     assert status.healthy
 
 
-def test_status_reports_deletions_by_retention_and_warns_about_max_bytes(
+@pytest.mark.promise("limits")
+@pytest.mark.parametrize(
+    ("count", "setting"),
+    [("feed_limit_used", "max_feeds"), ("own_allowance_used", "allowance_bytes")],
+)
+def test_sender_that_has_reached_a_limit_by_its_own_count_is_unhealthy(
+    peer: Any, node: FakeNode, count: str, setting: str
+) -> None:
+    setattr(peer.replication, count, 1.0)
+
+    (status,) = request_status(node)
+
+    (warning,) = [each for each in status.warnings if setting in each.text]
+    assert warning.is_critical
+    assert not status.healthy
+
+
+def test_status_counts_deletions_and_warns_only_if_max_bytes_leaves_no_room(
     store: Any,
     node: FakeNode,
 ) -> None:
     store.trimmer.counts = {"deleted.age": 3, "deleted.size": 7}
-    store.trimmer.is_nearly_full = True
 
     (status,) = request_status(node)
 
     assert status.counts["store.deleted.size"] == 7
-    assert "close to store.max_bytes" in status.warnings[0].text
+    assert "max_bytes" not in str(status.warnings)
 
     store.trimmer.is_limit_too_low = True
     (status,) = request_status(node)

@@ -56,6 +56,7 @@ class Harness(Reactor):
         self.results = list(results)
         self.fed: list[Any] = []
         self.ok = True
+        self.is_outpaced = False
         self.trimmer = self
         store: Any = self
         self.maintenance = StoreMaintenance(
@@ -92,6 +93,17 @@ def test_retention_job_keeps_running_after_a_failure() -> None:
     harness.start(harness.maintenance.trim(config))
 
     harness.advance(config.trim_interval)
+
+    assert harness.results == []
+
+
+def test_retention_job_does_not_pause_while_entries_arrive_faster_than_they_go() -> (
+    None
+):
+    harness = Harness(True, True, True, False)
+    harness.is_outpaced = True
+
+    harness.start(harness.maintenance.trim(StoreConfig()))
 
     assert harness.results == []
 
