@@ -7,6 +7,8 @@ and ``deadNode``. Suspect messages are in ``suspicion``, and claims about this n
 itself are passed to ``refutation``.
 """
 
+from enum import Enum, auto
+
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey
@@ -274,43 +276,94 @@ def _report_invalid_tags(state: MembershipState, claim: Alive) -> list[Effect]:
     return []
 
 
+class _Arrival(Enum):
+    """What an accepted alive message means, given the member's previous status."""
+
+    JOINED = auto()
+    """The member was not listed."""
+    UPDATED = auto()
+    """The member was already alive."""
+    REFUTED = auto()
+    """The member was suspect."""
+    RECOVERED = auto()
+    """The member had been declared dead while this node was running."""
+    RETURNED = auto()
+    """The member had left, or has not been seen since this node started."""
+
+
 def _mark_alive(
     state: MembershipState, member: MemberRecord, claim: Alive, now: float
 ) -> list[Effect]:
     """Record an accepted alive message, then spread, persist and report the change."""
-    is_listed = state.members.get(member.name) is member
-    previous_status = member.status if is_listed else None
-    was_live = member.is_live
-    refuted = previous_status is Status.SUSPECT
-    # A member restored from disk has incarnation 0. It was listed as dead only because
-    # this node restarted.
-    was_lost = previous_status is Status.DEAD and member.incarnation > 0
-    moved = member.address != claim.address
+    arrival = _classify_arrival(state, member)
+    previous_status = None if arrival is _Arrival.JOINED else member.status
+    reason = _describe_arrival(arrival, moved=member.address != claim.address)
     previous_tags = member.tags
-    stored_fields = _stored_fields(member)
+    previous_fields = _stored_fields(member)
 
     effects = _adopt_record(state, member, claim, now)
-    if was_lost:
-        state.healing.returned.put(member.name, now)
-    if is_listed and not was_live:
-        member.serf_status = SerfStatus.ALIVE
-    member.crash_confirmed = False
-    member.is_rejoining = False
-    state.members.set_state(member, claim.incarnation, State.ALIVE, now)
+    _set_alive(state, member, arrival, claim.incarnation, now)
 
-    # The return of a lost member changes nothing on disk, however many return at once.
-    is_new_arrival = not (was_live or was_lost)
-    needs_saving = is_new_arrival or _stored_fields(member) != stored_fields
-    if needs_saving or refuted:
-        effects.append(events.MemberResponding(member.name, refuted=refuted))
+    # A recovery changes nothing on disk, however many members a heal brings back.
+    is_first_contact = arrival in (_Arrival.JOINED, _Arrival.RETURNED)
+    needs_saving = is_first_contact or _stored_fields(member) != previous_fields
+    if arrival is _Arrival.REFUTED:
+        effects.append(events.MemberResponding(member.name, refuted=True))
+    elif needs_saving:
+        effects.append(events.MemberResponding(member.name, refuted=False))
     if needs_saving:
         effects.append(persist_member(member, now))
-    if not was_live:
+
+    if arrival is not _Arrival.UPDATED or needs_saving or member.tags != previous_tags:
+        effects.append(member.notify_changed(previous_status, reason))
+    if previous_status is Status.DEAD:
+        effects.append(events.MemberReturned(member.name))
+    return effects
+
+
+def _classify_arrival(state: MembershipState, member: MemberRecord) -> _Arrival:
+    if state.members.get(member.name) is not member:
+        return _Arrival.JOINED
+    if member.status is Status.ALIVE:
+        return _Arrival.UPDATED
+    if member.status is Status.SUSPECT:
+        return _Arrival.REFUTED
+    # A member restored from disk has incarnation 0. It was listed as dead only because
+    # this node restarted.
+    if member.status is Status.DEAD and member.incarnation > 0:
+        return _Arrival.RECOVERED
+    return _Arrival.RETURNED
+
+
+def _describe_arrival(arrival: _Arrival, *, moved: bool) -> str:
+    match arrival:
+        case _Arrival.JOINED:
+            return "joined"
+        case _Arrival.UPDATED:
+            return "moved" if moved else "updated"
+        case _Arrival.REFUTED:
+            return "refuted"
+        case _Arrival.RECOVERED | _Arrival.RETURNED:
+            return "returned"
+
+
+def _set_alive(
+    state: MembershipState,
+    member: MemberRecord,
+    arrival: _Arrival,
+    incarnation: int,
+    now: float,
+) -> None:
+    """Set a member's state to alive, and discard what described its absence."""
+    if arrival is _Arrival.RECOVERED:
+        state.healing.returned.put(member.name, now)
+    if arrival in (_Arrival.RECOVERED, _Arrival.RETURNED):
+        member.serf_status = SerfStatus.ALIVE
+    if not member.is_live:
         state.last_addresses.pop(member.name, None)
-    has_changed = needs_saving or member.tags != previous_tags
-    return effects + _report_alive(
-        member, previous_status, has_changed=has_changed, moved=moved
-    )
+    member.crash_confirmed = False
+    member.is_rejoining = False
+    state.members.set_state(member, incarnation, State.ALIVE, now)
 
 
 def _adopt_record(
@@ -330,23 +383,6 @@ def _adopt_record(
     return effects
 
 
-def _report_alive(
-    member: MemberRecord,
-    previous_status: Status | None,
-    *,
-    has_changed: bool,
-    moved: bool,
-) -> list[Effect]:
-    """Report a member that has become alive, or whose record has changed."""
-    effects: list[Effect] = []
-    if has_changed or previous_status is not Status.ALIVE:
-        reason = _describe_alive(previous_status, moved=moved)
-        effects.append(member.notify_changed(previous_status, reason))
-    if previous_status is Status.DEAD:
-        effects.append(events.MemberReturned(member.name))
-    return effects
-
-
 def _copy_record(state: MembershipState, member: MemberRecord, claim: Alive) -> None:
     if member.address != claim.address:
         member.rtt = None
@@ -359,18 +395,6 @@ def _copy_record(state: MembershipState, member: MemberRecord, claim: Alive) -> 
 
 def _stored_fields(member: MemberRecord) -> tuple[object, ...]:
     return (member.address, member.key, member.tags.get(ROUTE_TAG))
-
-
-def _describe_alive(previous_status: Status | None, *, moved: bool) -> str:
-    match previous_status:
-        case None:
-            return "joined"
-        case Status.ALIVE:
-            return "moved" if moved else "updated"
-        case Status.SUSPECT:
-            return "refuted"
-        case _:
-            return "returned"
 
 
 # --- Not in the paper: a team's devices -----------------------------------------------
