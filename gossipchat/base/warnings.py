@@ -81,7 +81,8 @@ class WarningKind(Struct, frozen=True, kw_only=True):
         alerts_from: tuple[AuthorKey, ...] = (),
         person: str | None = None,
         since_ms: int | None = None,
-        may_be_offline: bool = False,
+        delay: float | None = None,
+        may_notify: bool = True,
     ) -> Problem:
         """Describe an occurrence of this warning. See ``Problem`` for the arguments."""
         return Problem(
@@ -95,7 +96,8 @@ class WarningKind(Struct, frozen=True, kw_only=True):
             alerts_from=alerts_from,
             person=person,
             since_ms=since_ms,
-            may_be_offline=may_be_offline,
+            delay=self.delay if delay is None else delay,
+            notifies=self.notifies and may_notify,
         )
 
 
@@ -122,9 +124,10 @@ class Problem(Struct, frozen=True, kw_only=True):
     """The ID of the only person whom the problem concerns."""
     since_ms: int | None
     """When the problem began, if that was before it was found."""
-    may_be_offline: bool
-    """Whether the likely cause is that this computer is offline, which is not worth a
-    notification."""
+    delay: float
+    """Seconds for which the problem must last, by default those of its kind."""
+    notifies: bool
+    """Whether the problem is worth a notification, which its kind must allow."""
 
     @property
     def key(self) -> str:
@@ -162,26 +165,17 @@ NOT_DELIVERING = WarningKind(
     notifies=True,
     is_separation=True,
 )
-SERVER_CANNOT_STORE = WarningKind(
-    code="server_cannot_store",
-    title="A server cannot store messages",
-    meaning="A server's disk is full or failing, so it refuses alerts and the messages"
-    " of the phones that use it.",
-    advice="An admin should run `gossipchat status` on the server, and free some disk"
-    " space there.",
-    severity=WarningSeverity.CRITICAL,
-    hidden_by=(DEVICE_REMOVED,),
-    notifies=True,
-)
 MEMBER_CANNOT_STORE = WarningKind(
     code="member_cannot_store",
     title="A member cannot store messages",
-    meaning="Another computer's disk is full or failing, so it neither receives"
-    " messages nor accepts any from its people and webhooks.",
-    advice="Tell its owner in some other way to run `gossipchat status`, and to free"
-    " some disk space. It then catches up by itself.",
+    meaning="The disk of a server or of another computer is full or failing, so it"
+    " neither receives messages nor accepts any from its people, phones and webhooks."
+    " Only a server causes a notification.",
+    advice="Whoever runs it should run `gossipchat status` there, and free some disk"
+    " space. It then catches up by itself.",
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
+    notifies=True,
 )
 PARTITION = WarningKind(
     code="partition",
@@ -217,23 +211,11 @@ WEBHOOK_HOST_UNREACHABLE = WarningKind(
     hidden_by=(DEVICE_REMOVED,),
     is_room_only=True,
 )
-WEBHOOK_MISSING = WarningKind(
-    code="webhook_missing",
-    title="A webhook has been lost",
-    meaning="This node has announced a webhook that it no longer has, usually because"
-    " it was restored from an older backup. Its alerts are refused.",
-    advice="An admin should add a new webhook, give its URL to the sender, and clear"
-    " the old one with `gossipchat webhook remove ID`.",
-    severity=WarningSeverity.CRITICAL,
-    delay=RESTART_SECONDS,
-    hidden_by=(DEVICE_REMOVED,),
-    is_forwarded=True,
-)
 WEBHOOK_REFUSING = WarningKind(
     code="webhook_refusing",
     title="Alerts are being lost",
-    meaning="A webhook cannot post to its room, or refused an alert in the last 15"
-    " minutes.",
+    meaning="A webhook cannot post to its room, refused an alert in the last 15"
+    " minutes, or was lost when its node was restored from an older backup.",
     advice="An admin should run `gossipchat webhook list` for the reason, and check the"
     " sender for what is missing.",
     severity=WarningSeverity.CRITICAL,
@@ -282,16 +264,10 @@ NOT_REACHABLE = WarningKind(
 MESSAGES_REFUSED = WarningKind(
     code="messages_refused",
     title="Some messages aren't arriving",
-    meaning="A sender has exceeded one of this node's limits.",
-    advice="If this is abuse, remove the sender. Otherwise, raise the limit that the"
-    " warning names, and restart the node.",
-    severity=WarningSeverity.CRITICAL,
-)
-TABLE_FULL = WarningKind(
-    code="table_full",
-    title="Some people or private rooms are refused",
-    meaning="The table of people or of private rooms has reached its memory limit.",
-    advice="Remove the member that the warning names, if it is flooding the node.",
+    meaning="A sender has exceeded one of this node's limits, or the table of people or"
+    " of private rooms is full.",
+    advice="If this is abuse, remove the sender. Otherwise, if the warning names a"
+    " setting, raise it and restart the node.",
     severity=WarningSeverity.CRITICAL,
 )
 OLDER_VERSION = WarningKind(
@@ -412,22 +388,14 @@ STATE_UNSAVED = WarningKind(
     audience=Audience.OWNER,
     is_forwarded=True,
 )
-DATABASE_REPLACED = WarningKind(
-    code="database_replaced",
-    title="The database was repaired",
-    meaning="The database was damaged, and the node repaired or replaced it at startup."
-    " It fetches what was lost from the other members.",
-    advice="Check the disk. A restart clears this warning.",
-    severity=WarningSeverity.WARNING,
-    audience=Audience.OWNER,
-)
-STATE_LOST = WarningKind(
-    code="state_lost",
-    title="Some settings were lost",
-    meaning="A file in the data directory was damaged when the node started, so the"
-    " node runs without its contents.",
-    advice="Make those settings again, or stop the node and copy the file from a"
-    " backup. Check the disk too.",
+DATA_DAMAGED = WarningKind(
+    code="data_damaged",
+    title="Damaged data was found",
+    meaning="The database or another file in the data directory was damaged when the"
+    " node started. The node fetches lost messages from the other members, and runs"
+    " without lost settings.",
+    advice="Check the disk. If settings were lost, make them again, or stop the node"
+    " and copy their file from a backup. A restart then clears this warning.",
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
@@ -455,33 +423,16 @@ IDENTITY_COPIED = WarningKind(
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
 )
-ADDRESS_WRONG = WarningKind(
-    code="address_wrong",
-    title="This node's address may be wrong",
-    meaning="The node listens on an address that its host no longer has, or that other"
-    " hosts cannot use, or it was restarted without `--advertise`.",
-    advice="Restart the node with the `--listen` or `--advertise` option that the"
-    " warning suggests.",
+NETWORK_SETUP = WarningKind(
+    code="network_setup",
+    title="This node's network setup may be wrong",
+    meaning="The node listens on or advertises an address that other hosts cannot use,"
+    " they keep declaring it dead, or macOS denies it access to the local network.",
+    advice="Correct the `--listen` or `--advertise` option, the firewall or the"
+    " permission, as the warning suggests, and restart the node.",
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
     is_forwarded=True,
-)
-DECLARED_DEAD = WarningKind(
-    code="declared_dead",
-    title="This node keeps being declared dead",
-    meaning="Other members receive this node's packets, but cannot reach it.",
-    advice="Allow UDP and TCP to the node's port, or correct `--advertise`.",
-    severity=WarningSeverity.WARNING,
-    audience=Audience.OWNER,
-)
-LOCAL_NETWORK_DENIED = WarningKind(
-    code="local_network_denied",
-    title="The local network is unreachable",
-    meaning="macOS is probably denying this node access to the local network.",
-    advice="Allow your terminal or Python in System Settings > Privacy & Security >"
-    " Local Network, and restart the node.",
-    severity=WarningSeverity.WARNING,
-    audience=Audience.OWNER,
 )
 UNENCRYPTED = WarningKind(
     code="unencrypted",

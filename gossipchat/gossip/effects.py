@@ -164,13 +164,16 @@ class WarningRaised(Struct, frozen=True):
     member: NodeName
     message: str
     kind: WarningKind
+    subject: str = ""
+    """Tells warnings apart that have the same member and kind."""
 
 
 class WarningCleared(Struct, frozen=True):
-    """An earlier ``WarningRaised`` with the same member and kind no longer applies."""
+    """An earlier ``WarningRaised`` that matches these fields no longer applies."""
 
     member: NodeName
     kind: WarningKind
+    subject: str = ""
 
 
 class RoundTrip(Struct, frozen=True):

@@ -15,7 +15,6 @@ from gossipchat.base.warnings import (
     MESSAGES_REFUSED,
     OLDER_VERSION,
     STORE_FAILING,
-    TABLE_FULL,
 )
 from gossipchat.client.connection import Client
 from testbed.soak.history import MARKER_PATTERN, Snapshot
@@ -31,7 +30,7 @@ from testbed.soak.users import (
 )
 from testbed.sqlite_pages import without_unused_space
 
-REFUSALS = (MESSAGES_REFUSED, OLDER_VERSION, STORE_FAILING, TABLE_FULL)
+REFUSALS = (MESSAGES_REFUSED, OLDER_VERSION, STORE_FAILING)
 
 DOWNLOAD_COUNT = 4
 """Number of files that each device downloads. If it downloaded all of them, no file

@@ -311,7 +311,7 @@ class MemberService(Service):
     def _warn_if_advertise_is_missing(self, configured: NodeSettings) -> None:
         text = track_advertise_option(configured, self.member.files)
         if text is not None:
-            self._add_warning(warnings.ADDRESS_WRONG.problem(text))
+            self._add_warning(warnings.NETWORK_SETUP.problem(text))
 
     def _add_warning(self, problem: Problem) -> None:
         self.member.warnings.add(problem)

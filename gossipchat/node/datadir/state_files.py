@@ -34,7 +34,7 @@ from gossipchat.base.system.platforms import (
     sync_directory,
     sync_file,
 )
-from gossipchat.base.warnings import STATE_LOST, STATE_UNSAVED, Problem
+from gossipchat.base.warnings import DATA_DAMAGED, STATE_UNSAVED, Problem
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
@@ -91,7 +91,7 @@ class StateFiles:
                 raise exc.with_advice(file) from None
             text = f"{exc}; without it, {file.loss}" if file.loss else str(exc)
             if file.if_damaged is IfDamaged.WARN:
-                self._damaged[file] = STATE_LOST.problem(text, subject=file.name)
+                self._damaged[file] = DATA_DAMAGED.problem(text, subject=file.name)
             else:
                 log.warn("{text}", text=text)
             return None

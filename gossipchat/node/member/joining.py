@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 from gossipchat.base.errors import AddressUnavailableError, RefusedError
 from gossipchat.base.system.data_files import CONTACTS_FILE
 from gossipchat.base.types import Address, NodeName, split_host_port
-from gossipchat.base.warnings import ADDRESS_WRONG
+from gossipchat.base.warnings import NETWORK_SETUP
 from gossipchat.gossip.effects import WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import Status
@@ -286,7 +286,7 @@ class Joining:
             return
         name = self._peer.membership.name
         self._on_warning(
-            WarningRaised(member=name, message=LOOPBACK_WARNING, kind=ADDRESS_WRONG)
+            WarningRaised(member=name, message=LOOPBACK_WARNING, kind=NETWORK_SETUP)
         )
 
     def _has_live_member_at(self, address: Address) -> bool:

@@ -395,8 +395,8 @@ async def watch_bound_address(
     while True:
         await deferLater(reactor, ADDRESS_CHECK_INTERVAL)
         if is_local_address(bound.host):
-            on_warning(WarningCleared(member=name, kind=warnings.ADDRESS_WRONG))
+            on_warning(WarningCleared(member=name, kind=warnings.NETWORK_SETUP))
         else:
             on_warning(
-                WarningRaised(member=name, message=message, kind=warnings.ADDRESS_WRONG)
+                WarningRaised(member=name, message=message, kind=warnings.NETWORK_SETUP)
             )

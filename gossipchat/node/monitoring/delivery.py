@@ -65,4 +65,5 @@ def failing_stores(members: Mapping[AuthorKey, NodeName]) -> Iterator[Problem]:
             summary=f"The computer {escape_invisible(name)} cannot store messages",
             member=name,
             alerts_from=(key,),
+            may_notify=False,
         )

@@ -62,7 +62,8 @@ LIMIT_WARNING_FRACTION = 0.8
 
 LOCAL_NETWORK_WARNING = (
     'sending fails with "no route to host"; on macOS 15 and later, the likely cause is'
-    " a missing permission"
+    " a missing permission, so allow your terminal or Python in System Settings >"
+    " Privacy & Security > Local Network"
 )
 
 REFUSAL_WARNINGS = {
@@ -152,7 +153,7 @@ def local_network_warnings(*, is_lan_unroutable: bool) -> list[Problem]:
     is_macos = sys.platform == "darwin"
     if not (is_macos and is_lan_unroutable):
         return []
-    return [warnings.LOCAL_NETWORK_DENIED.problem(LOCAL_NETWORK_WARNING)]
+    return [warnings.NETWORK_SETUP.problem(LOCAL_NETWORK_WARNING, subject="permission")]
 
 
 def name_contributor(
@@ -178,7 +179,7 @@ def memory_warnings(tables: Iterable[MemoryUsage]) -> Iterator[Problem]:
             name = escape_invisible(str(usage.largest)[:MAX_CONTRIBUTOR_CHARACTERS])
             warning += f"; the largest contributor is {name}"
         is_lasting = usage.name in LASTING_TABLES
-        kind = warnings.TABLE_FULL if is_lasting else warnings.MEMORY_LIMIT
+        kind = warnings.MESSAGES_REFUSED if is_lasting else warnings.MEMORY_LIMIT
         yield kind.problem(warning, subject=usage.name)
 
 

@@ -149,10 +149,10 @@ class WarningList:
     def handle_event(self, event: object) -> None:
         """Add or remove the problems that a state machine's event affects."""
         match event:
-            case WarningRaised(name, message, kind):
-                self.add(kind.problem(message, member=name))
-            case WarningCleared(name, kind):
-                self.remove(kind, member=name)
+            case WarningRaised(name, message, kind, subject):
+                self.add(kind.problem(message, member=name, subject=subject))
+            case WarningCleared(name, kind, subject):
+                self.remove(kind, member=name, subject=subject)
             case MemberChanged(member) if member.status is Status.LEFT:
                 self._remove_member(member.name)
             case MemberForgotten(name):
@@ -180,7 +180,7 @@ class WarningList:
         lasting = [
             problem
             for key, problem in found.items()
-            if now - self._sightings[key].found_at >= problem.kind.delay
+            if now - self._sightings[key].found_at >= problem.delay
         ]
         self._latest = [each for each in lasting if not _is_explained(each, lasting)]
         return self._latest

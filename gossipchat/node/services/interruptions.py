@@ -148,9 +148,7 @@ class Interruptions:
             summary=f"The server {names[key]} is unreachable",
             subject=key.hex(),
             alerts_from=(key,),
-            may_be_offline=not (
-                is_online or self._is_on_same_network(members.get(key))
-            ),
+            may_notify=is_online or self._is_on_same_network(members.get(key)),
         )
 
     def _lost_computers(self, members: dict[AuthorKey, Member]) -> Iterator[Problem]:

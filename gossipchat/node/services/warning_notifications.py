@@ -75,13 +75,13 @@ class WarningNotifications:
         ]
         if waiting or self._outages:
             self._check_soon()
-        counted = [problem for problem in waiting if not problem.may_be_offline]
+        counted = [problem for problem in waiting if problem.notifies]
         self._checks = Counter(
             {each.key: self._checks[each.key] + 1 for each in counted}
         )
         for problem in counted:
             shown_for = self._checks[problem.key] * CHECK_INTERVAL
-            if problem.kind.delay + shown_for >= self._grace:
+            if problem.delay + shown_for >= self._grace:
                 self._notify(problem)
 
     def _notify(self, problem: Problem) -> None:

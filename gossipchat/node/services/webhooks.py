@@ -30,7 +30,7 @@ from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, sh
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey, room_name
 from gossipchat.base.warnings import (
-    WEBHOOK_MISSING,
+    RESTART_SECONDS,
     WEBHOOK_REFUSED,
     WEBHOOK_REFUSING,
     Problem,
@@ -266,11 +266,12 @@ class Webhooks:
         # each change of a warning.
         problems = self._problems(with_reason=False)
         missing = [
-            WEBHOOK_MISSING.problem(
+            WEBHOOK_REFUSING.problem(
                 f"the webhook {each.id} for {each.room or 'a private room'}"
                 f" {IS_MISSING}",
                 subject=each.id,
                 rooms=(each.room,) if each.room else (),
+                delay=RESTART_SECONDS,
             )
             for each in self._missing()
         ]

@@ -10,7 +10,7 @@ three kinds:
 """
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.base.warnings import DECLARED_DEAD, KEY_UNKNOWN, UDP_BLOCKED
+from gossipchat.base.warnings import KEY_UNKNOWN, NETWORK_SETUP, UDP_BLOCKED
 from gossipchat.gossip.effects import Notify, WarningCleared, WarningRaised
 from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
 from gossipchat.gossip.membership.core.state import MembershipState
@@ -31,6 +31,9 @@ UNKNOWN_KEY_WINDOW = 300.0
 OWN_DEATH_WINDOW = 90.0
 """Seconds within which reports of this node's own death are counted together. This
 covers several attempts by a node that retries its seed at the longest interval."""
+
+OWN_DEATHS = "own deaths"
+"""The subject of the warning about those reports."""
 
 SENDER_LOOKUP_INTERVAL = 0.1
 """Minimum seconds between searches for the sender of an undecryptable packet. Without a
@@ -132,6 +135,9 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     If that keeps happening, other members receive our packets but cannot reach us. The
     usual cause is a wrong advertised address.
     """
+    # Sleep explains a death, and a relayed node has no address that could be wrong.
+    if state.has_stale_list(now) or state.local.address.is_relayed:
+        return []
     symptoms = state.symptoms
     times = (*symptoms.own_death_times, now)[-WARNING_THRESHOLD:]
     symptoms.own_death_times = times
@@ -142,9 +148,19 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
         return []
     symptoms.address_warning = True
     local = state.local
-    message = f"other members cannot reach it at {local.address}"
+    message = (
+        "other members keep declaring it dead, because they cannot reach it at"
+        f" {local.address}; allow UDP and TCP to that port, or correct --advertise"
+    )
     return [
-        Notify(WarningRaised(member=local.name, message=message, kind=DECLARED_DEAD))
+        Notify(
+            WarningRaised(
+                member=local.name,
+                message=message,
+                kind=NETWORK_SETUP,
+                subject=OWN_DEATHS,
+            )
+        )
     ]
 
 
@@ -156,7 +172,13 @@ def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
     if now - symptoms.own_death_times[-1] <= OWN_DEATH_WINDOW:
         return []
     symptoms.address_warning = False
-    return [Notify(WarningCleared(member=state.local.name, kind=DECLARED_DEAD))]
+    return [
+        Notify(
+            WarningCleared(
+                member=state.local.name, kind=NETWORK_SETUP, subject=OWN_DEATHS
+            )
+        )
+    ]
 
 
 def _identify_sender(

@@ -279,9 +279,7 @@ class ChatStorage:
         member = self._member
         stored = self.stored
         if stored.recovery_notice:
-            member.warnings.add(
-                warnings.DATABASE_REPLACED.problem(stored.recovery_notice)
-            )
+            member.warnings.add(warnings.DATA_DAMAGED.problem(stored.recovery_notice))
         maintenance = StoreMaintenance(
             reactor=self._reactor,
             store=self.store,

@@ -161,7 +161,7 @@ class Servers:
                         subject=f"{server.id}/{text}",
                     )
                 elif server.key != self._member.key:
-                    yield warnings.SERVER_CANNOT_STORE.problem(
+                    yield warnings.MEMBER_CANNOT_STORE.problem(
                         "Its disk is probably full.",
                         summary=f"The server {server.name} cannot store messages",
                         subject=server.id,

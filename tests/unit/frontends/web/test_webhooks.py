@@ -19,7 +19,7 @@ from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import NotPersistedError, UsageError
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
-from gossipchat.base.warnings import WEBHOOK_MISSING
+from gossipchat.base.warnings import WEBHOOK_REFUSING
 from gossipchat.chat.model.alerts import Alert, Mark
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
@@ -286,7 +286,7 @@ async def test_announced_webhook_that_the_node_has_lost_is_reported_until_it_is_
         file.write_bytes(backup)
         node.restart()
         (problem,) = node.webhooks.warnings()
-        assert (problem.kind, problem.rooms) == (WEBHOOK_MISSING, ("#ops",))
+        assert (problem.kind, problem.rooms) == (WEBHOOK_REFUSING, ("#ops",))
     api = InMemoryClient(node)
     listed = {each["id"]: each["problem"] for each in api.call("webhooks")["webhooks"]}
     assert listed == {hooks.added["id"]: "", lost["id"]: IS_MISSING}

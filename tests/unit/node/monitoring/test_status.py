@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from gossipchat.base.memory import MIB, LruCache, MemoryCap
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.base.warnings import TABLE_FULL
+from gossipchat.base.warnings import MESSAGES_REFUSED
 from gossipchat.gossip.effects import LinkLost
 from gossipchat.gossip.membership.events import PacketReceived, StreamReceived
 from gossipchat.gossip.replication.events import LinkOpened
@@ -177,7 +177,7 @@ def test_refused_private_rooms_cause_a_refusal_that_names_their_author() -> None
     usages = [name_contributor(table.usage(), names.get) for table in (rules, cache)]
 
     (warning,) = memory_warnings(usages)
-    assert warning.kind is TABLE_FULL
+    assert warning.kind is MESSAGES_REFUSED
     assert warning.detail == (
         "the memory limit for private rooms (2 MiB) has been reached, so some data is"
         " dropped; the largest contributor is mallory"

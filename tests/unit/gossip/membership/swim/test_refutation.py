@@ -2,9 +2,10 @@
 
 import pytest
 
-from gossipchat.base.warnings import DECLARED_DEAD
+from gossipchat.base.warnings import NETWORK_SETUP
 from gossipchat.gossip.effects import WarningCleared
 from gossipchat.gossip.membership import events
+from gossipchat.gossip.membership.core.diagnosis import OWN_DEATHS
 from gossipchat.gossip.membership.core.members import MAX_INCARNATION, LocalNode
 from gossipchat.gossip.membership.events import PersistCounter
 from gossipchat.gossip.wire.memberlist import Alive, Message, Ping, State
@@ -155,5 +156,5 @@ def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_addres
     (warning,) = node.effects.warnings()
     assert str(b.MY_ADDRESS) in warning
     assert node.advance(180).notified(WarningCleared) == [
-        WarningCleared(ME, DECLARED_DEAD)
+        WarningCleared(ME, NETWORK_SETUP, OWN_DEATHS)
     ]
