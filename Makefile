@@ -1,7 +1,8 @@
 # You need only make and Python 3.11 or newer. Each target installs the rest in .venv.
 
 BIN := .venv/bin
-WORKERS ?= 4
+CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
+WORKERS ?= $(CPUS)
 # Some tests need privileges to partition networks and to mount small file systems.
 PYTEST := tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
 	--no-fold-skipped
@@ -19,11 +20,14 @@ run: .venv/installed
 
 # Run the main test suite. For example: make test PYTEST_ARGS="-k serf"
 test: .venv/compiled optional-web-tools
-	@$(PYTEST) -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
+	@$(PYTEST) --hypothesis-profile=brief -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
-# Run the slower tests.
+# Run the slower tests, and the property tests with more examples. Tests of real processes
+# wait for about half of their time, so two workers can share a CPU.
+test-full: WORKERS = $(shell expr 2 \* $(CPUS))
 test-full: .venv/fully-tested optional-web-tools
-	@$(PYTEST) -m "not soak and not exclusive and not $(MAIN_SUITE)" $(PYTEST_ARGS)
+	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not $(MAIN_SUITE))" \
+		$(PYTEST_ARGS)
 
 # Check style, types and layers. This needs Node.js 18 or newer and npm.
 lint: lint-web lint-python
@@ -45,5 +49,5 @@ clean:
 	rm -rf node_modules gossipchat.egg-info twisted/plugins/dropin.cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-include tools/checks.mk  # The linters, and more tests: other systems, soak, chaos, fuzz
+include tools/checks.mk  # The linters, and the tests of release-check
 include tools/setup.mk   # Installs the dependencies

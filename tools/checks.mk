@@ -1,7 +1,7 @@
 # The Makefile includes these targets, which CI and releases need.
 
 .PHONY: lint-python lint-web test-exclusive test-trial test-as-macos test-windows test-all
-.PHONY: test-lowest coverage soak chaos fuzz
+.PHONY: test-lowest coverage soak chaos fuzz release-check test-upgrade dist
 
 lint-python: .venv/linted
 	$(BIN)/python -m ruff check .
@@ -22,26 +22,45 @@ lint-web: .venv/tested node_modules/installed
 test-exclusive: .venv/tested
 	@$(PYTEST) -n 0 -m "not soak and exclusive" tests/e2e $(PYTEST_ARGS)
 
-# With SAMPLE set, skip the slow modules that use no facility of the platform themselves.
-PORTABLE := invites partition person_view revocations team_admin three_nodes
-TRIAL_TESTS := $(if $(SAMPLE),$(filter-out $(PORTABLE:%=tests.integration.test_%), \
-	$(subst /,.,$(basename $(wildcard tests/integration/test_*.py)))),tests.integration)
+# Run the integration tests under trial, which reports success when it finds no tests.
+define run-trial
+$(1) $(BIN)/trial --temp-directory=.venv/trial tests.integration | tee .venv/trial.log
+@grep -qE '^PASSED \(.*successes=[1-9]' .venv/trial.log
+endef
 
-# Run the integration tests under trial, with or without the facilities that macOS lacks.
-# Trial reports success when it finds no tests, so check that some of them ran.
-test-as-macos: TRIAL_ENV := PYTHONPATH="$(CURDIR)/tests/as_macos"
-test-trial test-as-macos: .venv/tested
-	$(TRIAL_ENV) $(BIN)/trial --temp-directory=.venv/trial $(TRIAL_TESTS) \
-		| tee .venv/trial.log
-	@grep -qE '^PASSED \(.*successes=[1-9]' .venv/trial.log
+test-trial: .venv/tested
+	$(call run-trial)
 
-# Run the Windows tests under Wine. Once this has set them up, test-full includes them.
-test-windows: .venv/tested optional-windows
+# Run the checks that only a release needs, and build it. This takes hours, and each part
+# is a target of its own. Like .ci/run, it needs root and Debian's programs, and also
+# wine, binutils and micromamba.
+RELEASE_CHECKS := test-lowest test-all test-as-macos test-windows test-upgrade chaos fuzz soak
+release-check:
+	$(MAKE) --no-print-directory --jobs=1 --keep-going $(RELEASE_CHECKS)
+	$(MAKE) --no-print-directory dist
+
+# Run tests without the facilities that macOS lacks.
+test-as-macos: .venv/tested
+	$(call run-trial,PYTHONPATH="$(CURDIR)/tests/as_macos")
+	@$(PYTEST) -n 0 tests/e2e/usage/test_macos.py $(PYTEST_ARGS)
+
+# Run a Windows Python under Wine, among Linux nodes.
+test-windows: .venv/tested .venv/windows/ready
 	@$(PYTEST) tests/e2e/windows $(PYTEST_ARGS)
 
-# Run the unit tests on other versions of Python.
-test-all: .venv/tested
-	tools/test-all $(PYTEST_ARGS)
+# Run the fast tests on the newest supported Python, and on any others that are installed.
+test-all: .venv/tested .venv/newest/ready
+	PATH="$$PATH:$(CURDIR)/.venv/newest/bin" tools/test-all $(PYTEST_ARGS)
+
+# Upgrade a running cluster from the previous release, or from FROM=REVISION.
+FROM ?= $(shell git describe --tags --abbrev=0 --match 'v*' HEAD^ 2>/dev/null)
+test-upgrade: .venv/tested
+	$(if $(FROM),GOSSIPCHAT_UPGRADE_FROM=$(FROM) $(PYTEST) tests/compat/test_rolling_upgrade.py,\
+		@echo "There is no earlier release to upgrade from.")
+
+# Build the wheel, which is the same for every platform, and the source distribution.
+dist: .venv/tested
+	$(BIN)/python -m build
 
 # Run the library's tests on the lowest versions of the dependencies that setup.py allows.
 test-lowest: .venv/lowest/installed
@@ -56,12 +75,12 @@ test-lowest: .venv/lowest/installed
 # Browsers, Wine and installations take long and reach little else, so they are left out.
 # So are the tests that would count the memory of coverage.py as the node's.
 COVERAGE := $(CURDIR)/build/coverage
-UNMEASURED := tests/e2e/web tests/e2e/windows tests/packaging tests/bench
+UNMEASURED := tests/e2e/web tests/packaging tests/bench
 coverage: export COVERAGE_FILE := $(COVERAGE)/data
 coverage: .venv/covered
 	rm -rf $(COVERAGE) && mkdir -p $(COVERAGE)
 	-COVERAGE_PROCESS_START=$(CURDIR)/pyproject.toml $(PYTEST) \
-		-m "not soak and not exclusive" $(UNMEASURED:%=--ignore=%) \
+		-m "not (soak or exclusive or imitation)" $(UNMEASURED:%=--ignore=%) \
 		-k "not memory_that_a_flood_really_uses" $(PYTEST_ARGS)
 	$(BIN)/coverage combine --quiet
 	$(BIN)/coverage html --quiet --directory $(COVERAGE)/html

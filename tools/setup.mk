@@ -15,7 +15,7 @@ $(shell rm -rf .venv)
 endif
 
 .DELETE_ON_ERROR:
-.PHONY: optional-web-tools optional-windows
+.PHONY: optional-web-tools
 .SILENT: .venv/made .venv/installed .venv/tested .venv/compiled
 
 .venv/made:
@@ -89,6 +89,13 @@ node_modules/installed: package.json package-lock.json
 .venv/windows/ready: .venv/made tools/setup-windows tools/requirements/test.txt
 	tools/setup-windows $(@D) $(BIN)/python
 
+# Debian has only the oldest supported Python.
+NEWEST_PYTHON := 3.15
+.venv/newest/ready: .venv/made
+	command -v python$(NEWEST_PYTHON) || micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" \
+		--override-channels --channel conda-forge python=$(NEWEST_PYTHON)
+	mkdir -p $(@D) && touch $@
+
 .venv/benched: .venv/installed tools/requirements/bench.txt
 	$(PIP) install -q -c tools/requirements/bench.txt matplotlib nats-py redis
 	$(PIP) install -q -c tools/requirements/bench.txt --only-binary :all: kinship \
@@ -101,7 +108,3 @@ ifndef HAS_NPM
 	@command -v node >/dev/null || \
 		echo "Node.js is not installed: skipping the web UI's JavaScript unit tests."
 endif
-
-optional-windows: .venv/made
-	@$(MAKE) --no-print-directory --silent .venv/windows/ready || \
-		echo "== no Python for Windows: skipping the tests under Wine =="

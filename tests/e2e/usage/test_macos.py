@@ -18,7 +18,11 @@ from testbed.lab.node import NodeProcess
 from testbed.lab.terminal import Tmux
 from tests.e2e.conftest import assert_clean, noter
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.imitation,
+    pytest.mark.xdist_group("browser"),
+]
 
 ROOT = Path(__file__).parents[3]
 

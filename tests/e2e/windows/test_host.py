@@ -10,7 +10,7 @@ from testbed.lab import NodeProcess
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.wine import GOSSIPCHAT, WindowsHost, WindowsNode, windows_path
 
-pytestmark = [pytest.mark.processes, pytest.mark.minute]
+pytestmark = [pytest.mark.processes, pytest.mark.imitation]
 
 LIBRARY_PROGRAM = Path(__file__).with_name("library_program.py")
 

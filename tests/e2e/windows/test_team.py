@@ -15,7 +15,7 @@ from testbed.lab.wine import COMMAND_TIMEOUT, GOSSIPCHAT, WindowsHost, WindowsNo
 from testbed.team_builder import TeamBuilder
 from tests.e2e.web.attachments import choose, wait_for_images
 
-pytestmark = [pytest.mark.processes, pytest.mark.minute]
+pytestmark = [pytest.mark.processes, pytest.mark.imitation]
 
 NODE_OPTIONS = ("--name", "wendy")
 
