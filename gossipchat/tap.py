@@ -528,7 +528,7 @@ def _server_defaults() -> dict[str, Any]:
     from gossipchat.node.net.addresses import has_dual_stack, is_ipv6_only
 
     listen = "[::]" if has_dual_stack() or is_ipv6_only() else ALL_INTERFACES
-    return {"listen": listen, "reachable": "yes", "irc": "none"}
+    return {"listen": listen, "irc": "none"}
 
 
 def _flatten_irc_table(config_file: Mapping[str, Any]) -> Mapping[str, Any]:

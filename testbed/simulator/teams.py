@@ -102,6 +102,10 @@ class SimulatedTeam:
         statement = self.builder.invite(name, role, by=by, view=self.roster_of(by))
         self._admit(name, by, statement, site)
 
+    def add_server(self, name: str, *, site: Site | None = None) -> None:
+        """Make the owner add a server to the roster, and start the server."""
+        self._admit(name, OWNER_HOST, self.builder.add_server(name), site)
+
     def link(self, name: str, *, to: str, site: Site | None = None) -> None:
         """
         Link a new device to an existing person, and start the new device.

@@ -165,15 +165,21 @@ class Routing:
         link = self.state.links.get(peer)
         return None if link is None else link.number
 
-    def addresses_toward(self, key: AuthorKey) -> list[Address]:
-        """Return a live member's address, or if it is relayed, those of its relays."""
+    def addresses_toward(self, key: AuthorKey, now: float) -> list[Address]:
+        """
+        Return a live member's address, or if it is relayed, those of its relays.
+
+        If none of its relays is live, a member on our LAN is contacted directly.
+        """
         member = self.state.members.get(key)
         if member is None or not member.is_live:
             return []
         if not member.address.is_relayed:
             return [member.address]
         relays_of_member = self.state.members.relays_in(member.route)
-        return [relay.address for relay in relays_of_member if relay.is_live]
+        addresses = [relay.address for relay in relays_of_member if relay.is_live]
+        lan_address = self.state.lan_address_of(member, now)
+        return addresses if addresses or lan_address is None else [lan_address]
 
     def route_to(self, member: Member, now: float) -> Route:
         """Describe how this node reaches a member, or how members reach this node."""
@@ -409,7 +415,8 @@ class Routing:
             case shared.LeaveRequest():
                 state.is_leaving = True
             case DevicesChanged():
-                return relays.handle_roster_changed(state, event, now)
+                effects = reachability.handle_roster_changed(state, event.roster, now)
+                return effects + relays.handle_roster_changed(state, event, now)
         return []
 
     def _member_changed(self, member: Member, now: float) -> list[Effect]:

@@ -18,7 +18,7 @@ from msgspec import Struct
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import Address, AuthorKey, NodeName
-from gossipchat.gossip.effects import Count, Notify
+from gossipchat.gossip.effects import Count, DeviceRoster, Notify
 from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.membership.events import OpenStream, PersistCounter, Status
 from gossipchat.gossip.routing import relays
@@ -559,6 +559,27 @@ def _announce_untested(
         return []
     state.previous_address = None
     return state.announce()
+
+
+def handle_roster_changed(
+    state: RoutingState, roster: DeviceRoster, now: float
+) -> list[Effect]:
+    """
+    Stop using relays if this node is a server, and its last relay has been removed.
+
+    Nobody is left to test it, and the members on its own network need a relay too. Call
+    this before the state has the new roster.
+    """
+    if not _tests_periodically(state) or set(roster.servers) != {state.key}:
+        return []
+    had_other_server = any(key != state.key for key in state.servers)
+    has_relay = any(
+        member.is_live and member.key in roster.devices for member in _outsiders(state)
+    )
+    if has_relay or not had_other_server:
+        return []
+    state.tested_networks.clear()
+    return _switch(state, now, is_relayed=False)
 
 
 def suspect_move(state: RoutingState, now: float) -> list[Effect]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Mapping
 from dataclasses import dataclass, field
 from math import inf
 from random import Random
@@ -157,7 +157,7 @@ class RoutingState:
     site: int
     devices: Container[AuthorKey] | None = None
     """The devices on the team's roster, or None outside a team."""
-    servers: Container[AuthorKey] = ()
+    servers: Collection[AuthorKey] = ()
     """The team's servers."""
     hosts: Mapping[AuthorKey, AuthorKey] = field(default_factory=dict)
     """The host of each of the team's hosted devices."""

@@ -364,8 +364,8 @@ class NodeSettings:
             " server run` does. A server remembers its command-line options.",
             details="It does not remember `--data`, `--rpc-addr`, secrets and options"
             " that can be repeated. To forget the others, delete `options.json` in the"
-            " data directory. The defaults change to `--listen [::]:7946 --reachable"
-            " yes --irc none` (`0.0.0.0` if one socket cannot serve both IP versions),"
+            " data directory. The defaults change to `--listen [::]:7946 --irc"
+            " none` (`0.0.0.0` if one socket cannot serve both IP versions),"
             " and the web UI is served on port 443, or on a free port if that one"
             " cannot be used.",
         ).as_metadata(),

@@ -100,6 +100,26 @@ def test_team_behind_nat_adds_a_server_and_survives_its_loss(internet: NatLab) -
     deliver(cleo, [anna, bert])
 
 
+@pytest.mark.promise("nat")
+def test_only_servers_with_a_public_address_are_relays(internet: NatLab) -> None:
+    """The admin is behind NAT, and already has a relay when she adds each server."""
+    office = internet.add_router("office")
+    internet.place("anna", office)
+    internet.place("monitor", office)
+    anna = found_team(internet, "anna")
+    servers = [start_server(internet, name) for name in ("hub", "hub2", "monitor")]
+    for server in servers:
+        add_server(anna, server)
+    hub, second, monitor = servers
+    assert [server.status()["relayed"] for server in servers] == [False, False, True]
+
+    hub.kill()
+    internet.wait_for_each(
+        [anna, monitor], lambda node: node.status()["relays"] == ["hub2"]
+    )
+    deliver(anna, [second, monitor])
+
+
 def check_server_is_not_a_person(team: TeamWithServer) -> None:
     cleo = team.cleo
     (listed,) = cleo.run_json("server", "list")

@@ -151,7 +151,8 @@ class JoinRelay:
             return await self._pending[key]
         if query.is_forwarded:
             return InviteReply(delivery=InviteDelivery.OFFLINE)
-        addresses = self._member.peer.routing.addresses_toward(inviter)
+        now = self._net.reactor.seconds()
+        addresses = self._member.peer.routing.addresses_toward(inviter, now)
         return await self._ask_any(addresses, forwarded)
 
     async def _ask_any(
