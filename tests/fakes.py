@@ -146,6 +146,10 @@ class FakeMember(InlineMember):
         """Interpret ``member.changed_at`` as seconds relative to ``wall_ms``."""
         return self._node.wall_ms + round(member.changed_at * 1000)
 
+    def has_seen_go(self, member: Member) -> bool:
+        """Interpret a ``member.changed_at`` of 0 or less as a time of sleep."""
+        return member.changed_at > 0
+
     def forget(self, name: str) -> Deferred[None]:
         if name not in self.by_name:
             return fail(RefusedError(f"no member named {name}"))

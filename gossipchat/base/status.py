@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import NodeName, Result
-from gossipchat.base.warnings import COMPUTERS_UNREACHABLE
+from gossipchat.base.warnings import WENT_OFFLINE
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
 
 
@@ -86,7 +86,9 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     @property
     def is_outage(self) -> bool:
         """Whether messages may be missing, even if the node counts as healthy."""
-        return self.is_critical or self.code == COMPUTERS_UNREACHABLE.code
+        return self.is_critical or (
+            self.code == WENT_OFFLINE.code and not self.is_quiet
+        )
 
     @property
     def detail(self) -> str:
@@ -203,7 +205,7 @@ class WarningNotices:
         self._started_ms = status.started_ms
         previous = {} if has_restarted else self._shown
         listed = status.warnings if shown is None else shown
-        self._shown = {each.id: each for each in listed}
+        self._shown = {each.id: each for each in listed if not _is_everyday(each)}
         new = [
             each.line
             for id, each in self._shown.items()
@@ -219,8 +221,15 @@ class WarningNotices:
             f"Resolved: {each.summary}."
             for each in ended
             if not (each.is_outage and is_replaced)
+            # A node that has slept, or reconnected, no longer claims to know why.
+            if not (each.members and {*each.members} <= {*status.unreachable})
         ]
         return new + resolved
+
+
+def _is_everyday(warning: StatusWarning) -> bool:
+    """Return whether a warning is worth a place in a list, but not an interruption."""
+    return warning.is_quiet and warning.severity is WarningSeverity.INFO
 
 
 def _has_spread(before: StatusWarning, after: StatusWarning) -> bool:

@@ -21,6 +21,10 @@ RESTART_SECONDS = 10.0
 """Time that a node gets to restart, or to find the other members after its own start,
 before an absence is reported."""
 
+SYMPTOM_SECONDS = 2 * RESTART_SECONDS
+"""Delay for a symptom that also follows from an absence. By then, the absent member has
+returned, or it has been declared dead and reported."""
+
 
 class WarningSeverity(StrEnum):
     """How much a warning matters."""
@@ -55,7 +59,8 @@ class WarningKind(Struct, frozen=True, kw_only=True):
     severity: WarningSeverity
     audience: Audience = Audience.EVERYONE
     delay: float = 0.0
-    """Seconds for which a problem must last before it is shown."""
+    """Seconds for which a problem must last before it is shown. They start again when
+    this computer wakes up, and when a warning that hid the problem ends."""
     hidden_by: tuple[WarningKind, ...] = ()
     """The warnings that explain this one, unless they name a different member."""
     notifies: bool = False
@@ -83,6 +88,8 @@ class WarningKind(Struct, frozen=True, kw_only=True):
         since_ms: int | None = None,
         delay: float | None = None,
         may_notify: bool = True,
+        is_quiet: bool = False,
+        parts: tuple[str, ...] = (),
     ) -> Problem:
         """Describe an occurrence of this warning. See ``Problem`` for the arguments."""
         return Problem(
@@ -98,6 +105,8 @@ class WarningKind(Struct, frozen=True, kw_only=True):
             since_ms=since_ms,
             delay=self.delay if delay is None else delay,
             notifies=self.notifies and may_notify,
+            is_quiet=self.is_quiet or is_quiet,
+            parts=parts,
         )
 
 
@@ -128,11 +137,21 @@ class Problem(Struct, frozen=True, kw_only=True):
     """Seconds for which the problem must last, by default those of its kind."""
     notifies: bool
     """Whether the problem is worth a notification, which its kind must allow."""
+    is_quiet: bool
+    """Whether screens only list the problem, even if its kind has a banner."""
+    parts: tuple[str, ...]
+    """Identifies each failure that the problem covers, such as each lost server. A
+    part keeps its age, and notifies only once, if another problem takes it over."""
 
     @property
     def key(self) -> str:
         """The identity of the problem, which stays the same if its text changes."""
         return f"{self.kind.code}/{self.member or ''}/{self.subject}"
+
+    @property
+    def failures(self) -> tuple[str, ...]:
+        """The identities of the ``parts``, or the problem's own if it has none."""
+        return self.parts or (self.key,)
 
 
 # --- Messages or alerts are not getting through ---------------------------------------
@@ -177,28 +196,44 @@ MEMBER_CANNOT_STORE = WarningKind(
     hidden_by=(DEVICE_REMOVED,),
     notifies=True,
 )
+OFFLINE = WarningKind(
+    code="offline",
+    title="This computer is offline",
+    meaning="This computer has no route to any other member of its team, usually"
+    " because it is not on a network.",
+    advice="Connect it to a network. Keep writing, because your messages are sent when"
+    " it reconnects.",
+    severity=WarningSeverity.CRITICAL,
+    delay=RESTART_SECONDS,
+    hidden_by=(DEVICE_REMOVED,),
+)
 PARTITION = WarningKind(
     code="partition",
     title="Lost contact with several members",
-    meaning="Several members stopped responding at the same time, so the network"
-    " between them and this node has probably failed. In a team, they include a server"
-    " or a computer with a webhook, or they were the last members in contact.",
+    meaning="This node saw several members stop responding at the same time, so the"
+    " network between them and this node has probably failed. In a team, they include a"
+    " server or a computer with a webhook, and only a server causes a notification."
+    " Outside a team, the warning has no delay.",
     advice="Check the network. Keep writing, because both sides catch up by"
     " themselves.",
     severity=WarningSeverity.CRITICAL,
+    delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
+    notifies=True,
     is_separation=True,
 )
 SERVER_UNREACHABLE = WarningKind(
     code="server_unreachable",
     title="A server is unreachable",
-    meaning="One of the team's servers has stopped, or this node cannot reach it.",
+    meaning="One of the team's servers has stopped, or this node cannot reach it."
+    " Servers that were lost together share one warning.",
     advice="Check this device's network connection, and that the server is running. If"
     " it is gone for good, an admin should run `gossipchat server remove`.",
     severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
     notifies=True,
+    is_separation=True,
 )
 WEBHOOK_HOST_UNREACHABLE = WarningKind(
     code="webhook_host_unreachable",
@@ -248,16 +283,19 @@ NO_RELAY = WarningKind(
     advice="Check the internet connection, and that a server or another member with a"
     " public address is running.",
     severity=WarningSeverity.CRITICAL,
-    hidden_by=(DEVICE_REMOVED, SERVER_UNREACHABLE),
+    delay=SYMPTOM_SECONDS,
+    hidden_by=(DEVICE_REMOVED, OFFLINE, PARTITION, SERVER_UNREACHABLE, NOT_JOINED),
 )
 NOT_REACHABLE = WarningKind(
     code="not_reachable",
     title="This node cannot be reached",
     meaning="Other members seem alive, but nothing arrives at the address that this"
-    " node advertises. This also shows briefly when the network has just failed.",
+    " node advertises. Outside a team, the warning has no delay if nothing has ever"
+    " arrived there.",
     advice="Allow UDP and TCP to the node's port, or restart it with an address that"
     " the others can reach (`--advertise`).",
     severity=WarningSeverity.CRITICAL,
+    delay=SYMPTOM_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
     is_quiet=True,
 )
@@ -276,17 +314,6 @@ OLDER_VERSION = WarningKind(
     meaning="A member uses a format that this release no longer supports.",
     advice="Upgrade gossipchat on that member.",
     severity=WarningSeverity.CRITICAL,
-)
-ALONE = WarningKind(
-    code="alone",
-    title="This node is cut off from all others",
-    meaning="Every other member has stopped responding. Either this host is offline, or"
-    " all of them are. A team's server does not give this warning, because it may be"
-    " alone every night.",
-    advice="Check this host's network connection. Messages sync once it reconnects.",
-    severity=WarningSeverity.CRITICAL,
-    hidden_by=(DEVICE_REMOVED, PARTITION, NOT_JOINED),
-    is_quiet=True,
 )
 MEMBERS_DEAD = WarningKind(
     code="members_dead",
@@ -531,17 +558,17 @@ DEVICE_ADDED = WarningKind(
     severity=WarningSeverity.INFO,
     notifies=True,
 )
-COMPUTERS_UNREACHABLE = WarningKind(
-    code="computers_unreachable",
-    title="Lost contact with several computers",
-    meaning="Several people's computers stopped responding at the same time, while"
-    " other members still answer. Laptops that were closed together look the same as"
-    " laptops behind a failed network, so this does not make the node unhealthy.",
-    advice="If those people should be online, check the network. Keep writing, because"
-    " both sides catch up by themselves.",
+WENT_OFFLINE = WarningKind(
+    code="went_offline",
+    title="Several computers went offline",
+    meaning="This node saw several of a team's computers stop responding at the same"
+    " time or, in a team without a server, the last one. Laptops that were closed for a"
+    " meeting look the same as laptops behind a failed network, so screens state this"
+    " without a banner. In a team with a server, it is only listed.",
+    advice="If those people should be online, check the network.",
     severity=WarningSeverity.INFO,
+    delay=3.0,  # The members of a group are not all declared dead at the same moment.
     hidden_by=(DEVICE_REMOVED,),
-    is_separation=True,
 )
 TEAM_CHANGE_UNDONE = WarningKind(
     code="team_change_undone",

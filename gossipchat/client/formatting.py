@@ -573,7 +573,9 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     if status.unreachable:
         rows.append(("unreachable", ", ".join(status.unreachable)))
     if status.healthy:
-        rows.append(("healthy", "messages are getting through"))
+        is_alone = bool(status.unreachable) and status.members.get("alive", 0) <= 1
+        state = "no one else is online" if is_alone else "messages are getting through"
+        rows.append(("healthy", state))
     for warning in status.warnings:
         rows.append((warning.severity, warning.text))
         rows.append(("", format_advice(warning)))
@@ -623,8 +625,12 @@ def format_health_problems(status: schema.NodeStatus) -> str:
 
 def format_advice(warning: schema.StatusWarning) -> str:
     """Say since when a warning applies and what to do, and give its code."""
-    since = datetime.fromtimestamp(warning.since_ms / 1000, UTC).isoformat()
-    return f"[{warning.code}] Since {format_time(since)}. {warning.advice}"
+    return f"[{warning.code}] Since {format_since(warning)}. {warning.advice}"
+
+
+def format_since(warning: schema.StatusWarning) -> str:
+    """Format the time at which a warning began."""
+    return format_time(datetime.fromtimestamp(warning.since_ms / 1000, UTC).isoformat())
 
 
 def format_info(info: schema.NodeInfo) -> list[str]:

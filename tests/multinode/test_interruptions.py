@@ -1,6 +1,8 @@
 """What people are told when a server, or a computer with a webhook, is unreachable."""
 
+import re
 from functools import partial
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -41,6 +43,25 @@ def team() -> InlineTeam:
 def report(node: TeamNode, status: Status, *others: TeamNode) -> None:
     for other in others:
         node.update_member(replace(node.make_member(other.name, status), key=other.key))
+
+
+def lose(node: TeamNode, *others: TeamNode, at: float, **fields: Any) -> None:
+    """Report members as dead. A time of 0 means that the node was asleep."""
+    for other in others:
+        dead = replace(node.make_member(other.name, Status.DEAD), key=other.key)
+        node.update_member(replace(dead, changed_at=at, **fields))
+
+
+def return_at(node: TeamNode, other: TeamNode, at: float) -> None:
+    alive = node.make_member(other.name)
+    node.update_member(replace(alive, key=other.key, changed_at=at))
+
+
+def shown_later(node: TeamNode) -> list[tuple[str, list[str]]]:
+    """Return the warnings once their delays are over."""
+    shown(node)
+    node.clock.pump([1] * int(RESTART_SECONDS))
+    return shown(node)
 
 
 def start_watching(node: TeamNode) -> None:
@@ -92,7 +113,7 @@ def test_laptop_that_is_offline_or_asleep_notifies_nobody_but_a_lone_server_does
     report(bert, Status.ALIVE, hub)
     bert.clock.advance(3600)
     assert laptop.after(30) == []
-    assert laptop.after(32) == [LOST]
+    assert laptop.after(32 + int(RESTART_SECONDS)) == [LOST]
 
 
 def test_lone_laptop_on_its_usual_network_notifies_the_first_client_that_connects(
@@ -103,7 +124,9 @@ def test_lone_laptop_on_its_usual_network_notifies_the_first_client_that_connect
     bert.clock.pump([1] * 100)
     report(bert, Status.ALIVE, hub)
 
-    assert Phone(bert).after() == [(LOST[0], f"{LOST[1]} This device may be offline.")]
+    ((title, body),) = Phone(bert).after()
+    assert re.fullmatch("The servers hub.* monitor are unreachable", title)
+    assert body == f"{LOST[1]} This device may be offline."
     assert Phone(bert).after() == []
 
 
@@ -180,30 +203,93 @@ def test_only_members_that_fall_silent_together_count_as_a_partition(
     anna, bert, _, monitor = team.nodes.values()
 
     for other, time in zip((anna, monitor), died_at, strict=True):
-        dead = replace(bert.make_member(other.name, Status.DEAD), key=other.key)
-        bert.update_member(replace(dead, changed_at=time, crash_confirmed=has_crashed))
+        lose(bert, other, at=time, crash_confirmed=has_crashed)
 
-    assert shown(bert) == ([("partition", ["#ops"])] if is_partition else [])
+    assert shown(bert) == []
+    code = "partition" if is_partition else "server_unreachable"
+    assert shown_later(bert) == [(code, ["#ops"])]
 
 
-def test_laptops_that_fall_silent_together_are_a_partition_only_if_they_were_the_last(
+def test_laptops_that_go_together_are_only_listed_even_if_they_were_the_last(
     team: InlineTeam,
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
-    for laptop in (anna, bert):
-        dead = hub.make_member(laptop.name, Status.DEAD)
-        hub.update_member(replace(dead, key=laptop.key, changed_at=100))
+    lose(hub, anna, bert, at=100)
 
-    assert shown(hub) == [("computers_unreachable", [])]
-    assert hub.api.call("status")["healthy"]
+    assert shown_later(hub) == [("went_offline", [])]
+    (warning,) = hub.member.warnings.list()
+    assert (warning.is_quiet, warning.is_outage) == (True, False)
+    assert not warning.is_separation
 
-    left = replace(hub.make_member("monitor", Status.LEFT), key=monitor.key)
-    hub.update_member(replace(left, changed_at=500))
-    assert shown(hub) == [("computers_unreachable", [])]
+    lose(hub, monitor, at=50, crash_confirmed=True)
+    assert shown_later(hub) == [("server_unreachable", ["#ops"]), ("went_offline", [])]
 
-    hub.update_member(replace(left, changed_at=50))
-    assert shown(hub) == [("partition", [])]
-    assert not hub.api.call("status")["healthy"]
+
+@pytest.mark.parametrize(
+    ("lost_at", "back_at", "expected"),
+    [
+        pytest.param(100, None, [("went_offline", [])], id="watched"),
+        pytest.param(0, None, [], id="first-laptop-of-the-morning"),
+        pytest.param(100, 200, [], id="after-a-commute"),
+    ],
+)
+def test_node_says_that_colleagues_went_offline_only_if_it_saw_them_go(
+    team: InlineTeam, lost_at: int, back_at: int | None, expected: object
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+
+    lose(hub, anna, bert, at=lost_at)
+    if back_at:
+        lose(hub, monitor, at=lost_at)
+        return_at(hub, monitor, at=back_at)
+
+    assert shown_later(hub) == expected
+
+
+def test_cut_cable_gives_one_warning_and_one_notification(team: InlineTeam) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    phone = Phone(bert)
+
+    lose(bert, anna, hub, monitor, at=100)
+
+    assert shown_later(bert) == [("partition", ["#ops"])]
+    ((title, body),) = phone.after(100)
+    assert title.startswith("Lost contact with anna, the server hub")
+    assert body.startswith(LOST[1])
+
+    # After a sleep, the node knows only that the servers are missing.
+    lose(bert, anna, hub, monitor, at=0)
+    assert shown(bert) == [("server_unreachable", ["#ops"])]
+    assert phone.after(100) == []
+
+
+def test_quick_restart_of_a_relay_gives_no_warning_about_those_behind_it(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    lose(bert, hub, at=100, crash_confirmed=True)
+    lose(bert, anna, monitor, at=103)
+
+    for returning in (hub, monitor, anna):
+        for _ in range(int(RESTART_SECONDS) - 2):
+            assert shown(bert) == []
+            bert.clock.advance(1)
+        return_at(bert, returning, at=110)
+
+
+def test_computer_without_a_network_says_only_that_and_nothing_once_it_is_back(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    lose(bert, anna, hub, monitor, at=100, address=UNROUTABLE)
+    assert shown_later(bert) == [("offline", ["#ops"])]
+
+    lose(bert, anna, hub, monitor, at=100)
+    assert shown(bert) == []
+    return_at(bert, hub, at=200)
+    assert shown(bert) == []
+    return_at(bert, monitor, at=201)
+    assert shown_later(bert) == []
 
 
 def test_server_with_lost_alerts_is_listed_before_one_with_only_phones(
@@ -212,10 +298,10 @@ def test_server_with_lost_alerts_is_listed_before_one_with_only_phones(
     _, bert, hub, monitor = team.nodes.values()
     team.host("wren", on="hub")
 
-    report(bert, Status.DEAD, hub, monitor)
-    bert.clock.pump([1] * 20)
+    lose(bert, hub, at=100)
+    lose(bert, monitor, at=500)
 
-    assert [rooms for _, rooms in shown(bert)] == [["#ops"], []]
+    assert [rooms for _, rooms in shown_later(bert)] == [["#ops"], []]
 
 
 def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) -> None:

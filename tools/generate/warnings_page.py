@@ -28,8 +28,11 @@ code, which `gossipchat status` and the log give in brackets.
 
 The web UI and the full-screen terminal show one banner at a time, and list every
 warning under Network and Alt-W. The plain terminal, IRC and `tail --follow` print a
-line when a warning begins and when it ends. `tail` leaves out the info level, except
-for lost contact."""
+line when a warning begins and when it ends, except for info that has no banner. `tail`
+leaves out all info except `went_offline`.
+
+A warning states only what this node saw, and a cause hides its consequences. Closed
+lids, waking up and a restart of under ten seconds are not warnings."""
 
 
 def render_warnings_page() -> str:

@@ -6,7 +6,7 @@ from gossipchat.api import schema
 from gossipchat.base.errors import UsageError
 from gossipchat.base.status import NodeStatus, StatusWarning, WarningNotices
 from gossipchat.base.types import BoundedDict
-from gossipchat.base.warnings import ALONE
+from gossipchat.base.warnings import MEMBERS_DEAD
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.frontends.irc.api_client import ApiClient
 from gossipchat.frontends.irc.channels import Channels
@@ -289,7 +289,7 @@ class HealthNotices:
             for room in sorted(self._channels.joined)
         }
         for room, notices in self._channel_notices.items():
-            shown = [each for each in status.warnings if _silences(each, room)]
+            shown = [each for each in status.warnings if _silences(each, room, status)]
             for text in notices.update(status, shown):
                 self._output.notice(text, room)
 
@@ -330,10 +330,12 @@ class HealthNotices:
                 )
 
 
-def _silences(warning: StatusWarning, room: str) -> bool:
+def _silences(warning: StatusWarning, room: str, status: NodeStatus) -> bool:
     """Return whether a warning means that a channel may be missing messages."""
     if warning.is_quiet:
-        return warning.code == ALONE.code  # A channel has no status bar to show it.
+        # A channel has no status bar to show that nobody is left.
+        is_alone = status.members.get("alive", 0) <= 1
+        return warning.code == MEMBERS_DEAD.code and is_alone
     return room in warning.rooms or (warning.is_outage and not warning.is_room_only)
 
 

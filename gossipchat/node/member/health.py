@@ -236,10 +236,23 @@ class Health:
         yield from self._undecodable.problems()
         if self._member.is_leaving:
             return
-        yield from self._joining.seeds.warnings()
-        yield from self._reachability_problems()
+        for problem in self._joining.seeds.warnings():
+            if problem.kind is not warnings.NOT_JOINED or not self._is_alone_in_team():
+                yield problem
+        if not self._is_alone_in_team():
+            yield from self._reachability_problems()
         yield from self._dead_members()
         yield from self._delivery_problems()
+
+    def _is_alone_in_team(self) -> bool:
+        """
+        Return whether this node has met its team, and finds all of it offline.
+
+        That happens every morning. A missing server has a warning of its own.
+        """
+        if self._peer.team is None or self._joining.has_live_peers():
+            return False
+        return self._peer.membership.state.members.count > 1
 
     def _delivery_problems(self) -> Iterator[Problem]:
         health = self._peer.replication.health
@@ -278,12 +291,6 @@ class Health:
 
     def _dead_members(self) -> Iterator[Problem]:
         dead = self._peer.membership.dead_names()
-        # A server is alone every night, once the last laptop has been closed.
-        expects_company = not self._member.settings.server
-        if dead and expects_company and not self._joining.has_live_peers():
-            yield warnings.ALONE.problem(
-                "either this host is offline, or all other members are"
-            )
         if dead and self._peer.team is None:
             yield warnings.MEMBERS_DEAD.problem(
                 f"cannot reach {list_names(dead)}", members=tuple(dead)
@@ -319,9 +326,13 @@ class Health:
             if not self._peer.routing.relay_names():
                 yield warnings.NO_RELAY.problem(NO_RELAY_WARNING)
         elif not self._inbound.is_reachable:
+            # Silence usually means that the others have just gone, or that a laptop has
+            # moved, and is about to find a relay.
+            is_certain = self._peer.team is None and not self._inbound.has_been_reached
             yield warnings.NOT_REACHABLE.problem(
                 f"other members are not reaching this node at {self._member.address}"
-                " and may consider it dead"
+                " and may consider it dead",
+                delay=0 if is_certain else None,
             )
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:

@@ -351,6 +351,14 @@ class RunningMember:
         age = self.reactor.seconds() - member.changed_at
         return wall_ms() - int(age * 1000)
 
+    def has_seen_go(self, member: Member) -> bool:
+        """
+        Return whether this node was running and awake when a member went.
+
+        Otherwise ``member.changed_at`` tells only when the node noticed the absence.
+        """
+        return self.peer.membership.state.has_seen_go(member.name)
+
     @deferred
     async def forget(self, name: str) -> None:
         """

@@ -368,6 +368,11 @@ class InboundMonitor:
         )
 
     @property
+    def has_been_reached(self) -> bool:
+        """Whether any member has used this node's address since it started."""
+        return self._contacted_at > float("-inf")
+
+    @property
     def is_awaiting_first_contact(self) -> bool:
         """Whether the node joined too recently to tell if members can reach it."""
         if self._has_peers_since is None or self.is_reachable:

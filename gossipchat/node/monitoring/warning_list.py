@@ -25,9 +25,19 @@ IDLE_CHECK_INTERVAL = 10.0
 """Seconds between checks while nothing is wrong. A check takes about a millisecond,
 which is a noticeable part of an idle node's CPU time."""
 
+PENDING_CHECK_INTERVAL = 1.0
+"""Seconds between checks while a problem waits for its delay."""
+
+SLEEP_GAP = 5.0
+"""A gap of more seconds between those checks means that this computer slept."""
+
 SETTLING_TIME = 2.0
 """Seconds for which a source's problem must last to be reported as a change. Without
 this, every start would log that the node has not joined yet."""
+
+SINCE_TOLERANCE_MS = 5000
+"""Sources work out a problem's start from its age, so the result varies a little. A
+smaller difference is ignored, because each change is sent to every client."""
 
 MAX_WARNINGS = 100
 """Maximum number of warnings of one kind, because a member can invent other members."""
@@ -74,9 +84,14 @@ class WarningChange(Struct, frozen=True, kw_only=True):
     has_ended: bool = False
 
 
-class _Sighting(Struct, frozen=True, kw_only=True):
+class _Sighting(Struct, kw_only=True):
+    """What is known about one of a problem's ``failures``."""
+
     found_at: float
+    """When its delay began."""
     since_ms: int
+    companions: tuple[str, ...] = ()
+    """All ``failures`` of the problem that last covered it."""
 
 
 class WarningList:
@@ -108,7 +123,9 @@ class WarningList:
         self._sources: list[Callable[[], Iterable[Problem]]] = []
         self._added: dict[str, Problem] = {}
         self._sightings: dict[str, _Sighting] = {}
-        self._latest: Sequence[Problem] = ()
+        self._pending: list[Problem] = []
+        self._checked_at = self._now()
+        self._latest: list[Problem] = []
         self._reported: dict[str, StatusWarning] = {}
 
     def start(self) -> None:
@@ -171,18 +188,20 @@ class WarningList:
         found = dict(self._added)
         for source in self._sources:
             found.update((problem.key, problem) for problem in source())
-        now = self._now()
-        self._sightings = {
-            key: self._sightings.get(key)
-            or _Sighting(found_at=now, since_ms=problem.since_ms or self._wall_ms())
-            for key, problem in found.items()
-        }
-        lasting = [
-            problem
-            for key, problem in found.items()
-            if now - self._sightings[key].found_at >= problem.delay
-        ]
-        self._latest = [each for each in lasting if not _is_explained(each, lasting)]
+        self._update_sightings(found.values())
+        lasting = [each for each in found.values() if self._age(each) >= each.delay]
+        self._pending = []
+        self._latest = []
+        for problem in found.values():
+            if _is_explained(problem, lasting):
+                # A consequence outlasts its cause for a moment, and must not flash up.
+                self._restart_delay(problem.failures)
+            elif self._age(problem) >= problem.delay:
+                self._latest.append(problem)
+            else:
+                self._pending.append(problem)
+        if self._pending:
+            self.check_soon(PENDING_CHECK_INTERVAL)
         return self._latest
 
     def describe(self, problem: Problem, reader: WarningReader) -> StatusWarning | None:
@@ -200,7 +219,7 @@ class WarningList:
         return StatusWarning(
             code=kind.code,
             severity=kind.severity,
-            since_ms=self._sightings[problem.key].since_ms,
+            since_ms=min(self._sightings[each].since_ms for each in problem.failures),
             member=problem.member,
             members=problem.members,
             id=problem.key,
@@ -209,7 +228,7 @@ class WarningList:
             advice=kind.advice,
             rooms=rooms,
             is_room_only=kind.is_room_only,
-            is_quiet=kind.is_quiet,
+            is_quiet=problem.is_quiet,
             is_separation=kind.is_separation,
         )
 
@@ -223,9 +242,40 @@ class WarningList:
         described = [self.describe(problem, reader) for problem in self._latest]
         return tuple(sorted(filter(None, described), key=_rank))
 
-    def was_found(self, key: str) -> bool:
-        """Return whether a problem was found last time, even if it is not listed."""
-        return key in self._sightings
+    def was_found(self, failure: str) -> bool:
+        """Return whether a failure was found last time, even if it is not listed."""
+        return failure in self._sightings
+
+    def _update_sightings(self, problems: Iterable[Problem]) -> None:
+        now = self._now()
+        if self._is_running and now - self._checked_at > SLEEP_GAP:
+            for problem in self._pending:
+                self._restart_delay(problem.failures)
+        self._checked_at = now
+
+        previous = self._sightings
+        self._sightings = {}
+        covering = {failure: each for each in problems for failure in each.failures}
+        for failure, problem in covering.items():
+            sighting = previous.get(failure) or _Sighting(
+                found_at=now, since_ms=problem.since_ms or self._wall_ms()
+            )
+            claimed_ms = problem.since_ms or sighting.since_ms
+            if abs(claimed_ms - sighting.since_ms) > SINCE_TOLERANCE_MS:
+                sighting.since_ms = claimed_ms
+            # What was lost together usually returns together, but not all at once.
+            if not all(each in covering for each in sighting.companions):
+                sighting.found_at = now
+            sighting.companions = problem.failures
+            self._sightings[failure] = sighting
+
+    def _restart_delay(self, failures: Iterable[str]) -> None:
+        for failure in failures:
+            self._sightings[failure].found_at = self._now()
+
+    def _age(self, problem: Problem) -> float:
+        found_at = min(self._sightings[each].found_at for each in problem.failures)
+        return self._now() - found_at
 
     def _check(self) -> None:
         self.check_soon(IDLE_CHECK_INTERVAL)
@@ -233,7 +283,8 @@ class WarningList:
         listed = self.list()
         if self._sightings:
             self.check_soon(CHECK_INTERVAL)
-        current = {each.id: each for each in listed if self._has_settled(each.id)}
+        settled = {each.key for each in self._latest if self._has_settled(each)}
+        current = {each.id: each for each in listed if each.id in settled}
         if len(current) < len(listed):
             self.check_soon(SETTLING_TIME)
         self._reported = current
@@ -246,9 +297,8 @@ class WarningList:
             if id not in current:
                 self.changes.notify(WarningChange(warning=warning, has_ended=True))
 
-    def _has_settled(self, key: str) -> bool:
-        age = self._now() - self._sightings[key].found_at
-        return key in self._added or age >= SETTLING_TIME
+    def _has_settled(self, problem: Problem) -> bool:
+        return problem.key in self._added or self._age(problem) >= SETTLING_TIME
 
     def _remove_member(self, name: NodeName) -> None:
         self._added = {

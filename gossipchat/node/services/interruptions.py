@@ -4,13 +4,17 @@ Find out when alerts, notifications or people cannot get through.
 Whatever has failed cannot report that itself, so every node works it out on its own:
 from its member list, and from what the missing node had announced about its webhooks.
 Nodes do not coordinate, which is why this also works on each side of a partition.
+
+Members that went together have one cause, and so share one warning. A node that was
+asleep, stopped or cut off knows neither when nor why the others went. It reports only
+the servers and the sources of alerts that are missing.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from functools import partial
-from itertools import islice, pairwise
+from itertools import islice
 
 from twisted.internet.task import deferLater
 
@@ -40,6 +44,8 @@ ALERT_HOSTS_INTERVAL = 10.0
 MAX_LISTED_COMPUTERS = 50
 """Bounds the size of the status, because a member can announce invented webhooks."""
 
+Members = dict[AuthorKey, Member]
+
 
 class Interruptions:
     """
@@ -66,16 +72,15 @@ class Interruptions:
         self._push = push
         self._reached_from: dict[AuthorKey, str | None] = {}
         """The local IP address from which each server was last reached."""
+        self._live: set[AuthorKey] = set()
+        self._reconnected_at = float("-inf")
+        """When a server last returned, or any member after this node had none."""
         member.watch_members(self._handle_member)
         member.resources.add_job(self._keep_listing_alert_hosts)
 
     def problems(self) -> Iterator[Problem]:
         """Yield what has stopped."""
-        members = self._members_by_key()
-        for key in self._lost_servers(members):
-            yield self._describe_server(key, members)
-        yield from islice(self._lost_computers(members), MAX_LISTED_COMPUTERS)
-        yield from self._partition(members)
+        yield from self._absences(self._members_by_key())
         for id in sorted(self._people_without_push()):
             yield warnings.PUSH_FAILING.problem(
                 "Mentions and alerts may not reach you there.",
@@ -105,12 +110,12 @@ class Interruptions:
 
     # --- What has stopped -------------------------------------------------------------
 
-    def _members_by_key(self) -> dict[AuthorKey, Member]:
+    def _members_by_key(self) -> Members:
         # A device that was restarted under another name is listed twice.
         members = sorted(self._member.members(), key=_is_live)
         return {each.key: each for each in members if each.key is not None}
 
-    def _is_lost(self, device: AuthorKey, members: dict[AuthorKey, Member]) -> bool:
+    def _is_lost(self, device: AuthorKey, members: Members) -> bool:
         if self._member.is_leaving or self._people.devices.is_local_device_removed:
             return False
         is_expected = device != self._member.key and self._people.devices.is_admitted(
@@ -118,7 +123,7 @@ class Interruptions:
         )
         return is_expected and not _is_live(members.get(device))
 
-    def _lost_servers(self, members: dict[AuthorKey, Member]) -> list[AuthorKey]:
+    def _lost_servers(self, members: Members) -> list[AuthorKey]:
         profiles = self._people.server_profiles()
         return [
             key
@@ -128,103 +133,176 @@ class Interruptions:
             if self._is_lost(key, members)
         ]
 
-    def _describe_server(
-        self, key: AuthorKey, members: dict[AuthorKey, Member]
-    ) -> Problem:
-        names = self._servers.names()
-        roster = self._people.roster
-        effects = []
-        if roster is not None and key in map(roster.hosts.get, roster.devices):
-            effects.append(f"Phones that use {names[key]} get no notifications.")
-        is_online = self._is_online(members, key)
-        if not is_online:
-            effects.append("This device may be offline.")
-        elif all(self._is_lost(server, members) for server in names):
-            effects.append("People on other networks get your messages later.")
-        if not effects and not self._alert_rooms(key, None):
-            effects.append("Chat continues through the other servers.")
-        return warnings.SERVER_UNREACHABLE.problem(
-            " ".join(effects),
-            summary=f"The server {names[key]} is unreachable",
-            subject=key.hex(),
-            alerts_from=(key,),
-            may_notify=is_online or self._is_on_same_network(members.get(key)),
-        )
-
-    def _lost_computers(self, members: dict[AuthorKey, Member]) -> Iterator[Problem]:
+    def _lost_computers(self, members: Members) -> list[AuthorKey]:
+        """Return the missing nodes that have webhooks, and are not servers."""
         roster = self._people.roster
         # Outside a team, nothing tells a node that is gone for good from one that is
         # away, so its notice lasts as long as the member list remembers it.
         computers = members if roster is None else {*roster.nodes} - {*roster.servers}
-        for key in sorted(computers):
-            if not (self._is_lost(key, members) and self._webhook_bots(key)):
-                continue
-            member = members.get(key)
-            known_as = member.name if member else self._people.devices.name_of(key)
-            name = escape_invisible(known_as or key.hex()[:8])
-            yield warnings.WEBHOOK_HOST_UNREACHABLE.problem(
-                "",
-                summary=f"The computer {name} is unreachable",
-                subject=key.hex(),
-                alerts_from=(key,),
-            )
+        lost = (
+            key
+            for key in sorted(computers)
+            if self._is_lost(key, members) and self._webhook_bots(key)
+        )
+        return list(islice(lost, MAX_LISTED_COMPUTERS))
 
-    def _partition(self, members: dict[AuthorKey, Member]) -> Iterator[Problem]:
-        """
-        Warn of the members that fell silent together.
+    def _absences(self, members: Members) -> Iterator[Problem]:
+        """Yield one problem for each cause of missing members that matters."""
+        servers = {*self._lost_servers(members)}
+        computers = {*self._lost_computers(members)}
+        if self._is_offline(members):
+            yield self._describe_offline(servers | computers)
+            return
 
-        A closed laptop and a partitioned one look the same from here. One such device
-        is an everyday event, so only several at once are reported. Even that happens
-        at the end of every meeting, so a partition takes further evidence.
-        """
-        # After a restart, the remembered members count as dead until they are heard.
-        local = members.get(self._member.key)
-        started_at = 0.0 if local is None else local.changed_at
-        silent = [
+        went_offline: Members = {}
+        partitioned: Members = {}
+        for group in self._groups_that_went(members):
+            stopped = servers & group.keys()
+            silent = {key: each for key, each in group.items() if _is_silent(each)}
+            is_vital = bool(stopped or computers & silent.keys())
+            if stopped and (len(silent) < 2 or stopped - silent.keys()):
+                # A server that stops takes along those for which it was the relay.
+                yield self._describe_servers(stopped, members)
+                servers -= stopped
+            elif len(silent) < 2:
+                continue  # A single closed laptop is an everyday event.
+            elif is_vital or self._people.roster is None:
+                partitioned |= silent
+            else:
+                went_offline = silent
+
+        if partitioned:
+            yield self._describe_partition(partitioned, members)
+        if unexplained := servers - partitioned.keys():
+            yield self._describe_servers(unexplained, members)
+        for key in sorted(computers - partitioned.keys()):
+            yield self._describe_computer(key, members)
+        if went_offline := went_offline or self._last_to_go(members, but=computers):
+            yield self._describe_went_offline(went_offline, members)
+
+    def _groups_that_went(self, members: Members) -> list[Members]:
+        """Group the members that this node saw go by their time, the earliest first."""
+        gone = [
             (key, member)
             for key, member in members.items()
-            if member.status is Status.DEAD and not member.crash_confirmed
-            if member.changed_at > started_at and self._is_lost(key, members)
+            if self._is_lost(key, members) and self._member.has_seen_go(member)
+            # Before that, it may have been this node that went.
+            if member.changed_at > self._reconnected_at
         ]
-        silent.sort(key=lambda each: each[1].changed_at)
-        lost: dict[AuthorKey, Member] = {}
-        for earlier, later in pairwise(silent):
-            if later[1].changed_at - earlier[1].changed_at < SAME_FAILURE:
-                lost.update([earlier, later])
-        if not lost:
-            return
-        names = list_names(self._name_the_lost(lost, members))
-        if self._may_be_asleep(lost, members):
-            kind = warnings.COMPUTERS_UNREACHABLE
-            detail = "They may be asleep or cut off, and will catch up."
-        else:
-            kind = warnings.PARTITION
-            detail = "Both sides will catch up afterward."
-        yield kind.problem(
-            detail,
-            summary=f"Lost contact with {names}",
+        gone.sort(key=lambda each: each[1].changed_at)
+        groups: list[Members] = []
+        previous_at = float("-inf")
+        for key, member in gone:
+            if member.changed_at - previous_at >= SAME_FAILURE:
+                groups.append({})
+            groups[-1][key] = member
+            previous_at = member.changed_at
+        return groups
+
+    def _last_to_go(self, members: Members, *, but: Collection[AuthorKey]) -> Members:
+        """Return the member that has left this node alone in a team without servers."""
+        if self._people.roster is None or self._servers.names():
+            return {}
+        groups = [] if self._has_company(members) else self._groups_that_went(members)
+        return {
+            key: member
+            for key, member in (groups[-1] if groups else {}).items()
+            if member.status is Status.DEAD and not groups[-1].keys() & {*but}
+        }
+
+    def _is_offline(self, members: Members) -> bool:
+        """Return whether this computer has no route to any member of its team."""
+        if self._people.roster is None or self._has_company(members):
+            return False
+        direct = [
+            member
+            for key, member in members.items()
+            if self._is_lost(key, members) and not member.address.is_relayed
+        ]
+        return bool(direct) and not any(map(_route_to, direct))
+
+    # --- Wording ----------------------------------------------------------------------
+
+    def _describe_offline(self, lost: set[AuthorKey]) -> Problem:
+        return warnings.OFFLINE.problem(
+            "Your messages are sent when it reconnects.",
+            summary=warnings.OFFLINE.title,
+            alerts_from=tuple(lost),
+            parts=(warnings.OFFLINE.code, *_parts(lost)),
+        )
+
+    def _describe_partition(self, lost: Members, members: Members) -> Problem:
+        servers = lost.keys() & self._servers.names().keys()
+        is_team = self._people.roster is not None
+        vital = servers or set(filter(self._webhook_bots, lost))
+        effects = self._effects_of_losing(servers, members)
+        return warnings.PARTITION.problem(
+            " ".join(effects) or "Both sides will catch up afterward.",
+            summary=f"Lost contact with {self._name_the_lost(lost, members)}",
             members=tuple(member.name for member in lost.values()),
             alerts_from=tuple(lost),
             since_ms=min(map(self._member.changed_ms, lost.values())),
+            delay=None if is_team else 0,
+            may_notify=self._can_blame(servers, members),
+            parts=_parts(vital) if is_team else (),
         )
 
-    def _may_be_asleep(
-        self, lost: dict[AuthorKey, Member], members: dict[AuthorKey, Member]
-    ) -> bool:
-        """Return whether closed lids explain a loss, and no alerts depend on it."""
-        if self._people.roster is None:
-            return False
-        servers = self._servers.names()
-        if any(key in servers or self._webhook_bots(key) for key in lost):
-            return False
-        # A member that outlasted them shows that this node was not cut off itself.
-        lost_at = max(each.changed_at for each in lost.values())
-        others = [each for key, each in members.items() if key != self._member.key]
-        return any(_is_live(each) or each.changed_at > lost_at for each in others)
+    def _describe_servers(self, lost: set[AuthorKey], members: Members) -> Problem:
+        names = list_names(self._servers.names()[key] for key in lost)
+        subject = f"server {names} is" if len(lost) == 1 else f"servers {names} are"
+        effects = self._effects_of_losing(lost, members)
+        if not effects and not any(self._alert_rooms(key, None) for key in lost):
+            effects.append("Chat continues through the other servers.")
+        return warnings.SERVER_UNREACHABLE.problem(
+            " ".join(effects),
+            summary=f"The {subject} unreachable",
+            subject=min(lost).hex(),
+            members=tuple(members[key].name for key in sorted(lost) if key in members),
+            alerts_from=tuple(lost),
+            may_notify=self._can_blame(lost, members),
+            parts=_parts(lost),
+        )
 
-    def _name_the_lost(
-        self, lost: dict[AuthorKey, Member], members: dict[AuthorKey, Member]
-    ) -> set[str]:
+    def _effects_of_losing(self, lost: set[AuthorKey], members: Members) -> list[str]:
+        """Say what stops without some of the servers, apart from their alerts."""
+        roster = self._people.roster
+        if roster is None or not lost:
+            return []
+        names = self._servers.names()
+        hosts = lost & {*map(roster.hosts.get, roster.devices)}
+        effects = []
+        if hosts:
+            listed = list_names(name for key, name in names.items() if key in hosts)
+            effects.append(f"Phones that use {listed} get no notifications.")
+        if not any(self._is_online(members, key) for key in lost):
+            effects.append("This device may be offline.")
+        elif all(self._is_lost(server, members) for server in names):
+            effects.append("People on other networks get your messages later.")
+        return effects
+
+    def _describe_computer(self, key: AuthorKey, members: Members) -> Problem:
+        member = members.get(key)
+        known_as = member.name if member else self._people.devices.name_of(key)
+        name = escape_invisible(known_as or key.hex()[:8])
+        return warnings.WEBHOOK_HOST_UNREACHABLE.problem(
+            "",
+            summary=f"The computer {name} is unreachable",
+            subject=key.hex(),
+            alerts_from=(key,),
+            parts=_parts([key]),
+        )
+
+    def _describe_went_offline(self, lost: Members, members: Members) -> Problem:
+        return warnings.WENT_OFFLINE.problem(
+            "They get your messages when they are back.",
+            summary=f"{self._name_the_lost(lost, members)} went offline",
+            members=tuple(member.name for member in lost.values()),
+            since_ms=min(map(self._member.changed_ms, lost.values())),
+            # With a server, a failed network takes that too, and has its own warning.
+            is_quiet=bool(self._servers.names()),
+        )
+
+    def _name_the_lost(self, lost: Members, members: Members) -> str:
         """Name the people, or only a device if its owner still has another."""
         devices = self._people.devices
         servers = self._servers.names()
@@ -243,7 +321,7 @@ class Interruptions:
                 names.add(person.nick)
             elif key in lost:
                 names.add(f"{person.nick}'s {lost[key].name}")
-        return names
+        return list_names(names)
 
     def _webhook_bots(self, node: AuthorKey) -> dict[PersonId, tuple[str, ...]]:
         """Return a node's bots that have webhooks, with their public rooms."""
@@ -274,15 +352,25 @@ class Interruptions:
                 failing.update(profile.failing_push)
         return set(filter(self._people.devices.has_local_device, failing))
 
-    def _is_online(self, members: dict[AuthorKey, Member], lost: AuthorKey) -> bool:
-        """Return whether this node has reason to blame a lost server and not itself."""
+    def _has_company(self, members: Members) -> bool:
         local_key = self._member.key
-        if local_key in self._servers.names():
+        return any(_is_live(each) for key, each in members.items() if key != local_key)
+
+    def _can_blame(self, servers: Collection[AuthorKey], members: Members) -> bool:
+        """Return whether lost servers mean more than that this computer has moved."""
+        return any(
+            self._is_online(members, key) or self._is_on_same_network(members.get(key))
+            for key in servers
+        )
+
+    def _is_online(self, members: Members, lost: AuthorKey) -> bool:
+        """Return whether this node has reason to blame a lost server and not itself."""
+        if self._member.key in self._servers.names():
             return True  # At night, no laptop may be left to compare with.
         server = members.get(lost)
         if server and (server.crash_confirmed or server.status is Status.LEFT):
             return True
-        return any(_is_live(each) for key, each in members.items() if key != local_key)
+        return self._has_company(members)
 
     def _is_on_same_network(self, server: Member | None) -> bool:
         """
@@ -306,15 +394,33 @@ class Interruptions:
             await deferLater(member.reactor, ALERT_HOSTS_INTERVAL)
 
     def _handle_member(self, member: Member) -> None:
-        if member.key not in self._servers.names():
+        key = member.key
+        if key is None or key == self._member.key or self._people.roster is None:
             return
-        if member.status is Status.ALIVE:
-            self._reached_from[member.key] = _route_to(member)
-        self._member.warnings.check_soon()
+        is_server = key in self._servers.names()
+        if not _is_live(member):
+            self._live.discard(key)
+        elif key not in self._live:
+            if is_server or not self._live:
+                self._reconnected_at = member.changed_at
+            self._live.add(key)
+        if is_server:
+            if member.status is Status.ALIVE:
+                self._reached_from[key] = _route_to(member)
+            self._member.warnings.check_soon()
 
 
 def _is_live(member: Member | None) -> bool:
     return member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
+
+
+def _is_silent(member: Member) -> bool:
+    """Return whether a member has stopped responding, but may still be running."""
+    return member.status is Status.DEAD and not member.crash_confirmed
+
+
+def _parts(nodes: Collection[AuthorKey]) -> tuple[str, ...]:
+    return tuple(f"lost/{key.hex()}" for key in sorted(nodes))
 
 
 def _route_to(member: Member) -> str | None:

@@ -44,7 +44,7 @@ class WarningNotifications:
         self._outages: dict[str, str] = (
             member.files.read(NOTIFIED_FILE, dict[str, str]) or {}
         )
-        """The ID of the notification for each problem that people know of."""
+        """The ID of the notification for each failure that people know of."""
         self._file = member.files.mirror(NOTIFIED_FILE, lambda: dict(self._outages))
         self._timer = CoalescedCall(member.reactor, self._check)
         self._warnings.changes.add(lambda _: self._check_soon())
@@ -71,7 +71,7 @@ class WarningNotifications:
         waiting = [
             problem
             for problem in problems
-            if problem.kind.notifies and problem.key not in self._outages
+            if problem.kind.notifies and not self._outages.keys() >= {*problem.failures}
         ]
         if waiting or self._outages:
             self._check_soon()
@@ -86,7 +86,7 @@ class WarningNotifications:
 
     def _notify(self, problem: Problem) -> None:
         outage = secrets.token_hex(8)
-        self._outages[problem.key] = outage
+        self._outages.update(dict.fromkeys(problem.failures, outage))
         self._file.changed()
         for view, reader in self._readers():
             warning = self._warnings.describe(problem, reader)
@@ -100,8 +100,11 @@ class WarningNotifications:
                 count=0,
                 outage=outage,
             )
-            is_current = partial(self._is_current, problem.key, outage)
+            is_current = partial(self._is_current, problem.failures, outage)
             view.notifications.announce(notification, is_current)
 
-    def _is_current(self, key: str, outage: str) -> bool:
-        return self._outages.get(key) == outage and self._warnings.was_found(key)
+    def _is_current(self, failures: tuple[str, ...], outage: str) -> bool:
+        return any(
+            self._outages.get(each) == outage and self._warnings.was_found(each)
+            for each in failures
+        )

@@ -33,6 +33,7 @@ REACTION = "cara reacted with 👎"
 TOPIC = "failover is frozen"
 ORDER = "hands off the switch"
 FAR_SIDE = (ADDED, WARNING, EDIT, REACTION, TOPIC, ORDER)
+CUT_OFF = "Lost contact with anna"
 SERVER_LOST = "The server monitor is unreachable"
 
 
@@ -132,8 +133,8 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         wired.wait_for(lambda: severities(anna) == ["danger", "good"], "it has ended")
         noticeable_at = time.time() + NOTICEABLE_DELAY_MS / 1000
         annas(FIRING)
-        berts(SERVER_LOST)
-        caras(SERVER_LOST)
+        berts(CUT_OFF)
+        caras(CUT_OFF)
         assert severities(bert) == []
 
         wired.wait_for(lambda: time.time() > noticeable_at, "the messages are old")
@@ -144,7 +145,7 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         wired.heal()
         wired.wait_for_all_alive([monitor, *laptops])
         annas(FIRING, "Added you to the room")
-        berts(SERVER_LOST, FIRING)
+        berts(CUT_OFF, FIRING)
         wired.wait_for(lambda: bert.ids(ROOM) == anna.ids(ROOM), "Bert has caught up")
         wired.wait_for(lambda: WARNING in anna.texts(INCIDENT), "Anna has caught up")
         wired.wait_for(lambda: ORDER in anna.texts(ROOM), "Anna has the order")
@@ -157,8 +158,8 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         has_noticed = partial(has_lost_the_server, since=iso_time(wall_ms()))
         monitor.kill()
         annas(FIRING, INCIDENT, SERVER_LOST)
-        berts(SERVER_LOST, FIRING, SERVER_LOST)
-        caras(SERVER_LOST, SERVER_LOST)
+        berts(CUT_OFF, FIRING, SERVER_LOST)
+        caras(CUT_OFF, SERVER_LOST)
         # A node that has missed the crash itself records the outage after a minute.
         wired.wait_for_each([anna, bert], has_noticed, "the outage is recorded", 120)
 
@@ -170,8 +171,8 @@ def test_alerts_reach_the_near_side_during_a_partition_and_the_far_side_after_it
         # Any notification about the restarts would precede this one.
         post(monitor, url, {"text": "<@anna> <@bert> <@cara> all clear"})
         annas(FIRING, INCIDENT, SERVER_LOST, "all clear")
-        berts(SERVER_LOST, FIRING, SERVER_LOST, "all clear")
-        caras(SERVER_LOST, SERVER_LOST, "all clear")
+        berts(CUT_OFF, FIRING, SERVER_LOST, "all clear")
+        caras(CUT_OFF, SERVER_LOST, "all clear")
 
     check_timeline(anna, started, lost="cara", afterward=set(FAR_SIDE))
     check_timeline(bert, started, lost="monitor", afterward={FIRING, RESTART, RESOLVED})

@@ -32,8 +32,10 @@ WITH_OWN_BANNER = {
     "leave_requested",
     "nick_disputed",
     "recovery_key_stored",
+    "went_offline",
 }
-"""The web UI builds these banners from the team's state, so they cannot be planted."""
+"""The web UI builds these banners from the team's state, so they cannot be planted. It
+shows the last one in its status pill."""
 
 READ_BANNERS = """
     const slots = () => [...document.querySelectorAll(".banner-slot")];
@@ -94,14 +96,13 @@ def test_every_client_shows_each_declared_warning_to_the_right_people(lab: Lab) 
 
             expect("status", lambda: anna.run_in_process("status").stdout, batch)
             expect("the log", anna.output, batch)
-            reminders = select(batch, lambda kind: kind.severity == "info") - {
-                "computers_unreachable"
-            }
-            expect("tail", lambda: tail.text, batch - reminders)
-            expect("the plain terminal", lambda: plain.text, batch)
+            notes = select(batch, lambda kind: kind.severity == "info")
+            printed = batch - select(notes, lambda kind: kind.is_quiet)
+            expect("tail", lambda: tail.text, batch - (notes - {"went_offline"}))
+            expect("the plain terminal", lambda: plain.text, printed)
             expect("the full-screen terminal", lambda: screen.rows, batch)
-            expect("IRC", partial(read_irc, irc), batch)
-            expect("the bot's IRC", partial(read_irc, bot), for_guests)
+            expect("IRC", partial(read_irc, irc), printed)
+            expect("the bot's IRC", partial(read_irc, bot), for_guests & printed)
             expect("the desktop", lambda: desktop.texts(".listed-warning"), batch)
             expect("its banner", partial(read_banners, desktop), with_banner)
             for tab in PHONE_TABS[:-1]:

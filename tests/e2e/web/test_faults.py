@@ -59,7 +59,7 @@ def test_three_people_chat_through_a_crash_a_pause_and_a_partition(
 
         earlier = anna_ui.messages
         wired.partition(["anna", "ben"], ["cleo"])
-        cleo_ui.wait_for_text("Lost contact", ".partition-banner")
+        cleo_ui.wait_for_text("2 went offline", ".status-pill")
         anna_ui.say("can you hear me?")
         cleo_ui.say("nobody here")
         wait_for_messages(ben_ui, *earlier, "can you hear me?")

@@ -36,7 +36,7 @@ def wait_for_device(ui: Browser, name: str, words: str) -> None:
     ui.wait_for(lambda: words in device_row(ui, name), f"{name} shows {words!r}")
 
 
-def test_partition_shows_one_banner_but_a_closed_laptop_is_only_shown_as_offline(
+def test_team_without_a_server_sees_calmly_who_went_offline_and_lacks_a_message(
     wired: NamespaceLab,
 ) -> None:
     """Anna has a second device, which accepts no connections."""
@@ -59,17 +59,16 @@ def test_partition_shows_one_banner_but_a_closed_laptop_is_only_shown_as_offline
         ui.wait_for_text("Delivered", ".delivery")
 
         wired.partition(["anna", "desk"], ["bert", "cleo"])
-        ui.wait_for_text("2 unreachable", ".status-pill")
-        ui.wait_for_text("Lost contact with bert, cleo.", ".banner")
-        (banner,) = ui.texts(".banner")
-        assert banner.startswith("Lost contact with bert, cleo.")
+        ui.wait_for_text("2 went offline", ".status-pill")
+        assert not ui.texts(".warning-banner, .status-pill.warning")
         ui.say("during")
         ui.wait_for_text("2 of 4", ".delivery")
         ui.open()
         click(ui, "2 of 4")
         assert "during" in text_of(ui, ".message-preview")
         wait_for_device(ui, "desk", "Delivered")
-        wait_for_device(ui, "bert", "Unreachable Waiting")
+        wait_for_device(ui, "bert", "Offline Waiting")
+        ui.wait_for_text("cleo went offline", ".listed-warning")
         ui.assert_accessible_in_all_layouts()
 
         wired.heal()

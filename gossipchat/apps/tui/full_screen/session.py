@@ -26,9 +26,10 @@ from gossipchat.apps.tui.timeline import Timeline
 from gossipchat.apps.tui.typists import Typists, describe_typists
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import (
-    COMPUTERS_UNREACHABLE,
+    OFFLINE,
     PARTITION,
     SERVER_UNREACHABLE,
+    WENT_OFFLINE,
 )
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.formatting import (
@@ -36,6 +37,7 @@ from gossipchat.client.formatting import (
     escape_controls,
     format_availability,
     format_partition,
+    format_since,
     format_unread_count,
 )
 from gossipchat.client.terminal import DEFAULT_COLUMNS
@@ -163,6 +165,8 @@ class FullScreenSession(ChatSession):
             each.line
             for each in self.warnings
             if not each.is_quiet and each.id not in self.dismissed_warnings
+            # The status bar states these, and they are part of an ordinary day.
+            if each.code not in (OFFLINE.code, WENT_OFFLINE.code)
         ]
 
     @property
@@ -170,7 +174,7 @@ class FullScreenSession(ChatSession):
         return [
             each
             for each in self.warnings
-            if each.is_outage and not (each.is_quiet or each.is_room_only)
+            if each.is_critical and not (each.is_quiet or each.is_room_only)
         ]
 
     @property
@@ -188,10 +192,16 @@ class FullScreenSession(ChatSession):
         if self.is_removed:
             return [("bar error", " Removed from the team ")]
         outage = next((each.code for each in self._outages), None)
+        if outage == OFFLINE.code:
+            return [("bar unread", " This computer is offline ")]
         if outage == SERVER_UNREACHABLE.code:
             return [("bar error", " Server unreachable ")]
-        if outage not in (None, PARTITION.code, COMPUTERS_UNREACHABLE.code):
+        if outage not in (None, PARTITION.code):
             return [("bar error", " Not delivering ")]
+        for each in self.warnings:
+            if each.code == WENT_OFFLINE.code and each.is_outage and outage is None:
+                time = format_since(each)
+                return [("bar", f"{len(each.members)} went offline at {time} ")]
         missing_count = count_missing_entries(self.node_status)
         return cluster_status(self.network, missing_count, columns)
 

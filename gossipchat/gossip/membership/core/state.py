@@ -518,6 +518,16 @@ class MembershipState:
         """Return whether members may have died unnoticed while this node was asleep."""
         return now < self.push_pull.slept_at + STALE_LIST_PERIOD
 
+    def has_seen_go(self, name: NodeName) -> bool:
+        """Return whether a member died or left since this node started or woke up."""
+        member = self.members.get(name)
+        if member is None or member.changed_at <= self.serf.started_at:
+            return False
+        woke_at = self.push_pull.slept_at
+        # An ack from before the sleep may have been waiting in a socket's buffer.
+        has_answered = member.acked_at > woke_at + self.config.probe_interval
+        return has_answered or not self.has_stale_list(member.changed_at)
+
     def heal_duration(self, now: float) -> float:
         """Return the seconds that a heal may take, given how late this node runs."""
         return HEAL_DURATION * self.pace.slowdown(now)

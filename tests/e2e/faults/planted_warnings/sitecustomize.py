@@ -13,7 +13,9 @@ def _planted() -> list[Problem]:
     codes = Path(os.environ["PLANTED_WARNINGS"]).read_text().split()
     return [
         KINDS[code].problem(
-            f"planted-{code}.", rooms=("#lobby",) if KINDS[code].is_room_only else ()
+            f"planted-{code}.",
+            rooms=("#lobby",) if KINDS[code].is_room_only else (),
+            delay=0,
         )
         for code in codes
     ]

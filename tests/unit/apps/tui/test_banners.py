@@ -68,7 +68,7 @@ def test_nodes_that_die_at_different_times_are_shown_as_offline_not_partitioned(
 def test_no_network_warning_is_shown_when_the_only_colleague_goes_offline() -> None:
     ui = ui_with_colleagues("bob")
 
-    ui.node.warn(warnings.ALONE.problem("nobody is responding"))
+    ui.node.warn(warnings.MEMBERS_DEAD.problem("cannot reach bob"))
     set_status(ui, Status.DEAD, "bob")
     assert ui.body == []
 
@@ -108,9 +108,9 @@ def test_warning_that_gives_way_to_another_is_not_called_resolved() -> None:
     chat.node.warn(warnings.MESSAGES_REFUSED.problem("paused"))
     chat.refresh()
 
-    chat.node.warn(warnings.ALONE.problem("nobody responds"))
+    chat.node.warn(warnings.OFFLINE.problem("no route", delay=0))
     (line,) = chat.refresh()
-    assert line.startswith("-- Warning: This node is cut off")
+    assert line.startswith("-- Warning: This computer is offline")
 
 
 def test_screen_without_its_node_says_so_and_shows_nobody_as_online() -> None:
@@ -170,10 +170,10 @@ def node_with_server(team: TeamBuilder, name: str) -> FakeNode:
 
 
 def report_members(node: FakeNode, status: Status, **keys: AuthorKey) -> None:
+    changed_at = 0 if status is Status.ALIVE else 1
     for name, key in keys.items():
-        node.update_member(
-            replace(node.make_member(name, status), key=key, changed_at=1)
-        )
+        member = node.make_member(name, status)
+        node.update_member(replace(member, key=key, changed_at=changed_at))
 
 
 def test_server_is_not_reported_offline_until_the_node_has_had_time_to_find_it() -> (
@@ -207,9 +207,28 @@ def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> No
     report_members(node, Status.ALIVE, bert=team.device("bert"))
     report_members(node, Status.DEAD, cleo=team.device("cleo"), hub=team.device("hub"))
 
+    node.member.warnings.problems()
+    node.clock.advance(warnings.RESTART_SECONDS)
+
     assert "Lost contact with cleo, the server hub, wren." in str(
         SessionDriver(node).first_output
     )
+
+
+def test_colleagues_who_go_together_without_a_server_get_no_banner() -> None:
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    node = InlineTeam(team)["anna"]
+    others = {name: team.device(name) for name in ("bert", "cleo")}
+    report_members(node, Status.ALIVE, **others)
+    report_members(node, Status.DEAD, **others)
+    node.member.warnings.problems()
+    node.clock.advance(warnings.WENT_OFFLINE.delay)
+
+    ui = ScreenDriver(node, size=(100, 24))
+
+    assert "offline" not in str(ui.body)
+    assert "2 went offline at " in ui.status_bar
+    assert "went offline. They get your" in str(SessionDriver(node).first_output)
 
 
 def listed_states(ui: ScreenDriver) -> dict[str, str]:

@@ -4,10 +4,11 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RateLimitError
-from gossipchat.base.warnings import ALONE, MEMBERS_DEAD, STORE_FAILING
+from gossipchat.base.warnings import MEMBERS_DEAD, STORE_FAILING
 from gossipchat.chat.model.bodies import Say
 from gossipchat.frontends.irc.commands.status import SLASH_COMMANDS
 from gossipchat.frontends.irc.connection import MAX_INPUT_BYTES
+from gossipchat.gossip.membership.events import Status
 from testbed.deferreds import result_of
 from tests.unit.frontends.irc.builders import (
     LOBBY,
@@ -237,12 +238,13 @@ def test_channel_is_told_only_when_every_member_is_unreachable(server: Server) -
     node = server.node
     client = server.sign_in()
 
+    node.update_member(node.make_member("desk"))
     node.warn(MEMBERS_DEAD.problem("cannot reach laptop"))
     assert "NOTICE #lobby" not in str(client.receive())
-    node.warn(ALONE.problem("nobody responds"))
-    assert "NOTICE #lobby :Warning: This node is cut off" in str(client.receive())
+    node.update_member(node.make_member("desk", Status.DEAD))
+    assert "NOTICE #lobby :Warning: Some members are" in str(client.receive())
     node.warn()
-    assert "NOTICE #lobby :Resolved: This node is cut off" in str(client.receive())
+    assert "NOTICE #lobby :Resolved: Some members are" in str(client.receive())
 
 
 def test_moved_nick_is_announced_and_can_be_confirmed(server: Server) -> None:

@@ -10,6 +10,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import StoreError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import AuthorKey, FeedId
+from gossipchat.base.warnings import NO_RELAY
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
@@ -89,12 +90,14 @@ def test_relayed_node_is_healthy_only_while_a_relay_is_connected(
     peer: Any, node: FakeNode
 ) -> None:
     peer.routing.is_relayed = True
-    (without_relay,) = request_status(node)
+    (reconnecting,) = request_status(node)
+    node.clock.advance(NO_RELAY.delay)
+    without_relay = node.member.warnings.list()
     peer.routing.relay_names = lambda: ("server",)
-    (with_relay,) = request_status(node)
 
-    assert [warning.code for warning in without_relay.warnings] == ["no_relay"]
-    assert (without_relay.healthy, with_relay.healthy) == (False, True)
+    assert reconnecting.warnings == ()
+    assert [each.code for each in without_relay if each.is_critical] == ["no_relay"]
+    assert node.member.warnings.list() == ()
 
 
 def test_status_reports_dead_members(

@@ -33,6 +33,11 @@ class Harness(Clock):
         self.warnings.changes.add(self.changes.append)
         self.warnings.start()
 
+    def wait(self, seconds: float) -> None:
+        """Let time pass while the computer is awake."""
+        self.warnings.problems()
+        self.pump([1] * int(seconds))
+
     def codes(self) -> list[str]:
         return [warning.code for warning in self.warnings.list()]
 
@@ -59,20 +64,47 @@ def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:
     harness.problems.append(warnings.SERVER_UNREACHABLE.problem("gone"))
     assert harness.codes() == []
 
-    harness.advance(warnings.SERVER_UNREACHABLE.delay)
+    harness.wait(warnings.SERVER_UNREACHABLE.delay)
 
     (warning,) = harness.warnings.list()
     assert warning.since_ms == 3000
 
 
-def test_warning_is_hidden_for_as_long_as_another_explains_it() -> None:
+def test_consequence_is_hidden_by_its_cause_and_then_gets_time_to_end_too() -> None:
     harness = Harness()
-    harness.problems += [warnings.ALONE.problem(""), warnings.PARTITION.problem("")]
+    harness.problems += [warnings.NO_RELAY.problem(""), warnings.PARTITION.problem("")]
+    harness.wait(2 * warnings.NO_RELAY.delay)
     assert harness.codes() == ["partition"]
 
     harness.problems.pop()
+    assert harness.codes() == []
 
-    assert harness.codes() == ["alone"]
+    harness.wait(warnings.NO_RELAY.delay)
+    assert harness.codes() == ["no_relay"]
+
+
+def test_sleep_does_not_count_toward_a_delay_and_does_not_end_a_warning() -> None:
+    harness = Harness()
+    harness.problems.append(warnings.SERVER_UNREACHABLE.problem(""))
+    harness.wait(2)
+
+    harness.advance(3600)
+    assert harness.codes() == []
+    harness.wait(warnings.SERVER_UNREACHABLE.delay)
+    assert harness.codes() == ["server_unreachable"]
+
+    harness.advance(3600)
+    assert harness.codes() == ["server_unreachable"]
+
+
+def test_warning_that_takes_over_a_failure_is_shown_without_a_gap() -> None:
+    harness = Harness()
+    harness.problems.append(warnings.PARTITION.problem("", parts=("hub",)))
+    harness.wait(warnings.PARTITION.delay)
+
+    harness.problems[:] = [warnings.SERVER_UNREACHABLE.problem("", parts=("hub",))]
+
+    assert harness.codes() == ["server_unreachable"]
 
 
 def test_lost_alerts_come_before_other_critical_warnings() -> None:

@@ -7,20 +7,12 @@ import {
   isNetworkPanelOpen,
   openNetworkPanel,
 } from "../state/navigation.js";
-import { safeText } from "../ui/format.js";
+import { formatTime, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
 import { hasOwnReceipt, receiptOf, useReceiptPolling } from "./receipts.js";
-import {
-  connectedCount,
-  devices,
-  hasMembers,
-  isCurrent,
-  nodeStatus,
-  separations,
-  warnings,
-} from "./state.js";
+import { connectedCount, devices, hasMembers, isCurrent, nodeStatus, warnings } from "./state.js";
 
 /** @import { Message, StatusWarning } from "../api/schema.js" */
 
@@ -136,11 +128,17 @@ function summarize() {
   if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
   if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
   if (!hasMembers.value) return { label: "Connecting…" };
-  const outage =
-    warnings.value.find(
-      (each) => each.severity === "critical" && !each.is_quiet && !each.is_room_only,
-    ) ?? separations.value[0];
+  const shown = warnings.value.filter((each) => !each.is_quiet && !each.is_room_only);
+  const outage = shown.find(({ severity }) => severity === "critical");
+  if (outage?.code === "offline") return { label: "Offline" };
   if (outage) return { label: labelOf(outage), isWarning: true };
+  const departure = shown.find(({ code }) => code === "went_offline");
+  if (departure) {
+    return {
+      label: `${departure.members.length} went offline`,
+      detail: formatTime(departure.since_ms),
+    };
+  }
   if (connectedCount.value <= 1) return { label: "No one else online" };
   return {
     label: "Connected",
@@ -150,7 +148,6 @@ function summarize() {
 
 /** @param {StatusWarning} outage */
 function labelOf({ code, members }) {
-  if (code === "partition" || code === "computers_unreachable")
-    return `${members.length} unreachable`;
+  if (code === "partition") return `${members.length} unreachable`;
   return code === "server_unreachable" ? "Server unreachable" : "Not delivering";
 }

@@ -19,7 +19,7 @@ const WITH_OWN_BANNER = [
 ];
 
 /** The warnings that are not critical, but must not wait behind other notices. */
-const URGENT = ["device_added", "computers_unreachable"];
+const URGENT = ["device_added"];
 
 /** The key of the added devices that were dismissed. Their warnings last for days. */
 const KNOWN_DEVICES = "known devices";
@@ -42,6 +42,7 @@ nodeStatus.subscribe((status) => {
 export function warningBanners(room) {
   const shown = warnings.value
     .filter(({ code, is_quiet }) => !is_quiet && !WITH_OWN_BANNER.includes(code))
+    .filter(({ code }) => code !== "went_offline") // The status pill states it.
     .filter(({ is_room_only, rooms }) => !is_room_only || !room || rooms.includes(room))
     .filter(({ id }) => !dismissed.value.includes(id) && !knownDevices().includes(id));
   const lesser = shown.filter(({ severity }) => severity !== "critical");
@@ -57,7 +58,7 @@ export function WarningList() {
   return warnings.value.map(
     (
       warning,
-    ) => html`<${Note} key=${warning.id} icon=${warning.severity === "info" ? "info" : "warning"} isWarning=${warning.severity !== "info"}>
+    ) => html`<${Note} key=${warning.id} icon=${isCalm(warning) ? "info" : "warning"} isWarning=${!isCalm(warning)}>
       <span class="listed-warning">
         <span>${warningText(warning)}</span>
         <span>${safeName(warning.advice)}</span>
@@ -65,6 +66,15 @@ export function WarningList() {
       </span>
     <//>`,
   );
+}
+
+/**
+ * Return whether a warning has no alarming color. Being offline is part of a laptop's day.
+ *
+ * @param {StatusWarning} warning
+ */
+function isCalm({ severity, code }) {
+  return severity === "info" || code === "offline";
 }
 
 /** @param {StatusWarning} warning */
@@ -75,8 +85,8 @@ function warningBanner(warning) {
     dismissed.value = [...dismissed.value, id];
   };
   return html`<${Banner}
-    icon=${severity === "info" ? "info" : "warning"}
-    isInfo=${severity === "info"}
+    icon=${isCalm(warning) ? "info" : "warning"}
+    isInfo=${isCalm(warning)}
     class="warning-banner ${code.replaceAll("_", "-")}-banner"
     onDismiss=${code === "device_removed" ? undefined : dismiss}
   >
