@@ -206,7 +206,7 @@ def check_data_format(path: str, version: int, *, supported: int) -> None:
         return
     if version > supported:
         writer = "a newer"
-        advice = "upgrade gossipchat, or restore an earlier backup"
+        advice = "run the release that wrote it, or a later one"
     else:
         writer = "an older"
         advice = (

@@ -54,7 +54,7 @@ from gossipchat.node.datadir.data_switch import (
     is_switch_pending,
     stage_switch,
 )
-from gossipchat.node.datadir.state_files import read_file
+from gossipchat.node.datadir.state_files import read_file, refuse_newer_version
 from gossipchat.node.datadir.team_files import read_team
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.accounts import read_sessions
@@ -121,8 +121,11 @@ class BackupRestored(Struct, frozen=True, kw_only=True):
     skipped: list[SkippedFile]
 
 
-class _Manifest(Struct, frozen=True, kw_only=True):
+class _ManifestHeader(Struct, frozen=True, kw_only=True):
     version: int
+
+
+class _Manifest(_ManifestHeader, frozen=True, kw_only=True):
     created: str
     files: list[str]
     """ZIP has a checksum for each file, but none for the list of files."""
@@ -300,6 +303,7 @@ def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes |
             _copy_database_files(data_dir / DATABASE, copy)
             return state
         with closing(database.connect(data_dir / DATABASE, mode="ro")) as source:
+            _refuse_newer_database(source, data_dir / DATABASE)
             # The transaction's first read fixes what the connection sees.
             source.execute("BEGIN")
             database.fetch_value(source, "SELECT count(*) FROM sqlite_schema")
@@ -343,7 +347,15 @@ def _copy_database_files(source: Path, path: Path) -> None:
     with suppress(FileNotFoundError):  # Only a crash leaves a WAL.
         shutil.copyfile(f"{source}-wal", f"{path}-wal")
     with closing(_open_copy(path)) as copy:
+        _refuse_newer_database(copy, source)
         _finish_copy(copy)
+
+
+def _refuse_newer_database(connection: sqlite3.Connection, path: Path) -> None:
+    """Leave a newer release's directory to that release, which knows all its files."""
+    version = database.fetch_value(connection, "PRAGMA user_version")
+    if version > database.SCHEMA_VERSION:
+        check_data_format(str(path), version, supported=database.SCHEMA_VERSION)
 
 
 def _copy_database(source: sqlite3.Connection, path: Path, report: Progress) -> None:
@@ -489,8 +501,10 @@ def _reading_archive(label: str) -> Iterator[None]:
 
 
 def _read_manifest(archive: ZipFile, label: str) -> _Manifest:
-    manifest = msgspec.json.decode(archive.read(MANIFEST), type=_Manifest)
-    check_data_format(label, manifest.version, supported=FORMAT_VERSION)
+    content = archive.read(MANIFEST)
+    header = msgspec.json.decode(content, type=_ManifestHeader)
+    check_data_format(label, header.version, supported=FORMAT_VERSION)
+    manifest = msgspec.json.decode(content, type=_Manifest)
     for name in manifest.files:
         if Path(name).anchor or ".." in Path(name).parts:
             raise BadZipFile(f"{name} is outside the data directory")
@@ -531,11 +545,12 @@ def _unpack(
 
 
 def _check_content(path: Path, name: str, label: str) -> None:
-    """Reject a file that was already corrupt when it was archived, if that matters."""
+    """Reject a file that would stop the node, as it is corrupt or of a newer format."""
     file = declaration_of(name)
     if file and file.if_damaged is IfDamaged.STOP and path.suffix == ".json":
-        with _reading_archive(f"{name} in {label}"):
-            json.loads(path.read_bytes())
+        place = f"{name} in {label}"
+        with _reading_archive(place):
+            refuse_newer_version(place, json.loads(path.read_bytes()))
 
 
 def _inspect(

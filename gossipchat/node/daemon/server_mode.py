@@ -7,7 +7,7 @@ from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.state_files import read_file, write_file
-from gossipchat.node.datadir.team_files import corrupt_team_error, read_team
+from gossipchat.node.datadir.team_files import newer_team_error, read_team
 from gossipchat.team.roster.statements import RosterStatement, Team
 from gossipchat.team.stored import StoredTeam
 
@@ -32,7 +32,7 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
     try:
         is_persons = stored is not None and not _is_server(stored)
     except DecodeError:
-        raise corrupt_team_error(settings.data) from None
+        raise newer_team_error(settings.data) from None
     if is_persons or (stored is None and settings.keyring_file is not None):
         user = "a person's device" if is_persons else "a shared-key cluster"
         raise RefusedError(

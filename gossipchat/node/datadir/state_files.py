@@ -6,7 +6,8 @@ atomically, and is synced. A running node writes only through its ``StateFiles``
 reactor never waits for the disk. The functions of this module block, and are for
 startup, for worker threads and for commands.
 
-A file's value is either ``bytes``, or anything that msgspec can encode as JSON.
+A file's value is either ``bytes``, or anything that msgspec can encode as JSON. A later
+release gives a JSON file a higher ``version`` if this release must not use it.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StoreError, check_data_format
 from gossipchat.base.system.data_files import TEAM_DIRECTORY, DataFile, IfDamaged
 from gossipchat.base.system.platforms import (
     move_file,
@@ -38,6 +39,9 @@ from gossipchat.base.warnings import DATA_DAMAGED, STATE_UNSAVED, Problem
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
+
+JSON_VERSION = 1
+"""The ``version`` of every JSON file. Most files leave it out."""
 
 RETRY_DELAY = 5.0
 """Seconds before a failed write of a ``MirroredFile`` is repeated."""
@@ -273,7 +277,8 @@ def read_file(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
         expected_type: ``bytes``, or the type of the JSON value.
 
     Raises:
-        StoreError: The file is damaged, and is declared with ``IfDamaged.STOP``.
+        StoreError: The file is damaged, and is declared with ``IfDamaged.STOP``. Or it
+            has a newer release's format, and its contents cannot be rebuilt.
     """
     try:
         return _load(data_dir, file, expected_type)
@@ -281,6 +286,13 @@ def read_file(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
         if file.if_damaged is IfDamaged.STOP:
             raise exc.with_advice(file) from None
         return None
+
+
+def refuse_newer_version(name: str, value: object) -> None:
+    """Raise ``StoreError`` if the value of a JSON file has a higher ``version``."""
+    version = value.get("version") if isinstance(value, dict) else None
+    if isinstance(version, int) and version > JSON_VERSION:
+        check_data_format(name, version, supported=JSON_VERSION)
 
 
 def write_file(data_dir: Path, file: DataFile, value: object) -> None:
@@ -334,6 +346,16 @@ class _DamagedFileError(StoreError):
         )
 
 
+class _UnknownLayoutError(_DamagedFileError):
+    """A file is valid JSON, so it has probably been written or edited on purpose."""
+
+    def with_advice(self, file: DataFile) -> StoreError:
+        return StoreError(
+            f"{self}; if a newer release wrote it, run that release again, and"
+            " otherwise undo any edits or restore the file from a backup"
+        )
+
+
 def _load(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
     path = data_dir / file
     try:
@@ -342,7 +364,7 @@ def _load(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
         content = path.read_bytes()
         if expected_type is bytes:
             return content
-        return msgspec.convert(json.loads(content), expected_type)
+        value = json.loads(content)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as exc:
@@ -352,8 +374,15 @@ def _load(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
             raise StoreError(message) from None
         raise _DamagedFileError(message) from None
     except (ValueError, RecursionError):
-        raise _DamagedFileError(
-            f"{path} is corrupt or from another version of gossipchat"
+        raise _DamagedFileError(f"{path} is corrupt") from None
+    # Running without the contents would overwrite them.
+    if file.if_damaged is not IfDamaged.REBUILD:
+        refuse_newer_version(str(path), value)
+    try:
+        return msgspec.convert(value, expected_type)
+    except (ValueError, RecursionError):
+        raise _UnknownLayoutError(
+            f"{path} has contents that this release of gossipchat cannot read"
         ) from None
 
 

@@ -28,7 +28,8 @@ class _Header(Struct):
 
 
 class _State(_Header):
-    team: StoredTeam
+    team: msgspec.Raw
+    """A ``StoredTeam``. The checksum also covers any keys that this release lacks."""
     checksum: bytes
     """Detects corruption, because the statements are not verified again at startup."""
 
@@ -93,14 +94,18 @@ def read_team(data: Path) -> StoredTeam | None:
         state = msgpack.decode(content, type=_State)
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise corrupt_team_error(data) from None
-    if state.checksum != _checksum(state.team):
+    if state.checksum != sha256(state.team).digest():
         raise corrupt_team_error(data)
-    return state.team
+    try:
+        return msgpack.decode(state.team, type=StoredTeam)
+    except (msgspec.DecodeError, ValueError, RecursionError):
+        raise newer_team_error(data) from None
 
 
 def encode_team(stored: StoredTeam) -> bytes:
     """Return the contents of the state file."""
-    state = _State(version=FORMAT_VERSION, team=stored, checksum=_checksum(stored))
+    team = msgspec.Raw(msgpack.encode(stored))
+    state = _State(version=FORMAT_VERSION, team=team, checksum=sha256(team).digest())
     return msgpack.encode(state)
 
 
@@ -113,5 +118,10 @@ def corrupt_team_error(data: Path) -> StoreError:
     )
 
 
-def _checksum(stored: StoredTeam) -> bytes:
-    return sha256(msgpack.encode(stored)).digest()
+def newer_team_error(data: Path) -> StoreError:
+    """Return the error for a state file that is intact, but cannot be read."""
+    return StoreError(
+        f"{data / TEAM_STATE_FILE} was written by a newer gossipchat release, and this"
+        " release cannot read it. It has been left unchanged: run the release that"
+        " wrote it, or a later one"
+    )

@@ -66,7 +66,7 @@ class TeamDevice:
         try:
             self.machine = TeamMachine(key, stored, random_bytes=os.urandom)
         except DecodeError:
-            raise team_files.corrupt_team_error(settings.data) from None
+            raise team_files.newer_team_error(settings.data) from None
         self.keyring = KeyRing(self.machine.keys)
         self.file = team_files.TeamFile(settings.data)
         self.make_peer = partial(TeamPeer, self.machine)

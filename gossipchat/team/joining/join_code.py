@@ -99,19 +99,29 @@ class JoinCode(Struct, frozen=True, kw_only=True):
                 f" starting with '{CODE_PREFIX}'"
             )
         try:
-            return cls._unpack(decode_typed(CODE_PREFIX, text))
+            content = decode_typed(CODE_PREFIX, text)
         except ValueError:
             raise RefusedError(
                 f"this {noun} is mistyped or incomplete; copy it again and retry"
             ) from None
+        # The checksum is right, so the code is exactly as it was written.
+        if _version_of(content) < CODE_VERSION:
+            raise RefusedError(
+                f"this {noun} is from an older release of gossipchat; upgrade the"
+                " computer that made it, and get a new code"
+            )
+        try:
+            return cls._unpack(content)
+        except ValueError:
+            raise RefusedError(
+                f"this {noun} was written by a newer release of gossipchat; upgrade"
+                " gossipchat on this computer, and use the same code again"
+            ) from None
 
     @classmethod
     def _unpack(cls, content: bytes) -> Self:
-        if not content or content[0] & ~(_DEVICE_FLAG | _SERVER_FLAG) != CODE_VERSION:
-            raise RefusedError(
-                "this invite code is from another version of gossipchat; run the same"
-                " release on both computers"
-            )
+        if _version_of(content) != CODE_VERSION:
+            raise ValueError("unknown version")
         secret_start = 1 + FINGERPRINT_BYTES
         addresses_start = secret_start + SECRET_BYTES
         return cls(
@@ -126,6 +136,10 @@ class JoinCode(Struct, frozen=True, kw_only=True):
 def fingerprint_of(key: AuthorKey) -> bytes:
     """Return the prefix of a device's key that identifies it in an invite code."""
     return key[:FINGERPRINT_BYTES]
+
+
+def _version_of(content: bytes) -> int:
+    return content[0] & ~(_DEVICE_FLAG | _SERVER_FLAG) if content else 0
 
 
 def _unpack_addresses(packed: bytes) -> tuple[Address, ...]:

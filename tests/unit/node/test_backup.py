@@ -3,6 +3,7 @@
 import errno
 import io
 import os
+from contextlib import closing
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -11,6 +12,7 @@ import pytest
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
 from gossipchat.node.datadir.data_dir import read_identity
+from gossipchat.store.engine.database import SCHEMA_VERSION, connect
 from tests.unit.store.builders import WALL, open_store
 
 ATTACHMENT = "files/ab/cd-4-ef.persistent"
@@ -102,6 +104,40 @@ def test_damaged_file_that_is_not_essential_is_named_and_skipped(
     assert not (data / name).exists()
     with open_store(data / "gossipchat.db") as store:
         assert store.texts() == ["before"]
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {MANIFEST: '{"version": 2, "parts": {}}'},
+        {
+            MANIFEST: '{"version": 1, "created": "", "files": ["hosted.json"]}',
+            "hosted.json": '{"version": 2}',
+        },
+    ],
+    ids=["archive", "file"],
+)
+def test_backup_from_a_newer_release_is_not_called_damaged(
+    tmp_path: Path, files: dict[str, str]
+) -> None:
+    with ZipFile(tmp_path / "backup", "w") as later:
+        for name, content in files.items():
+            later.writestr(name, content)
+
+    with pytest.raises(StoreError, match=r"backup has format 2 from a newer"):
+        restore_backup(tmp_path / "backup", tmp_path / "restored", ignore_progress)
+
+    assert os.listdir(tmp_path) == ["backup"]
+
+
+def test_newer_release_is_left_to_back_up_its_own_directory(archive: Path) -> None:
+    """This release would leave out the files that it does not know."""
+    data = archive.with_name("data")
+    with closing(connect(data / "gossipchat.db")) as database:
+        database.execute(f"PRAGMA user_version = {SCHEMA_VERSION + 1}")
+
+    with pytest.raises(StoreError, match="from a newer"):
+        write_backup(data, archive.with_name("second"), ignore_progress)
 
 
 def test_files_that_were_damaged_before_the_backup_are_skipped(archive: Path) -> None:

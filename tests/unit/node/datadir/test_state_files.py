@@ -1,5 +1,7 @@
 """Tests for the order of a node's writes, and its response to failures and damage."""
 
+import os
+import re
 from functools import partial
 from pathlib import Path
 
@@ -146,6 +148,27 @@ def test_damaged_file_gets_its_declared_response(disk: SlowDisk) -> None:
 
     (warning,) = disk.files.warnings()
     assert "push.json is corrupt" in warning.detail
+
+
+@pytest.mark.parametrize("file", [WEBHOOKS_FILE, PUSH_FILE], ids=os.fspath)
+def test_file_with_a_higher_version_is_refused_without_advice_that_loses_it(
+    disk: SlowDisk, file: DataFile
+) -> None:
+    (disk.directory / file).write_text('{"version": 2, "items": []}')
+
+    with pytest.raises(StoreError, match="format 2 from a newer") as error:
+        disk.files.read(file, dict)
+
+    assert not re.search("corrupt|aside|backup", str(error.value))
+
+
+def test_valid_json_that_cannot_be_read_is_not_called_corrupt(disk: SlowDisk) -> None:
+    (disk.directory / WEBHOOKS_FILE).write_text('{"version": 1, "kind": "new"}')
+
+    with pytest.raises(StoreError, match="run that release again") as error:
+        disk.files.read(WEBHOOKS_FILE, dict[str, int])
+
+    assert not re.search("corrupt|aside", str(error.value))
 
 
 def test_every_file_whose_damage_is_reported_says_what_is_lost() -> None:

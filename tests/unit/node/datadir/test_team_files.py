@@ -1,5 +1,6 @@
 """Tests for storing a team's state on disk, and for loading it at startup."""
 
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +14,7 @@ from gossipchat.node.datadir.team_files import (
     read_team,
 )
 from gossipchat.node.member.team_device import TeamDevice
-from gossipchat.team.stored import TeamRevision
+from gossipchat.team.stored import StoredTeam, TeamRevision
 from testbed.team_builder import TeamBuilder, write_team
 
 
@@ -58,6 +59,36 @@ def test_unreadable_team_state_file_is_refused_and_left_unchanged(
     with pytest.raises(StoreError, match=error):
         read_team(tmp_path)
     assert path.read_bytes() == content
+
+
+def write_later_state(data: Path, stored: StoredTeam, **keys: object) -> None:
+    """Write a team's state with other keys, and with the checksum that covers them."""
+    write_team(data, stored)
+    path = data / "team" / "state.msgpack"
+    state = msgpack.decode(path.read_bytes())
+    state["team"] |= keys
+    state["checksum"] = sha256(msgpack.encode(state["team"])).digest()
+    path.write_bytes(msgpack.encode(state))
+
+
+def test_key_that_a_later_release_added_is_ignored(tmp_path: Path) -> None:
+    stored = TeamBuilder().stored("anna")
+    write_later_state(tmp_path, stored, time_zone="UTC")
+
+    assert read_team(tmp_path) == stored
+
+
+@pytest.mark.parametrize(
+    "keys", [{"statements": [bytes(96) + msgpack.encode([3])]}, {"keys": "elsewhere"}]
+)
+def test_intact_state_that_cannot_be_read_is_from_a_newer_release(
+    tmp_path: Path, keys: dict[str, object]
+) -> None:
+    team = TeamBuilder()
+    write_later_state(tmp_path, team.stored("anna"), **keys)
+
+    with pytest.raises(StoreError, match="written by a newer"):
+        TeamDevice(NodeSettings(data_dir=tmp_path), team.identities["anna"])
 
 
 def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> None:

@@ -326,14 +326,21 @@ async def test_failing_disk_prevents_neither_signing_in_nor_signing_out(
     assert not host.accepts(token)
 
 
-@pytest.mark.parametrize("content", ["{", "[]", '{"version": 2}'])
+@pytest.mark.parametrize(
+    ("content", "advice"),
+    [
+        ("{", "move it aside"),
+        ("[]", "restore the file from a backup"),
+        ('{"version": 2}', "run the release that wrote it"),
+    ],
+)
 def test_unreadable_credentials_file_is_reported_and_left_unchanged(
-    host: Host, content: str
+    host: Host, content: str, advice: str
 ) -> None:
     path = host.data_dir / CREDENTIALS_FILE
     path.write_text(content)
 
-    with pytest.raises(StoreError, match="move it aside"):
+    with pytest.raises(StoreError, match=advice):
         host.restart()
 
     assert path.read_text() == content

@@ -113,18 +113,21 @@ PACKED_ADDRESS = bytes([4, 203, 0, 113, 1, 31, 10])
 @pytest.mark.parametrize(
     ("version", "addresses", "reason"),
     [
-        pytest.param(CODE_VERSION + 1, PACKED_ADDRESS, "another version", id="newer"),
-        pytest.param(CODE_VERSION, PACKED_ADDRESS[:-1], "incomplete", id="short-port"),
-        pytest.param(CODE_VERSION, b"", "incomplete", id="no-address"),
+        pytest.param(CODE_VERSION - 1, PACKED_ADDRESS, "older release", id="older"),
+        pytest.param(CODE_VERSION + 1, PACKED_ADDRESS, "newer release", id="newer"),
+        pytest.param(CODE_VERSION | 0x20, PACKED_ADDRESS, "newer release", id="flag"),
+        pytest.param(CODE_VERSION, b"\x03hub\x1f\x0a", "newer release", id="host-name"),
+        pytest.param(CODE_VERSION, PACKED_ADDRESS[:-1], "newer release", id="short"),
+        pytest.param(CODE_VERSION, b"", "newer release", id="no-address"),
         pytest.param(
             CODE_VERSION,
             PACKED_ADDRESS * (MAX_CODE_ADDRESSES + 1),
-            "incomplete",
+            "newer release",
             id="too-many-addresses",
         ),
     ],
 )
-def test_malformed_invite_code_is_refused_despite_a_correct_checksum(
+def test_unreadable_invite_code_with_a_correct_checksum_is_from_another_release(
     version: int, addresses: bytes, reason: str
 ) -> None:
     content = bytes([version]) + CODE.inviter + CODE.secret + addresses
