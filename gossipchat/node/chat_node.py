@@ -224,6 +224,7 @@ class ChatNode:
             member.peer.name_of,
         )
         member.warnings.add_source(member.peer.chat.people.trust.warnings)
+        member.warnings.add_source(member.peer.chat.private_rooms.warnings)
         self.people.watch(PersonChanged, self._person_changed)
         self.servers = Servers(member, self.people)
         member.warnings.add_source(self.servers.warnings)

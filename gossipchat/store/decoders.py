@@ -13,9 +13,11 @@ from gossipchat.chat.core.events import RoomsChecked
 from gossipchat.chat.core.room_roster import RoomChange, RoomTerms
 from gossipchat.chat.core.shared_items import ReadPage, SharedItem, SharedRoomKeys
 from gossipchat.chat.model.attachments import FileRecord
+from gossipchat.chat.model.bodies import LaterBody
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     BroadcastPayload,
+    LaterPayload,
     MessagePayload,
     Revocation,
 )
@@ -36,6 +38,8 @@ DECODED_TYPES = (
     Envelope,
     FeedEnd,
     FileRecord,
+    LaterBody,
+    LaterPayload,
     MessagePayload,
     NameStatement,
     PrivateRoomSummary,

@@ -15,10 +15,8 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
 )
 from gossipchat.chat.model.conversation_info import ConversationKind
-from gossipchat.chat.model.entries import try_decode
-from gossipchat.chat.model.message import ChatMessage
 from gossipchat.store.handovers import scan_marks
-from gossipchat.store.messages.rows import conversation_from_id
+from gossipchat.store.messages.rows import conversation_from_id, try_decode_message
 
 MAX_ROWS_PER_STEP = 256
 
@@ -65,7 +63,7 @@ def erase_keys(database: sqlite3.Connection, request: ErasePrivateData) -> None:
     withheld = [
         row_id
         for row_id, encoded in execute("SELECT rowid, message FROM withheld")
-        if (message := try_decode(encoded, ChatMessage))
+        if (message := try_decode_message(encoded))
         and _is_abandoned(message.conversation, request)
     ]
     execute(f"DELETE FROM withheld WHERE rowid IN {_ITEMS}", (json.dumps(withheld),))

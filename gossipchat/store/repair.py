@@ -25,8 +25,6 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.platforms import move_file, path_exists
 from gossipchat.base.types import AuthorKey, batched
 from gossipchat.chat.core.events import RECORD_KINDS, RoomRecord
-from gossipchat.chat.model.entries import try_decode
-from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.store.engine.database import (
     FILE_SUFFIXES,
@@ -40,6 +38,7 @@ from gossipchat.store.engine.database import (
 )
 from gossipchat.store.messages.actions import ACTION_COLUMNS
 from gossipchat.store.messages.erasure import read_deletions, write_deletions
+from gossipchat.store.messages.rows import try_decode_message
 from gossipchat.store.private_rooms.room_records import read_room_records
 from gossipchat.store.writing.bookkeeping import Row
 from gossipchat.store.writing.facts import FACT_KINDS, Fact, read_facts, write_fact
@@ -284,7 +283,7 @@ def _recover_old_rules(old: sqlite3.Connection) -> list[Row]:
             ) ORDER BY id
             """
         )
-        rules.extend(row for row in rows if try_decode(row[-1], ChatMessage))
+        rules.extend(row for row in rows if try_decode_message(row[-1]))
     return rules
 
 

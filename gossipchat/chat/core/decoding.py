@@ -6,9 +6,9 @@ These functions use no state, so the store can call them from its own thread.
 
 from typing import Protocol
 
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 
-from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, Reference, is_blank
 from gossipchat.chat.core.deletions import is_allowed_in
 from gossipchat.chat.core.encryption import KeyId, key_id_in
 from gossipchat.chat.core.events import Broadcast
@@ -30,6 +30,7 @@ from gossipchat.chat.model.entries import (
     MAX_TEXT_BYTES,
     BroadcastPayload,
     EntryKind,
+    LaterPayload,
     MessagePayload,
     try_decode,
 )
@@ -72,8 +73,13 @@ def decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
 
 
 def decode_payload(packed: bytes) -> MessagePayload | None:
-    """Decode a message's payload, or return None if it is malformed."""
-    payload = try_decode(packed, MessagePayload)
+    """
+    Decode a message's payload, or return None if it is malformed.
+
+    A kind that this release does not know becomes a ``Say`` if it has a text, and
+    otherwise gives None.
+    """
+    payload = try_decode(packed, MessagePayload) or _decode_later_kind(packed)
     if payload is None:
         return None
     body = payload.body
@@ -156,6 +162,13 @@ def formatting_of(body: Body) -> Spans | None:
     if isinstance(body, MarkedUp):
         return parse_markup(body.text, body.mentions, alert_of(body))
     return None
+
+
+def _decode_later_kind(packed: bytes) -> MessagePayload | None:
+    later = try_decode(packed, LaterPayload)
+    if later is None or is_blank(later.body.text):
+        return None
+    return MessagePayload(**(asdict(later) | {"body": later.body.as_say()}))
 
 
 def _is_forged(

@@ -27,9 +27,9 @@ from gossipchat.base.types import AuthorKey, EntryId, Reference
 from gossipchat.chat.core.events import SendRequest, StoredBatch
 from gossipchat.chat.core.state import LogView
 from gossipchat.chat.model.bodies import (
+    WITHDRAWAL,
     Body,
     Edit,
-    MessageKind,
     Notice,
     Reaction,
     Redaction,
@@ -44,7 +44,7 @@ from gossipchat.gossip.log.feed import derive_deletion_key
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import OWNER, PersonId
 
-_PLACEHOLDERS: dict[MessageKind, Written] = {
+_PLACEHOLDERS: dict[str, Written] = {
     body.kind: body for body in (written(text="") for written in get_args(Written))
 }
 
@@ -319,5 +319,8 @@ def empty_body(body: Body) -> Body:
 
 def placeholder_for(redaction: Redaction) -> Written | None:
     """Return the body to show for a deleted message, or None if it leaves no trace."""
-    body = _PLACEHOLDERS.get(redaction.target_kind)
-    return None if body is None else replace(body, thread=redaction.thread)
+    if redaction.target_kind == WITHDRAWAL:
+        return None
+    # A later release's kind would have been shown as a ``Say``.
+    body = _PLACEHOLDERS.get(redaction.target_kind, Say(text=""))
+    return replace(body, thread=redaction.thread)

@@ -48,6 +48,10 @@ NO_GRANT = b""
 """The grant under which ``RoomSource`` files the statements that found a room, and the
 snapshots that this node can decrypt. Their publisher counts as their creator."""
 
+UNKNOWN_GRANT = b"unknown"
+"""The grant under which ``RoomSource`` files the statements that have a valid
+signature, but were unreadable when they arrived."""
+
 
 RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT)
 """The kinds of entry that are stored as ``RoomRecord``."""

@@ -53,6 +53,7 @@ from gossipchat.team.roster.statements import (
     StatementId,
     Team,
     TeamRank,
+    UnreadableStatementError,
 )
 
 MAX_MEMBERS = 250
@@ -175,30 +176,46 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
     @classmethod
     def parse(cls, change: RoomChange) -> RoomStatement | None:
         """Decode a statement and verify its signature. Return None if it is invalid."""
+        try:
+            return cls.verify(change)
+        except DecodeError:
+            return None
+
+    @classmethod
+    def verify(cls, change: RoomChange) -> RoomStatement:
+        """
+        Decode a statement and verify its signature.
+
+        Raises:
+            DecodeError: The statement is invalid.
+            UnreadableStatementError: The signature is valid, but the statement may be
+                from a later release.
+        """
         return cls._decode(change, RosterStatement.parse)
 
     @classmethod
     def load(cls, change: RoomChange) -> RoomStatement | None:
         """Decode a statement that this node verified before it stored it."""
-        return cls._decode(change, RosterStatement.load)
+        try:
+            return cls._decode(change, RosterStatement.load)
+        except DecodeError:
+            return None
 
     @classmethod
     def _decode(
         cls, change: RoomChange, decode: Callable[[Team, bytes], RosterStatement]
-    ) -> RoomStatement | None:
+    ) -> RoomStatement:
         if len(change.statement) > MAX_CHANGE_BYTES:
-            return None
+            expected = f"at most {MAX_CHANGE_BYTES} bytes"
+            raise DecodeError("statement", len(change.statement), expected)
         room = Team(id=change.room, root_keys=frozenset(), signers={})
-        try:
-            signed = decode(room, change.statement)
-        except DecodeError:
-            return None
+        signed = decode(room, change.statement)
         grant = signed.body
         if not isinstance(grant, RosterGrant):
-            return None
+            raise DecodeError("statement", "a device list", "a grant")
         terms = try_decode(grant.terms, RoomTerms)
         if terms is None:
-            return None
+            raise UnreadableStatementError("grant.terms", grant.terms, "a room's terms")
         return cls(signed=signed, grant=grant, terms=terms)
 
     @property

@@ -30,6 +30,13 @@ ChangeId = Annotated[bytes, Meta(max_length=CHANGE_ID_BYTES)]
 
 AppointmentId = Annotated[bytes, Meta(max_length=32)]
 
+KindName = Annotated[str, Meta(max_length=32)]
+"""The name of a kind of message, which may be from a later release."""
+
+WITHDRAWAL = "react"
+"""The ``target_kind`` of a deletion that leaves no placeholder. It stands for every
+such kind, because an older node cannot tell whether an unknown kind had a text."""
+
 Mentions = Annotated[dict[str, CheckedPersonId], Meta(max_length=MAX_MENTIONS)]
 """The person that each casefolded nick in a text meant when the text was written."""
 
@@ -89,7 +96,8 @@ class MessageKind(StrEnum):
 
     def has(self, trait: Trait) -> bool:
         """Return whether messages of this kind have a trait."""
-        return trait in self._traits
+        # A client's instance for a later release's kind has no traits.
+        return trait in getattr(self, "_traits", Trait.NONE)
 
 
 class _Body(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="kind"):
@@ -165,9 +173,9 @@ class Redaction(_Body, frozen=True, kw_only=True, tag=MessageKind.REDACT.value):
     """The deletion of one of the sender's messages, which erases it on every node."""
 
     target: Reference
-    target_kind: MessageKind = MessageKind.SAY
-    """The kind of the deleted message. A node that never saw the message needs this to
-    show a placeholder for it."""
+    target_kind: KindName = MessageKind.SAY.value
+    """The kind of the deleted message, or ``WITHDRAWAL``. A node that never saw the
+    message needs this to show a placeholder for it."""
     thread: Reference | None = None
     """The thread of the deleted message, which is where that placeholder belongs."""
 
@@ -248,6 +256,36 @@ class Void(_Body, frozen=True, kw_only=True, tag=MessageKind.VOID.value):
     """A placeholder for a message that its author had no right to send."""
 
 
+class LaterBody(Struct, frozen=True, kw_only=True):
+    """
+    The body of a kind of message that a later release has added.
+
+    If it has a text, this release shows it as a ``Say``, whose other keys it may have.
+    """
+
+    kind: KindName
+    text: str = ""
+    mentions: Mentions = field(default_factory=dict)
+    reply_to: Reference | None = None
+    thread: Reference | None = None
+    attachment: Attachment | None = None
+
+    def __post_init__(self) -> None:
+        """Reject a kind that this release knows. Such a body is malformed."""
+        if is_known_kind(self.kind):
+            raise ValueError(f"{self.kind} is not a later release's kind")
+
+    def as_say(self) -> Say:
+        """Return the ordinary message that stands in for this one."""
+        return Say(
+            text=self.text,
+            mentions=self.mentions,
+            reply_to=self.reply_to,
+            thread=self.thread,
+            attachment=self.attachment,
+        )
+
+
 # The type checker needs these unions spelled out. Each has the bodies with a certain
 # field, and a test checks that none is missing.
 
@@ -289,6 +327,11 @@ Body = SendableBody | Void
 _KIND_OF_BODY: dict[type[_Body], MessageKind] = {
     body: MessageKind(body.__struct_config__.tag) for body in get_args(Body)
 }
+
+
+def is_known_kind(name: str) -> bool:
+    """Return whether this release has a kind of message."""
+    return name in _KIND_OF_BODY.values()
 
 
 def kinds_of(bodies: UnionType) -> tuple[MessageKind, ...]:

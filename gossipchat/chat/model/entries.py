@@ -3,15 +3,16 @@ The kinds of log entry, and the formats of their bodies.
 
 A body is a msgpack map (docs/reference/wire-format.md) in which unknown keys are
 ignored. An entry with an unknown kind or a malformed body is still stored and
-forwarded, but shows nothing.
+forwarded, but shows nothing. A later release therefore adds what people must see as a
+kind of message with a text (see ``LaterBody``), and not as a kind of entry.
 """
 
 from enum import StrEnum
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, Generic, NamedTuple, TypeVar
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
-from gossipchat.chat.model.bodies import SendableBody
+from gossipchat.chat.model.bodies import LaterBody, SendableBody
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.team.person import OWNER, CheckedAccountId, CheckedPersonId
 
@@ -21,6 +22,7 @@ MAX_WAITED_MS = 2**40
 MAX_IDS_PER_REVOCATION = 256
 
 Value = TypeVar("Value")
+BodyT = TypeVar("BodyT")
 Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Unsigned = Annotated[int, Meta(ge=0)]
 
@@ -70,14 +72,12 @@ class EntryDraft(NamedTuple):
     body: bytes
 
 
-class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A chat message in the log. It has the same format when it is encrypted."""
-
+class _Payload(Struct, Generic[BodyT], frozen=True, kw_only=True, omit_defaults=True):
     account: CheckedAccountId = OWNER
     """The sender's account on the node that signed the entry."""
     person: CheckedPersonId | None = None
     """The person whom the signing device belongs to, if it is linked or hosted."""
-    body: SendableBody
+    body: BodyT
     room: str = ""
     """The name of the room, if it is public."""
     to: CheckedPersonId | None = None
@@ -86,6 +86,14 @@ class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The sender's idempotency token."""
     waited_ms: Annotated[int, Meta(ge=1, le=MAX_WAITED_MS)] | None = None
     """How long before the entry's time the message was written on a phone."""
+
+
+class MessagePayload(_Payload[SendableBody], frozen=True, kw_only=True):
+    """A chat message in the log. It has the same format when it is encrypted."""
+
+
+class LaterPayload(_Payload[LaterBody], frozen=True, kw_only=True):
+    """A chat message of a kind that a later release has added."""
 
 
 class BroadcastPayload(Struct, frozen=True, kw_only=True):

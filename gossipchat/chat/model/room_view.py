@@ -120,6 +120,8 @@ class PrivateRoomSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     invited_topic: InvitedTopic = InvitedTopic()
     continues: Continuation | None = None
     invited_by_removed: tuple[RoomMember, ...] = ()
+    needs_upgrade: bool = False
+    """Whether an admin has signed a statement that this release cannot read."""
 
     @property
     def is_stranded(self) -> bool:

@@ -104,6 +104,8 @@ class KnownRoom:
         """The size of the statements that each person has signed."""
         self.overflowing: set[PersonId] = set()
         """The people who have signed more statements than could be loaded."""
+        self.unreadable_signers: set[AuthorKey] = set()
+        """The devices that have signed a statement that this release cannot read."""
         empty = evaluate(Team(id=id, root_keys=frozenset()), ())
         self.roster = RoomRoster(empty, {}, people, local_key)
 
@@ -139,6 +141,20 @@ class KnownRoom:
             for person in sorted(self.overflowing & members.keys())
             if members[person].grant.role is not TeamRank.MEMBER
         ]
+
+    @property
+    def needs_upgrade(self) -> bool:
+        """Whether a current admin has signed a statement that is unreadable here."""
+        return bool(self.unreadable_signers) and any(
+            grant.grant.role is not TeamRank.MEMBER
+            and not self.unreadable_signers.isdisjoint(grant.devices(self._people))
+            for grant in self.roster.members.values()
+        )
+
+    @property
+    def may_lack_removal(self) -> bool:
+        """Whether ``roster`` may list someone whom an admin has removed."""
+        return self.needs_upgrade or bool(self.overflowing_admins)
 
     def has_joined(self, grant: RoomStatement) -> bool:
         """
@@ -280,6 +296,7 @@ class KnownRoom:
             invited_by_removed=self._describe(invited_by_removed),
             not_invited=self._describe_first(not_invited),
             invited_topic=self._invited_topic(local_members),
+            needs_upgrade=self.needs_upgrade,
         )
 
     def _continuation(self) -> Continuation | None:

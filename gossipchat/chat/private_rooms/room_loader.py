@@ -11,13 +11,19 @@ The store has verified every signature. Whether a statement is valid also depend
 team's roster, which can change, so that is decided here each time.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
 
 from gossipchat.base.memory import MIB, MemoryCap
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.encryption import RoomKey, open_with_key
-from gossipchat.chat.core.events import NO_GRANT, RoomRecord, RoomSource, StoredRecord
+from gossipchat.chat.core.events import (
+    NO_GRANT,
+    UNKNOWN_GRANT,
+    RoomRecord,
+    RoomSource,
+    StoredRecord,
+)
 from gossipchat.chat.core.room_roster import (
     MAX_CONTINUATIONS,
     RoomChange,
@@ -28,7 +34,7 @@ from gossipchat.chat.core.room_roster import (
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.private_rooms.known_room import KnownRoom, RoomSnapshot
-from gossipchat.team.roster.statements import TeamRank
+from gossipchat.team.roster.statements import TeamRank, statement_signer
 
 MAX_UNAUTHORIZED_BYTES = 16 * MIB
 """Memory limit for the records that have to be read before their authority is known:
@@ -169,6 +175,21 @@ class RoomLoader:
                         break
                     yield
             yield
+        # A member cannot remove anyone else, and must not be able to stop the room.
+        if role is not TeamRank.MEMBER:
+            yield from self._read_unknown(holders)
+
+    def _read_unknown(self, holders: Iterable[RoomStatement]) -> Steps:
+        """Read the statements that were unreadable when they arrived."""
+        id = self._room.id
+        kind = EntryKind.ROOM_CHANGE
+        devices = {key for each in holders for key in each.all_devices(self._people)}
+        for device in self._source.creators(id, kind, UNKNOWN_GRANT, among=devices):
+            for stored in self._source.records(id, kind, UNKNOWN_GRANT, device):
+                # If an upgrade has made it readable, it has yet to be checked.
+                if not self._add(stored, decode=RoomStatement.parse):
+                    break
+                yield from [None] * DECRYPTION_STEPS
 
     def _records_under(
         self, grant: RoomStatement, kind: EntryKind
@@ -179,16 +200,23 @@ class RoomLoader:
         for device in self._source.creators(id, kind, grant.id, among=devices):
             yield self._source.records(id, kind, grant.id, device)
 
-    def _add(self, stored: StoredRecord) -> bool:
+    def _add(
+        self,
+        stored: StoredRecord,
+        decode: Callable[[RoomChange], RoomStatement | None] = RoomStatement.load,
+    ) -> bool:
         """Add a record's statement if it is valid. Return False if it does not fit."""
         room = self._room
         record = stored.record
         change = try_decode(record.body, RoomChange)
         if change is None:
             return True
-        statement = RoomStatement.load(change)
+        statement = decode(change)
         if statement is None:
-            return True
+            signer = statement_signer(change.statement)
+            room.unreadable_signers.add(signer)
+            person = self._people.devices.person_on(signer)
+            return _charge(room.memory, f"invalid {person}", record)
         holder = room.statements.get(statement.grant.authority or b"", statement)
         is_authorized = self._is_authorized(statement, holder)
         is_valid = is_authorized and self._is_valid(statement, holder, record)

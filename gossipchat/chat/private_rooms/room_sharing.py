@@ -213,8 +213,8 @@ class RoomSharing:
         return (each for each in self._recipients(room) if each not in room.served)
 
     def _recipients(self, room: KnownRoom) -> Iterator[KeyRecipient]:
-        if room.overflowing_admins:
-            return  # A removal may be among the statements that were not loaded.
+        if room.may_lack_removal:
+            return
         for person in room.roster.local_grants:
             if self._state.people.devices.has_local_device(person):
                 yield from self._own_devices(room, self._linked.of(person))

@@ -85,6 +85,11 @@ class SenderKeys:
                 f"the members of {known.name} have more than {limit} devices; no"
                 " messages can be sent until an admin removes some members"
             )
+        if known.needs_upgrade:
+            return (
+                f"a newer release has changed the members of {known.name}, so this one"
+                " cannot tell who may read it; upgrade gossipchat to send to it"
+            )
         if known.overflowing_admins:
             # One of the statements that were not loaded could be a removal.
             nick = self._people.get(known.overflowing_admins[0]).nick
@@ -117,7 +122,7 @@ class SenderKeys:
         key = self._keys.get((known.id, sender))
         return (
             key is not None
-            and not known.overflowing_admins
+            and not known.may_lack_removal
             and key.audience == known.roster.audience
             and key.id.entry.feed == feed
             and not self._state.is_trimmed(key.id.entry)

@@ -20,7 +20,7 @@ the cache of keys in ``room_keys``, the actions of local people in ``room_action
 their own keys in ``sender_keys``, and their access rights in ``room_access``.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
@@ -32,6 +32,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError, StoreError, UsageError
 from gossipchat.base.memory import MIB, LruCache, MemoryCap, MemoryUsage
 from gossipchat.base.types import AuthorKey, EntryId, RoomName, new_private_room_name
+from gossipchat.base.warnings import ROSTER_UNREADABLE, Problem
 from gossipchat.chat.core import events
 from gossipchat.chat.core.encryption import RoomKey
 from gossipchat.chat.core.events import (
@@ -136,6 +137,23 @@ class PrivateRooms:
         """A room that has to be loaded before the store can decrypt more messages."""
         self.handle_roster_changed()
         self.handle_account_removed()
+        if self.needs_upgrade:
+            self._check_all()  # This start may be the upgrade.
+
+    @property
+    def needs_upgrade(self) -> bool:
+        """Whether a room has a membership change that this release cannot read."""
+        return any(summary.needs_upgrade for summary in self.by_name.values())
+
+    def warnings(self) -> Iterator[Problem]:
+        """Warn if this release has had to stop encrypting for a room."""
+        if self.needs_upgrade:
+            # Everyone who uses the node sees this, so it does not name the room.
+            yield ROSTER_UNREADABLE.problem(
+                "a newer release has changed the members of a private room, so this"
+                " device cannot tell who may read that room, and sends nothing to it",
+                subject="private rooms",
+            )
 
     def summary_of(self, id: bytes) -> PrivateRoomSummary | None:
         """Return the summary of a room, or None if no local person may read it."""

@@ -76,7 +76,20 @@ IS_UNPROVEN = "verdict IN (-1, 2)"
 
 
 def kind_in(kinds: Iterable[MessageKind]) -> str:
-    """Build an SQL condition on ``entries`` for some kinds of message."""
+    """
+    Build an SQL condition on ``entries`` for some kinds of message.
+
+    After a rollback, rows can have a later release's kinds. Those with a text, and the
+    placeholders for them, count as ``SAY``. See ``rows.body_from_columns``.
+    """
+    kinds = tuple(kinds)
+    if MessageKind.SAY not in kinds:
+        return _is_one_of(kinds)
+    is_shown = "text != '' OR (erased AND target IS NULL)"
+    return f"({_is_one_of(kinds)} OR (NOT {_is_one_of(MessageKind)} AND ({is_shown})))"
+
+
+def _is_one_of(kinds: Iterable[MessageKind]) -> str:
     # Literals, unlike parameters, let SQLite choose a partial index.
     quoted = [f"'{MessageKind(kind)}'" for kind in kinds]
     if len(quoted) == 1:
@@ -514,7 +527,7 @@ SCHEMA = f"""
     ) STRICT;
     CREATE VIEW searched (n, text, filters) AS
         SELECT n, coalesce(search_text, text), 'in' || conversation || ' from' || sender
-        FROM entries WHERE {IS_SEARCHED};
+        FROM entries WHERE {_is_one_of(kinds_of(WithText))} AND NOT erased;
     CREATE TRIGGER entry_deleted AFTER DELETE ON entries
         WHEN {_OLD_WORDS} != '' BEGIN {_MARK_SHARD_STALE} END;
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries

@@ -22,7 +22,6 @@ from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.chat.core.events import JudgeActions
 from gossipchat.chat.model.authority import ActionVerdict, Judge
 from gossipchat.chat.model.bodies import Replacing, RuleChange
-from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import sets_rule, winning_change
 from gossipchat.gossip.effects import Rename
@@ -36,6 +35,7 @@ from gossipchat.store.engine.database import (
     to_unsigned,
 )
 from gossipchat.store.log.feeds import read_branches, read_tip
+from gossipchat.store.messages.rows import try_decode_message
 from gossipchat.team.roster.admins import Admins
 
 MAX_JUDGED_PER_STEP = 256
@@ -278,7 +278,7 @@ def has_due_actions(database: sqlite3.Connection) -> bool:
 
 def _decode_action(epoch: int, encoded: bytes) -> ChatMessage:
     """Decode a row. Its epoch is the current one, which a fork may have changed."""
-    action = try_decode(encoded, ChatMessage)
+    action = try_decode_message(encoded)
     if action is None:
         raise DecodeError("actions.message", len(encoded), "a valid message")
     return replace(action, id=action.id._replace(epoch=to_unsigned(epoch)))

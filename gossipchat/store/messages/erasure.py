@@ -339,7 +339,7 @@ class Eraser:
             without_rows.pop(seq, None)
             if is_erased:
                 continue
-            body = empty_body(body_from_columns("", encoded_body))
+            body = empty_body(body_from_columns("", encoded_body, is_erased=True))
             execute(
                 "UPDATE entries SET erased = 1, text = '', body = ?,"
                 " search_text = NULL, spans = NULL, mentions = NULL WHERE n = ?",

@@ -4,6 +4,9 @@ Convert messages to and from the rows of the ``entries`` table.
 A body is split between two columns. ``text`` holds what a person wrote, and ``body``
 holds the other fields as MessagePack. Most messages have no other fields and no
 formatting, so reading them decodes nothing.
+
+After a rollback, a row can have a later release's kind of message or of span. It is
+read as if this release had received the message, and is kept for the next upgrade.
 """
 
 from __future__ import annotations
@@ -18,13 +21,23 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, UsageError
 from gossipchat.base.types import AuthorKey, EntryId
-from gossipchat.chat.model.bodies import Addition, Body, Invitation, Say, WithText
+from gossipchat.chat.core.decoding import formatting_of
+from gossipchat.chat.model.bodies import (
+    Addition,
+    Body,
+    Invitation,
+    LaterBody,
+    Say,
+    Void,
+    WithText,
+)
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     parse_conversation,
 )
 from gossipchat.chat.model.conversation_info import ConversationKind
+from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
 from gossipchat.store.engine.database import EVERYONE, to_unsigned
@@ -111,8 +124,9 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
         DecodeError: The row is corrupt.
     """
     n, author, epoch, signed_epoch, seq, order_key, wall_ms, arrived_ms = row[:8]
-    late, gap, erased, conversation_id, sender, text, body, spans = row[8:16]
+    late, gap, erased, conversation_id, sender, text, encoded_body, spans = row[8:16]
     claimed_ms, news_number, overtaken, outage, waited_ms = row[16:]
+    body = body_from_columns(text, encoded_body, is_erased=bool(erased))
     return ChatMessage(
         n=n,
         id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
@@ -123,8 +137,8 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
         arrived_ms=arrived_ms,
         conversation=conversation_from_id(conversation_id),
         sender=sender,
-        body=body_from_columns(text, body),
-        formatting=None if spans is None else _decode(_SPANS_DECODER, spans),
+        body=body,
+        formatting=None if spans is None else _decode_spans(spans, body),
         news_number=news_number,
         is_overtaken=bool(overtaken),
         outage=outage,
@@ -135,13 +149,33 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
     )
 
 
-def body_from_columns(text: str, encoded: bytes | None) -> Body:
+def try_decode_message(encoded: bytes) -> ChatMessage | None:
+    """Decode a message that was stored whole, or return None if it is corrupt."""
+    if message := try_decode(encoded, ChatMessage):
+        return message
+    fields = try_decode(encoded, dict) or {}
+    body_fields = fields.get("body")
+    if not isinstance(body_fields, dict):
+        return None
+    text = str(body_fields.get("text", ""))
+    try:
+        body = body_from_columns(text, msgpack.encode(body_fields), is_erased=False)
+    except DecodeError:
+        return None
+    readable = fields | {"body": body, "formatting": formatting_of(body)}
+    return try_decode(msgpack.encode(readable), ChatMessage)
+
+
+def body_from_columns(text: str, encoded: bytes | None, *, is_erased: bool) -> Body:
     """
     Rebuild a message body from its columns, or raise ``DecodeError`` if it is corrupt.
     """
     if encoded is None:
         return Say(text=text)
-    body: Body = _decode(_BODY_DECODER, encoded)
+    try:
+        body = _BODY_DECODER.decode(encoded)
+    except (ValueError, RecursionError):
+        body = _decode_later_body(encoded, has_text=bool(text), is_erased=is_erased)
     return replace(body, text=text) if isinstance(body, WithText) else body
 
 
@@ -178,8 +212,20 @@ def _mentions_column(message: ChatMessage) -> str | None:
     return " ".join(mentioned) or None
 
 
-def _decode(decoder: msgpack.Decoder[Any], encoded: bytes) -> Any:
+def _decode_later_body(encoded: bytes, *, has_text: bool, is_erased: bool) -> Body:
+    """Decode a later release's kind. This must agree with ``database.kind_in``."""
+    later = try_decode(encoded, LaterBody)
+    if later is None:
+        raise DecodeError("entries.body", len(encoded), "a valid body")
+    is_placeholder = is_erased and "target" not in msgpack.decode(encoded)
+    return later.as_say() if has_text or is_placeholder else Void()
+
+
+def _decode_spans(encoded: bytes, body: Body) -> Spans | None:
     try:
-        return decoder.decode(encoded)
+        return _SPANS_DECODER.decode(encoded)
     except (ValueError, RecursionError):
-        raise DecodeError("entries", len(encoded), "a valid body or spans") from None
+        if not try_decode(encoded, list):
+            raise DecodeError("entries.spans", len(encoded), "valid spans") from None
+    # A later release has stored a type of span that this one lacks.
+    return formatting_of(body)

@@ -418,5 +418,7 @@ def _first_step(database: sqlite3.Connection, backlog: _Backlog) -> _Backlog:
 def _index_entries(database: sqlite3.Connection, index: str, step: _Backlog) -> None:
     database.execute(
         f"INSERT INTO {index} (rowid, text, filters)"
-        f" SELECT * FROM searched WHERE {step.condition}"
+        " SELECT n, coalesce(search_text, text),"
+        " 'in' || conversation || ' from' || sender"
+        f" FROM entries WHERE {IS_SEARCHED} AND {step.condition}"
     )

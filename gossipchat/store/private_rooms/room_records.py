@@ -13,11 +13,12 @@ from typing import Any
 
 from msgspec import msgpack
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import DecodeError, StoreError
 from gossipchat.base.types import AuthorKey, EntryId, RoomName
 from gossipchat.chat.core.encryption import RoomKey
 from gossipchat.chat.core.events import (
     NO_GRANT,
+    UNKNOWN_GRANT,
     ChangedRoom,
     RoomRecord,
     RoomsChecked,
@@ -37,6 +38,7 @@ from gossipchat.store.engine.database import (
     to_unsigned,
 )
 from gossipchat.team.person import PersonId
+from gossipchat.team.roster.statements import UnreadableStatementError, statement_signer
 
 PAGE_RECORDS = 32
 """Number of records that one query reads."""
@@ -253,8 +255,14 @@ def is_addressed_to_us(snapshot: RoomKey) -> bool:
 
 def _write_statement(database: sqlite3.Connection, record: RoomRecord) -> None:
     change = try_decode(record.body, RoomChange)
-    statement = None if change is None else RoomStatement.parse(change)
-    if change is None or statement is None:
+    if change is None:
+        return
+    try:
+        statement = RoomStatement.verify(change)
+    except UnreadableStatementError:
+        _write_unreadable_statement(database, record, change)
+        return
+    except DecodeError:
         return
     publisher = record.id.author
     signer = statement.signed.signer
@@ -270,6 +278,23 @@ def _write_statement(database: sqlite3.Connection, record: RoomRecord) -> None:
         # Only an author's latest copy is stored. An original is stored under its entry
         # ID, which decides whether it still counts after its author's removal.
         identity=statement.id if change.is_copy or signer != publisher else None,
+    )
+
+
+def _write_unreadable_statement(
+    database: sqlite3.Connection, record: RoomRecord, change: RoomChange
+) -> None:
+    """Store a statement that may be a removal, so that chat stops encrypting."""
+    signer = statement_signer(change.statement)
+    digest = sha256(change.statement).digest()
+    _insert(
+        database,
+        record,
+        room=change.room,
+        grant=UNKNOWN_GRANT,
+        creator=signer,
+        key_hash=digest,
+        identity=digest if change.is_copy or signer != record.id.author else None,
     )
 
 

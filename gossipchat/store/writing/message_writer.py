@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from gossipchat.base.types import AuthorKey, Reference
 from gossipchat.chat.core.events import Persist
 from gossipchat.chat.model.bodies import WithText
-from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import searchable_text
 from gossipchat.store.engine.database import (
@@ -35,7 +34,7 @@ from gossipchat.store.messages.erasure import Eraser
 from gossipchat.store.messages.held_replies import HeldReplies
 from gossipchat.store.messages.lateness import Lateness
 from gossipchat.store.messages.news import NewsTables
-from gossipchat.store.messages.rows import content_columns
+from gossipchat.store.messages.rows import content_columns, try_decode_message
 from gossipchat.store.messages.threads import register_thread
 from gossipchat.store.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
@@ -218,7 +217,7 @@ class MessageWriter:
 
         messages = []
         for _, feed_row, epoch, encoded in rows:
-            message = try_decode(encoded, ChatMessage)
+            message = try_decode_message(encoded)
             if message is None:
                 set_mark(self._database, "damaged", 1)
                 continue

@@ -98,14 +98,16 @@ def _reread(tables: LogTables, request: events.Reread) -> events.RereadDone:
     Decrypt the next few messages of private rooms that may now decode differently.
 
     A key that arrives late can make an encrypted message readable, and a removal
-    can invalidate one. A message that is new, or whose kind changes, gets a new
+    can invalidate one. A message that is new, or whose validity changes, gets a new
     arrival number.
     """
     step = tables.room_keys.reread(request)
     changed: list[tuple[int, ChatMessage]] = []
     for feed_row, message in step.messages:
         previous_kind = tables.messages.stored_kind(feed_row, message)
-        if previous_kind == message.kind:
+        # Another release may have stored the same message under another kind.
+        was_void = previous_kind == MessageKind.VOID
+        if previous_kind is not None and was_void == isinstance(message.body, Void):
             continue
         if is_action(message):
             tables.actions.add(message, is_local=False)

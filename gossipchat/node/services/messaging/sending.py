@@ -13,6 +13,7 @@ from gossipchat.base.types import BoundedDict, EntryId, Reference
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
+    WITHDRAWAL,
     Action,
     Amendment,
     Edit,
@@ -202,9 +203,10 @@ class Sending:
             if not message.kind.has(Trait.DELETABLE):
                 raise _wrong_kind("delete", message)
             if message.sender == self._access.person:
+                is_shown = message.kind in HISTORY_KINDS
                 return Redaction(
                     target=_reference_to(message),
-                    target_kind=message.kind,
+                    target_kind=message.kind.value if is_shown else WITHDRAWAL,
                     thread=message.thread,
                 )
             refusal = self._not_own("delete", message)
