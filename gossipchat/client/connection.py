@@ -52,6 +52,7 @@ from gossipchat.base.system.platforms import (
     peer_user_id,
     wait_for_io,
 )
+from gossipchat.client.conversion import convert_result, is_other_kind_of_item
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
 
@@ -79,6 +80,9 @@ BACKLOG_RETRY_INTERVAL = 0.02
 """Seconds between connection attempts while the node's listen backlog is full."""
 
 READ_SIZE = 256 * 1024
+
+_LAST_RESPONSE_KEYS = ("ok", "end", "error")
+"""The keys that mark the last response to a request."""
 
 _CONVERSION_LOCK = threading.Lock()
 """msgspec crashes the process if two threads convert to a new type at the same time."""
@@ -489,12 +493,22 @@ class Client:
     def _convert(self, fields: object, result_type: type[ResultT]) -> ResultT:
         try:
             with _CONVERSION_LOCK, defer_interrupts():
-                return msgspec.convert(fields, result_type)
+                return convert_result(fields, result_type)
         except msgspec.ValidationError as exc:
             raise RefusedError(
-                f"cannot read a response from the node in {self._data_dir} ({exc});"
-                " restart it with the installed version of gossipchat"
+                f"cannot read a response from the node in {self._data_dir} ({exc}); if"
+                " it runs a newer release, upgrade this client, and otherwise restart"
+                " it with the installed version of gossipchat"
             ) from None
+
+    def _is_from_later_release(self, response: JsonObject) -> bool:
+        """Return whether a response, or its item, is of a kind that we do not know."""
+        if "item" not in response:
+            return self._is_greeted and response.keys().isdisjoint(_LAST_RESPONSE_KEYS)
+        item_type = self._result_types.get(response.get("id", 0))
+        if item_type is None:
+            return False
+        return is_other_kind_of_item(response["item"], item_type)
 
     # --- Socket I/O -------------------------------------------------------------------
 
@@ -562,7 +576,7 @@ class Client:
         if "bytes" in response:
             self._content_id = response["id"]
             self._content_bytes = response["bytes"]
-        else:
+        elif not self._is_from_later_release(response):
             self._responses.append(response)
         return end + 1
 

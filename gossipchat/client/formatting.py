@@ -22,7 +22,7 @@ from gossipchat.api import schema
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import REFERENCE_PAGE
 from gossipchat.base.wording import format_duration, format_size, pluralize
-from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.bodies import MessageKind, is_known_kind
 from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.team.person import PersonKind
@@ -175,6 +175,13 @@ def format_placeholder(message: schema.Message) -> str:
     return f"-- a message from {nick} was deleted"
 
 
+def displayed_kind(message: schema.Message) -> MessageKind:
+    """Return a message's kind, or ``SAY`` for a newer node's kind that has a text."""
+    is_readable = bool(message.text) and message.target is None
+    is_later = not is_known_kind(message.kind)
+    return MessageKind.SAY if is_later and is_readable else message.kind
+
+
 def _format_body(message: schema.Message) -> str | None:
     nick = escape_invisible(message.nick)
     if message.summary:
@@ -182,7 +189,7 @@ def _format_body(message: schema.Message) -> str | None:
     if message.redacted:
         is_amendment = message.target is not None
         return None if is_amendment else format_placeholder(message)
-    template = _TEMPLATES.get(message.kind)
+    template = _TEMPLATES.get(displayed_kind(message))
     lines = lay_out(displayed_spans(message))
     text = "\n".join("".join(map(_mark_fragment, line)) for line in lines)
     if template is None or ("{text}" in template and not text):

@@ -226,10 +226,10 @@ def _warn_founder(client: Client) -> None:
 def _follow(client: Client, request: schema.AcceptRequest) -> schema.JoinProgress:
     """Report the progress of a preview or a join, and return its outcome."""
     for progress in client.stream(request):
-        if progress.stage is schema.JoinStage.WAITING:
-            _tell(f"{progress.text}\n(Still trying. Press Ctrl-C to cancel.)")
-        elif progress.stage is not schema.JoinStage.CONNECTING:
+        if progress.stage in (schema.JoinStage.PREVIEW, schema.JoinStage.JOINED):
             return progress
+        if progress.stage is not schema.JoinStage.CONNECTING:
+            _tell(f"{progress.text}\n(Still trying. Press Ctrl-C to cancel.)")
     raise RefusedError(
         "the node stopped before joining the team; try again with the same invite code"
     )

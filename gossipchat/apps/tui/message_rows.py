@@ -21,6 +21,7 @@ from gossipchat.chat.model.spans import Spans, Text, plain_text
 from gossipchat.client.formatting import (
     INDENT,
     TAB_WIDTH,
+    displayed_kind,
     displayed_spans,
     escape_controls,
     format_annotations,
@@ -202,9 +203,10 @@ def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:
         return [("notice", "-- ")], (Text(message.summary),)
     if message.redacted:
         return [("notice", format_placeholder(message))], ()
-    if message.kind not in _NICK_BRACKETS:
+    kind = displayed_kind(message)
+    if kind not in _NICK_BRACKETS:
         return None
-    before, after = _NICK_BRACKETS[message.kind]
+    before, after = _NICK_BRACKETS[kind]
     nick = escape_invisible(message.nick)
     heading: Row = [("meta", before), (_nick_style(message), nick), ("", after)]
     return heading, displayed_spans(message)
