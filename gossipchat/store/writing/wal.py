@@ -4,14 +4,14 @@ import sqlite3
 from pathlib import Path
 from queue import SimpleQueue
 from random import randint
-from threading import Lock
+from threading import Event, Lock
 
 from gossipchat.store.engine import database
 from gossipchat.store.engine.database import error_code, fetch_value, stat_file
 
 MAX_WAL_BYTES = 64 << 20
-"""Size of the WAL at which the writer pauses to checkpoint and truncate it. Background
-checkpoints cannot reset it while writes continue."""
+"""Size of the WAL at which the writer pauses to checkpoint and truncate it. It grows
+this large if readers keep it from being reused."""
 
 CHECKPOINT_BYTES = 4 << 20
 """Approximate growth of the WAL between two background checkpoints."""
@@ -40,6 +40,7 @@ class WriteAheadLog:
         self._checkpoint_queue: SimpleQueue[bool] = SimpleQueue()
         # SQLite fails immediately if another checkpoint is running, instead of waiting.
         self._checkpoint_lock = Lock()
+        self._is_nearly_copied = Event()
         self._bytes_until_checkpoint = jittered(CHECKPOINT_BYTES)
 
     def record_growth(self, size: int) -> None:
@@ -48,6 +49,8 @@ class WriteAheadLog:
 
     def checkpoint_if_due(self) -> None:
         """Start a checkpoint if enough has been written since the previous one."""
+        if self._is_nearly_copied.is_set():
+            self._copy_remainder()
         if self._bytes_until_checkpoint > 0:
             return
         self._bytes_until_checkpoint = jittered(CHECKPOINT_BYTES)
@@ -85,6 +88,7 @@ class WriteAheadLog:
             try:
                 with self._checkpoint_lock:
                     fetch_value(self._checkpoint_connection, "PRAGMA wal_checkpoint")
+                self._is_nearly_copied.set()
             except sqlite3.Error as exc:
                 if error_code(exc) == sqlite3.SQLITE_IOERR:
                     self.had_io_error = True
@@ -96,6 +100,22 @@ class WriteAheadLog:
     def close(self) -> None:
         """Close the checkpointer's connection, once its thread has ended."""
         self._checkpoint_connection.close()
+
+    def _copy_remainder(self) -> None:
+        """
+        Checkpoint the few commits that were made during a background checkpoint.
+
+        SQLite reuses the WAL only once all of it has been copied, which a background
+        checkpoint never achieves while writes continue. Overwriting the file is faster
+        to sync than appending to it.
+        """
+        if not self._checkpoint_lock.acquire(blocking=False):
+            return  # The next background checkpoint has already begun.
+        try:
+            self._is_nearly_copied.clear()
+            fetch_value(self._connection, "PRAGMA wal_checkpoint")
+        finally:
+            self._checkpoint_lock.release()
 
 
 def jittered(amount: int) -> int:
