@@ -5,14 +5,16 @@ Slow imports happen inside functions. A Ctrl-C during one of them is then handle
 any other, instead of printing a traceback.
 """
 
-import gc
 import os
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from gossipchat.apps.cli.arguments import split_data_option
+from gossipchat.base.system.garbage_collection import (
+    begin_node_startup,
+    without_garbage_collection,
+)
 from gossipchat.base.system.interrupts import defer_interrupts
 from gossipchat.base.system.platforms import is_broken_pipe, use_utf8_output
 from gossipchat.base.system.signals import catch_signals
@@ -32,8 +34,9 @@ def main() -> None:
         _replace_closed_streams()
         if _node_options(sys.argv[1:]) is not None:
             catch_signals()
+            begin_node_startup()
         else:
-            with _without_garbage_collection():
+            with without_garbage_collection():
                 _load_command(sys.argv[1:])
         exit_status = run(sys.argv[1:])
         sys.stdout.flush()
@@ -130,22 +133,6 @@ def _run_command(args: Sequence[str]) -> int:
         _print_error(f"{command}: {message}; see `{command} --help`")
         return exc.exit_code
     return EXIT_SUCCESS
-
-
-@contextmanager
-def _without_garbage_collection() -> Iterator[None]:
-    """
-    Keep the garbage collector from ever examining the objects that a block creates.
-
-    Imports create many objects and hardly any garbage. Examining them, during the
-    imports and again at exit, would take a fifth of a short command's time.
-    """
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 def _replace_closed_streams() -> None:

@@ -13,7 +13,6 @@ from the signal on SIGTERM. A node makes simpler promises to users and scripts:
 """
 
 import atexit
-import gc
 import json
 import os
 import signal
@@ -26,6 +25,7 @@ from pathlib import Path
 
 from twisted.logger import Logger
 
+from gossipchat.base.system.garbage_collection import end_node_startup
 from gossipchat.base.system.platforms import has_terminal, restart_process
 from gossipchat.base.system.signals import (
     STOP_SIGNALS,
@@ -138,9 +138,7 @@ class ProcessControl:
         watchdog_timeout = _watchdog_timeout()
         if watchdog_timeout:
             self._ping_watchdog(interval=watchdog_timeout / 3)
-        # Most objects created during startup live until exit. Scanning them would add
-        # about 40 ms to every full garbage collection.
-        gc.freeze()
+        end_node_startup()
 
     def show_on_terminal(self, line: str) -> None:
         """Show a line that contains a secret, unless it could end up in a log."""

@@ -20,7 +20,7 @@ CHAT_MODULES = {
     "gossipchat.frontends.web.server",
     "gossipchat.store.store",
 }
-UNUSED_MODULES = {"click", "prometheus_client", "urwid"}
+UNUSED_MODULES = {"click", "markdown_it", "prometheus_client", "urwid"}
 
 CHAT_FILE_OR_TEAM = re.compile(
     r"sqlite3|gossipchat\.(chat|store|team\.(?!identity$|identity\.handles$|person$)"
