@@ -82,7 +82,8 @@ class BaseCluster(ABC):
             gossip and lets any node join.
         tags: Metadata that all members can read, up to about 350 bytes in total.
         data: A directory in which to persist the member's identity and the known
-            members. Without one, the member has a new identity on every start.
+            members. Without one, the member has a new identity on every start, and
+            the others stop reporting its crash after five minutes.
         chat: Whether to store and replicate the log, which broadcasts need. This
             requires ``data``.
         advertise: The HOST:PORT at which other members reach this one, if it differs

@@ -329,6 +329,8 @@ class PersistMember(Struct, frozen=True):
     """The member's ``gc-route`` tag, which includes its address on its own LAN."""
     status_ltime: int = 0
     """The Lamport time of the member's latest join or leave, or 0 if it is unknown."""
+    is_ephemeral: bool = False
+    """Whether the member has no data directory."""
 
 
 class ForgetMember(Struct, frozen=True):

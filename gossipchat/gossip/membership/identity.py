@@ -27,8 +27,8 @@ KIND_TAG = "gc-kind"
 MEMBER_KIND = "member"
 
 EPHEMERAL_KIND = "ephemeral"
-"""The kind of a node with no configured name and no data directory. It has a new
-identity each time it starts, so it never returns after it stops."""
+"""The kind of a node without a data directory. It has a new identity each time it
+starts, so nobody waits for it to return, even if it has a configured name."""
 
 ROUTE_TAG = "gc-route"
 """The tag in which a relayed member says how to reach it. See ``routing.directory``."""

@@ -59,7 +59,6 @@ from gossipchat.gossip.membership.extensions import (
 )
 from gossipchat.gossip.membership.extensions.push_pull import Purpose, PushPullStream
 from gossipchat.gossip.membership.extensions.roster import handle_roster_changed
-from gossipchat.gossip.membership.identity import ROUTE_TAG
 from gossipchat.gossip.membership.serf import intents, serf
 from gossipchat.gossip.membership.swim import (
     dissemination,
@@ -556,7 +555,7 @@ class Membership:
                 name=stored.name,
                 address=stored.address,
                 key=stored.key,
-                tags={ROUTE_TAG: stored.route} if stored.route else {},
+                tags=reaping.restored_tags(stored),
                 changed_at=last_seen_at,
                 persisted_at=last_seen_at,
                 serf_status=SerfStatus.LEFT if stored.left else SerfStatus.FAILED,

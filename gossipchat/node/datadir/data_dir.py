@@ -202,6 +202,7 @@ class _SavedMember(Struct):
     left: bool
     route: str = ""
     status_ltime: int = 0
+    is_ephemeral: bool = False
 
 
 class _SavedMembership(Struct):
@@ -309,6 +310,7 @@ def _save_member(member: events.PersistMember) -> _SavedMember:
         left=member.left,
         route=member.route,
         status_ltime=member.status_ltime,
+        is_ephemeral=member.is_ephemeral,
     )
 
 
@@ -321,6 +323,7 @@ def _load_member(saved: _SavedMember) -> events.PersistMember:
         left=saved.left,
         route=saved.route,
         status_ltime=saved.status_ltime,
+        is_ephemeral=saved.is_ephemeral,
     )
 
 

@@ -80,7 +80,7 @@ def _make_local_node(
     tags = dict(settings.tags)
     tags[identity.IDENTITY_TAG] = identity_tag(name)
     if not transport.has_log:
-        is_ephemeral = settings.name is None and settings.data_dir is None
+        is_ephemeral = settings.data_dir is None
         kind = identity.EPHEMERAL_KIND if is_ephemeral else identity.MEMBER_KIND
         tags[identity.KIND_TAG] = kind
     fallback_name = identity.fallback_name(name, transport.key)

@@ -69,6 +69,26 @@ def test_replaced_workers_leave_the_cluster_healthy_but_a_killed_one_does_not(
     assert first.is_ready()
 
 
+def test_node_that_restarts_does_not_miss_the_named_workers_that_outlived_it(
+    wired: NamespaceLab,
+) -> None:
+    node = Pod(wired, "node", WITHOUT_CHAT)
+    worker = Pod(wired, "worker", WORKER_COMMAND)
+    for pod in (node, worker):
+        pod.resolve_service_to([node])
+        pod.launch()
+    wait_until_healthy([node], alive=2)
+    assert node.delete() == 0
+    worker.delete()
+
+    restarted = Pod(wired, "node", WITHOUT_CHAT)
+    restarted.resolve_service_to([restarted])
+    restarted.launch()
+
+    wait_until_healthy([restarted], alive=1)
+    assert restarted.status()["members"]["left"] == 1
+
+
 def test_label_keeps_out_a_pod_of_another_namespace_that_has_the_same_key(
     wired: NamespaceLab,
 ) -> None:

@@ -72,3 +72,17 @@ def test_restarted_node_does_not_claim_that_a_crashed_ephemeral_member_left() ->
     cluster.run(20)
 
     assert cluster.nodes["c"].status_of("b") is DEAD
+
+
+def test_ephemeral_member_that_goes_while_a_node_is_stopped_is_never_dead() -> None:
+    cluster = SimulatedCluster(0)
+    start(cluster, "a")
+    start(cluster, "b", EPHEMERAL_KIND)
+    stop(cluster, "a")
+    cluster.crash("b")
+
+    start(cluster, "a")
+    assert cluster.nodes["a"].status_of("b") is LEFT
+    cluster.run(320)
+
+    assert cluster.nodes["a"].status_of("b") is None

@@ -102,7 +102,7 @@ def test_partition_of_a_mixed_cluster_heals_within_five_seconds() -> None:
 def test_dead_ephemeral_node_is_reaped_within_minutes_but_a_regular_member_is_not() -> (
     None
 ):
-    """Such a node has no fixed name or data directory, so it can never come back."""
+    """Such a node has no data directory, so nobody waits for it to come back."""
     cluster, _, without_chat = start_mixed_cluster(6)
     regular = without_chat[0]
     cluster.start("job", seeds=["n0"], tags={KIND_TAG: EPHEMERAL_KIND})
@@ -116,3 +116,27 @@ def test_dead_ephemeral_node_is_reaped_within_minutes_but_a_regular_member_is_no
     cluster.run(200)
     assert all(node.status_of("job") is None for node in cluster.running_nodes)
     assert cluster.all_consider(DEAD, regular)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_rejected", [False, True], ids=["dropped", "rejected"])
+def test_ephemeral_nodes_heal_a_long_partition_without_their_seed(
+    is_rejected: bool,
+) -> None:
+    """The sides have reaped each other, and a firewall's refusals look like crashes."""
+    cluster = SimulatedCluster(1)
+    cluster.start("seed", tags={KIND_TAG: MEMBER_KIND})
+    for name in "abcd":
+        cluster.start(name, seeds=["seed"], tags={KIND_TAG: EPHEMERAL_KIND})
+    assert cluster.run_until(cluster.membership_converged, timeout=30)
+    cluster.leave("seed")
+    cluster.run(10)
+
+    cut = cluster.reject if is_rejected else cluster.partition
+    cut("ab", "cd")
+    cluster.run(600)
+    assert cluster.nodes["a"].status_of("c") is None
+    assert cluster.nodes["c"].status_of("a") is None
+    cluster.heal()
+
+    assert cluster.run_until(cluster.membership_converged, timeout=10)

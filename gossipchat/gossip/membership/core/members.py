@@ -9,6 +9,7 @@ from hashlib import blake2b
 from itertools import islice
 from operator import attrgetter
 from random import Random
+from typing import NamedTuple
 from zlib import crc32
 
 from msgspec import Struct, field
@@ -71,6 +72,15 @@ DIGEST_BYTES = 4
 digest can only delay a push/pull."""
 
 _by_position = attrgetter("position")
+
+
+class DeadMember(NamedTuple):
+    """A dead member that can be pinged. Instances sort by time of death."""
+
+    died_at: float
+    name: NodeName
+    address: Address
+    has_crashed: bool
 
 
 class SerfStatus(Enum):
@@ -285,6 +295,15 @@ class MemberRecord(Struct, eq=False):
             versions=self.vsn,
         )
 
+    def as_dead_member(self) -> DeadMember:
+        """Return what it takes to look for this member after its death."""
+        return DeadMember(
+            died_at=self.changed_at,
+            name=self.name,
+            address=self.address,
+            has_crashed=self.crash_confirmed,
+        )
+
     def as_alive(self) -> Alive:
         """Build an alive message for the member at its current incarnation."""
         return Alive(
@@ -352,7 +371,7 @@ class Members:
     Most members are in the *SWIM table*, the equivalent of memberlist's node list. Only
     those are probed, sent in push/pulls and counted in the cluster size. A member
     leaves the table shortly after it dies, but stays in the list for a day, as it does
-    in Serf. After that, only its address is retained
+    in Serf, or for minutes if it is ephemeral. After that, only its address is retained
     (``MembershipState.last_addresses``).
 
     Args:

@@ -12,7 +12,8 @@ from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, ROUT
 
 EPHEMERAL_TIMEOUT = 300.0
 """Seconds for which an ephemeral member stays in the member list after it dies or
-leaves. This is short because it never returns."""
+leaves. This is short because its replacement usually has another name, and the
+cluster is unhealthy while it lists a dead member."""
 
 
 def reap(state: MembershipState, now: float) -> list[Effect]:
@@ -48,8 +49,9 @@ def is_long_gone(state: MembershipState, member: MemberRecord, now: float) -> bo
 
 def remember_address(state: MembershipState, member: MemberRecord) -> None:
     """Keep pinging a long-gone member if it may be on the far side of a partition."""
-    if member.status is Status.DEAD and not _is_ephemeral(member):
-        state.last_addresses.put(member.name, (member.address, member.changed_at))
+    # Even a confirmed crash may be a firewall that rejects connections.
+    if member.status is Status.DEAD:
+        state.last_addresses.put(member.name, member.as_dead_member())
 
 
 def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
@@ -75,7 +77,16 @@ def persist_member(member: MemberRecord, now: float) -> Effect:
         route=member.tags.get(ROUTE_TAG, ""),
         # An ephemeral member is only assumed to have left, so others must not be told.
         status_ltime=0 if _is_ephemeral(member) else member.status_ltime,
+        is_ephemeral=_is_ephemeral(member),
     )
+
+
+def restored_tags(stored: events.PersistMember) -> dict[str, str]:
+    """Return the tags that ``persist_member`` has saved."""
+    tags = {ROUTE_TAG: stored.route} if stored.route else {}
+    if stored.is_ephemeral:
+        tags[KIND_TAG] = EPHEMERAL_KIND
+    return tags
 
 
 def _retention(config: MembershipConfig, member: MemberRecord) -> float:
@@ -91,8 +102,7 @@ def _is_ephemeral(member: MemberRecord) -> bool:
 
 def _is_expected_after_restart(member: MemberRecord) -> bool:
     """Return whether our next run should list a member as dead until it responds."""
-    # A restart forgets which members are ephemeral. One that has gone would then count
-    # as dead for a day, and be pinged forever.
+    # An ephemeral member that went while this node was stopped has most likely left.
     if member.status is Status.LEFT or _is_ephemeral(member):
         return False
     # Of two members that are stopped together, one misses the end of the other's leave.

@@ -29,7 +29,12 @@ from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.broadcasts import Broadcasts
 from gossipchat.gossip.membership.core.coordinates import Coordinates
 from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION, HealProgress
-from gossipchat.gossip.membership.core.members import LocalNode, MemberRecord, Members
+from gossipchat.gossip.membership.core.members import (
+    DeadMember,
+    LocalNode,
+    MemberRecord,
+    Members,
+)
 from gossipchat.gossip.membership.core.serf_state import SerfLayer
 from gossipchat.gossip.membership.core.workload import NEVER, Cooldowns, Pace, WorkQueue
 from gossipchat.gossip.membership.events import Effect
@@ -428,8 +433,8 @@ class MembershipState:
     local: MemberRecord = field(init=False)
     """This node's own record in the member list."""
     members: Members = field(init=False)
-    last_addresses: BoundedDict[NodeName, tuple[Address, float]] = field(init=False)
-    """The address and time of death of each dead member that has been reaped."""
+    last_addresses: BoundedDict[NodeName, DeadMember] = field(init=False)
+    """The dead members that have been reaped, and are still pinged."""
     early_claims: BoundedDict[AuthorKey, tuple[Alive, float]] = field(
         default_factory=lambda: BoundedDict(MAX_EARLY_CLAIMS)
     )

@@ -27,12 +27,11 @@ it has carried the roster and the keys across, step 1 succeeds.
 
 from collections.abc import Iterable
 from heapq import nlargest
-from typing import NamedTuple
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.effects import Count, WantLink
 from gossipchat.gossip.membership.core.heal_phases import HEAL_DURATION
-from gossipchat.gossip.membership.core.members import MemberRecord
+from gossipchat.gossip.membership.core.members import DeadMember, MemberRecord
 from gossipchat.gossip.membership.core.state import (
     GROUP_SIZE,
     MembershipState,
@@ -100,15 +99,6 @@ keeps trying, because its removal can be invalidated."""
 
 UNKNOWN_KEY_INTERVAL = 0.1
 """Minimum seconds between searches for the sender of an undecryptable packet."""
-
-
-class _DeadMember(NamedTuple):
-    """A dead member that can be pinged. Instances sort by time of death."""
-
-    died_at: float
-    name: NodeName
-    address: Address
-    has_crashed: bool = False
 
 
 # --- Step 1: contact ------------------------------------------------------------------
@@ -407,27 +397,19 @@ def _dead_members(state: MembershipState) -> list[MemberRecord]:
     ]
 
 
-def _ping_candidates(state: MembershipState) -> list[_DeadMember]:
+def _ping_candidates(state: MembershipState) -> list[DeadMember]:
     """Return the dead members, including those that are no longer in the list."""
-    candidates = [
-        _DeadMember(
-            died_at=member.changed_at,
-            name=member.name,
-            address=member.address,
-            has_crashed=member.crash_confirmed,
-        )
-        for member in _dead_members(state)
-    ]
-    for name, (address, died_at) in state.last_addresses.items():
+    candidates = [member.as_dead_member() for member in _dead_members(state)]
+    for name, unlisted in state.last_addresses.items():
         is_listed = state.members.get(name) is not None
-        if not is_listed and address != state.local.address:
-            candidates.append(_DeadMember(died_at=died_at, name=name, address=address))
+        if not is_listed and unlisted.address != state.local.address:
+            candidates.append(unlisted)
     return candidates
 
 
 def _split_off_latest_loss(
-    candidates: list[_DeadMember], window: float
-) -> tuple[list[_DeadMember], list[_DeadMember]]:
+    candidates: list[DeadMember], window: float
+) -> tuple[list[DeadMember], list[DeadMember]]:
     """Return the members that last fell silent together, and then all the others."""
     times = (each.died_at for each in candidates if not each.has_crashed)
     cutoff = max(times, default=0.0) - window
@@ -446,7 +428,7 @@ def _has_lost_group(state: MembershipState) -> bool:
     return len(lost) + len(state.members.suspects) >= GROUP_SIZE
 
 
-def _choose_ping_target(candidates: list[_DeadMember], turn: int) -> _DeadMember:
+def _choose_ping_target(candidates: list[DeadMember], turn: int) -> DeadMember:
     """
     Choose the dead member to ping on the given turn.
 
