@@ -1,10 +1,14 @@
 """A worker for a Kubernetes Deployment. See docs/how-to/run-on-kubernetes.md."""
 
 import os
+import signal
 import sys
 from pathlib import Path
 
-from gossipchat import Cluster, leave_on_sigterm
+# PID 1 ignores SIGTERM until it has a handler, so set one before the slow imports.
+signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
+
+from gossipchat import Cluster, leave_on_sigterm  # noqa: E402
 
 leave_on_sigterm()
 
