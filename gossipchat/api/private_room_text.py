@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from gossipchat.api import schema
 from gossipchat.base.types import escape_invisible
+from gossipchat.base.wording import join_with_and
 
 
 class RoomCommands(NamedTuple):
@@ -85,8 +86,8 @@ def describe_voided_changes(
     if nicks:
         verb = "was" if len(nicks) == 1 else "were"
         lines.append(
-            f"{', '.join(nicks)} {verb} invited from a device that has been removed."
-            " If it was stolen, check that they belong here."
+            f"{join_with_and(nicks, limit=None)} {verb} invited from a device that has"
+            " been removed. If it was stolen, check that they belong here."
         )
     for action, members, command in (
         ("invited", room.voided_invites, commands.invite),

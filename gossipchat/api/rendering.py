@@ -30,7 +30,12 @@ from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.markup.mentions import has_at_sign
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
+from gossipchat.chat.model.replies import (
+    EDIT_CAVEAT,
+    ParentState,
+    ReplyParent,
+    ThreadSummary,
+)
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.node.services.attachments.file_links import FileLink
 from gossipchat.node.services.messaging.outages import OutageLog
@@ -216,8 +221,12 @@ class MessageRenderer:
         Render an entry for a list in which an amendment stands at its own time.
 
         An amendment gets a ``summary``. Only a message's latest edit keeps its text, as
-        an earlier one would otherwise seem to have had that text too.
+        an earlier one would otherwise seem to have had that text too. For the same
+        reason, a reply does not quote an edited text.
         """
+        parent = message.parent
+        if parent is not None and parent.state is ParentState.EDITED:
+            message = replace(message, parent=replace(parent, excerpt=()))
         rendered = self.render(message)
         if message.target is None:
             return rendered
@@ -251,7 +260,7 @@ class MessageRenderer:
             id=str(listed.thread.first.id),
             conversation=self._view.access.groups.shown_as(conversation).id,
             room=self._view.names.name_of(conversation),
-            first=self._quote(first, conversation),
+            first=self._quote(first, conversation, edit_note="edited"),
             replies=self._replies(listed.replies),
             unread=listed.unread,
             is_followed=listed.is_followed,
@@ -287,7 +296,10 @@ class MessageRenderer:
         return replace(self.render(message), as_quote=quote)
 
     def _quote(
-        self, parent: ReplyParent, conversation: Conversation
+        self,
+        parent: ReplyParent,
+        conversation: Conversation,
+        edit_note: str = EDIT_CAVEAT,
     ) -> schema.QuoteInfo:
         is_muted = parent.sender and self._view.mutes.is_person_muted(parent.sender)
         # A person who opens the direct conversation with a muted person can read it.
@@ -297,7 +309,7 @@ class MessageRenderer:
             parent = ReplyParent(state=ParentState.MUTED, sender=parent.sender)
         return schema.QuoteInfo(
             state=parent.state,
-            text=parent.describe(self._nick_of),
+            text=parent.describe(self._nick_of, edit_note),
             sender=parent.sender,
             excerpt=parent.excerpt_text(self._nick_of),
         )

@@ -15,14 +15,15 @@ def pluralize(count: int, noun: str) -> str:
 def list_names(names: Iterable[str], limit: int = 4) -> str:
     """List the alphabetically first names, escaped, and the rest as "and N more"."""
     ordered = sorted(names)
-    listed = ", ".join(map(escape_invisible, ordered[:limit]))
-    rest = len(ordered) - limit
-    return f"{listed} and {rest} more" if rest > 0 else listed
+    listed = [escape_invisible(name) for name in ordered[:limit]]
+    if len(ordered) > limit:
+        listed.append(f"{len(ordered) - limit} more")
+    return join_with_and(listed, limit=None)
 
 
-def join_with_and(names: Sequence[str], limit: int = 6) -> str:
+def join_with_and(names: Sequence[str], limit: int | None = 6) -> str:
     """Write "cara, dan and eve", or "cara, dan and 5 others" above the limit."""
-    if len(names) > limit:
+    if limit is not None and len(names) > limit:
         names = [*names[: limit - 1], f"{len(names) - limit + 1} others"]
     if len(names) < 2:
         return "".join(names)

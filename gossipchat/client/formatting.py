@@ -21,7 +21,13 @@ from msgspec.structs import asdict, replace
 from gossipchat.api import schema
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import REFERENCE_PAGE
-from gossipchat.base.wording import format_duration, format_size, pluralize
+from gossipchat.base.wording import (
+    format_duration,
+    format_size,
+    join_with_and,
+    list_names,
+    pluralize,
+)
 from gossipchat.chat.model.bodies import MessageKind, is_known_kind
 from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
@@ -144,12 +150,13 @@ def format_replies_line(replies: schema.RepliesInfo) -> str:
 
 
 def format_replies(replies: schema.RepliesInfo) -> str:
-    """Summarize a thread, as in ``3 replies from anna, bert``."""
+    """Summarize a thread, as in ``3 replies from anna and bert``."""
     count = "999+" if replies.count > 999 else str(replies.count)
     noun = "reply" if replies.count == 1 else "replies"
-    nicks = ", ".join(map(escape_invisible, replies.nicks[:MAX_NAMED_REPLIERS]))
-    others = " and others" if len(replies.nicks) > MAX_NAMED_REPLIERS else ""
-    return f"{count} {noun} from {nicks}{others}"
+    nicks = [escape_invisible(nick) for nick in replies.nicks[:MAX_NAMED_REPLIERS]]
+    if len(replies.nicks) > MAX_NAMED_REPLIERS:
+        nicks.append("others")
+    return f"{count} {noun} from {join_with_and(nicks)}"
 
 
 def format_thread(thread: schema.ThreadInfo) -> str:
@@ -241,7 +248,7 @@ def format_unread_count(count: int) -> str:
 
 def format_partition(partition: schema.PartitionInfo) -> str:
     """Say who was unreachable, for how long, and where they wrote in that time."""
-    names = ", ".join(each.name for each in partition.conversations)
+    names = join_with_and([each.name for each in partition.conversations], limit=None)
     return escape_controls(
         f"{partition.text} They {_format_activity(partition)} in {names}."
     )
@@ -511,7 +518,7 @@ def format_location(member: schema.MemberInfo) -> str:
         return address
     match member.route:
         case "relay":
-            return f"{address} via {', '.join(map(escape_invisible, member.via))}"
+            return f"{address} via {list_names(member.via)}"
         case "link":
             return f"{address}, direct link"
         case "lan":

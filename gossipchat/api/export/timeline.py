@@ -273,7 +273,8 @@ class ExportedTimeline:
             if not isinstance(each, PublicRoom)
         ]
         if private:
-            yield f"This file includes private conversations: {', '.join(private)}."
+            names = join_with_and(private, limit=None)
+            yield f"This file includes private conversations: {names}."
         if self._subject != THIS_DEVICE:
             yield (
                 f"{self._subject} recorded these arrivals and outages. A phone or"

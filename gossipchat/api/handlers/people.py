@@ -356,7 +356,7 @@ async def _phone(caller: Caller, request: schema.PhoneRequest) -> schema.PhoneLi
     await caller.node.accounts.record_hosted_link(caller.session)
     return schema.PhoneLink(
         link=_link_info(link),
-        host=caller.node.people.node_name(host),
+        host=caller.node.people.device_label(host),
         has_history=link.has_history,
     )
 
@@ -468,7 +468,7 @@ def _device_info(caller: Caller, person: Person, key: AuthorKey) -> schema.Devic
         last_seen = iso_time(caller.member.changed_ms(member))
     return schema.DeviceInfo(
         id=key.hex(),
-        name=name,
+        name=people.device_label(key),
         is_primary=key == person.primary_device,
         host=None if node == key else node.hex(),
         is_running=is_running,
@@ -481,7 +481,7 @@ def _account_info(caller: Caller, person: Person) -> schema.AccountInfo:
     people = caller.node.people
     is_local = people.uses_this_node(person.id)
     return schema.AccountInfo(
-        server=None if is_local else people.node_name(person.devices[0]),
+        server=None if is_local else people.device_label(person.devices[0]),
         id=person.id,
         nick=person.nick,
         name=person.name,

@@ -299,7 +299,7 @@ def _roster_person(caller: Caller, reference: str) -> Person:
         return person
     if person.is_removed or not person.devices:
         raise RefusedError(f"{person.nick} is not in the team")
-    host = caller.node.people.node_name(person.devices[0])
+    host = caller.node.people.device_label(person.devices[0])
     raise RefusedError(
         f"{person.nick} is a bot of {host}, with no device or role; to remove"
         f" a bot, run `gossipchat account remove {person.nick}` on that computer"

@@ -146,7 +146,8 @@ def _this_node(caller: Caller) -> _Host:
     member = caller.node.member
     access = caller.node.web_access
     public_url = caller.node.web_url if access and access.is_open else None
-    return _Host(key=member.key, name=member.name, public_url=public_url)
+    name = caller.node.people.device_label(member.key)
+    return _Host(key=member.key, name=name, public_url=public_url)
 
 
 async def _ask_all(caller: Caller) -> tuple[dict[_Host, WebhookList], list[str]]:

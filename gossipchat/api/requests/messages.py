@@ -171,8 +171,8 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     reply_to: MessageId | None = None
     """The message that this one answers."""
     quote: QuoteInfo | None = None
-    """The current state of the message that this one answers, for display as a
-    quote."""
+    """The current state of the message that this one answers, for display as a quote.
+    If that was edited, this one may answer an earlier text."""
     as_quote: QuoteInfo | None = None
     """In ``tail``, the value that replies to this message should now show as their
     ``quote``. It is set if the message has changed. With ``follow``, it is also set if

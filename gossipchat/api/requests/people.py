@@ -20,7 +20,7 @@ class DeviceInfo(Result, frozen=True, kw_only=True):
 
     id: str
     name: str | None
-    """The node's last known member name, or else the start of its ID."""
+    """A server's name, or the node's last known member name, or the start of its ID."""
     is_primary: bool = False
     """Whether the device signs its person's changes to the team's roster."""
     host: str | None = None

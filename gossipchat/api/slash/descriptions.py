@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from gossipchat.api import schema
-from gossipchat.base.wording import pluralize
+from gossipchat.base.wording import join_with_and, pluralize
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -49,9 +49,10 @@ def describe_presence(
 
 
 def _list_nicks(nicks: Sequence[str]) -> str:
-    listed = ", ".join(sorted(nicks, key=str.casefold)[:MAX_LISTED])
-    rest = f" and {len(nicks) - MAX_LISTED} more" if len(nicks) > MAX_LISTED else ""
-    return listed + rest
+    listed = sorted(nicks, key=str.casefold)[:MAX_LISTED]
+    if len(nicks) > MAX_LISTED:
+        listed.append(f"{len(nicks) - MAX_LISTED} more")
+    return join_with_and(listed, limit=None)
 
 
 def describe_person(person: schema.PersonInfo) -> list[str]:

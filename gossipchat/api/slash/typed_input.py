@@ -69,7 +69,7 @@ async def _interpret(
     if request.doubted:
         _doubt_conversation(caller, request.room)
     if len(request.text) > MAX_INPUT_CHARACTERS:
-        raise UsageError("the text is too long for one message; send it in parts")
+        raise UsageError("the text is too long for one message; send it as a file")
     text = request.text.rstrip()
     if is_blank(text):
         return schema.InputResult()

@@ -26,6 +26,7 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.base.wording import join_with_and
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import escape_controls, format_time
 
@@ -108,7 +109,7 @@ def explain_invite(invite: schema.InviteCode, *, is_for_device: bool) -> None:
     )
     if invite.ends_at_restart:
         _tell("Restarting this node cancels the code, because it runs with --no-chat.")
-    _tell(f"It points to {', '.join(invite.addresses)} (TCP and UDP).")
+    _tell(f"It points to {join_with_and(invite.addresses, limit=None)} (TCP and UDP).")
     if invite.is_loopback:
         _tell(LOOPBACK_CODE)
     elif invite.is_local:
@@ -215,7 +216,8 @@ def _prompt(question: str, *, default: str) -> str:
 
 def _warn_founder(client: Client) -> None:
     rooms = client.stream(schema.PrivateRoomsRequest())
-    if founded := ", ".join(room.room for room in rooms if room.needs_you):
+    names = [room.room for room in rooms if room.needs_you]
+    if founded := join_with_and(names, limit=None):
         click.echo(
             f"You founded {escape_controls(founded)}. Once you have left, nobody can"
             " appoint admins there until a member continues the room in a new one.",

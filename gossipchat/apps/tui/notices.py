@@ -8,6 +8,7 @@ prints them.
 
 from __future__ import annotations
 
+from gossipchat.base.wording import join_with_and
 from gossipchat.client.formatting import escape_controls, format_time
 from gossipchat.team.person import PersonId
 
@@ -67,7 +68,7 @@ class PresenceNotice(str):
     ) -> PresenceNotice:
         """Format the text of the notice, and keep the arguments as attributes."""
         predicate = PLURAL_ACTIONS[action] if len(names) > 1 else action
-        subject = ", ".join(names)
+        subject = join_with_and(names, limit=None)
         text = f"{format_time(time)} {NOTICE_PREFIX}{subject} {predicate}"
         instance = super().__new__(cls, text)
         instance.time = time

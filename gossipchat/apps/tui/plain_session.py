@@ -9,6 +9,7 @@ from gossipchat.apps.tui.notices import notice
 from gossipchat.apps.tui.requests import PendingRequest, Send
 from gossipchat.apps.tui.session import ChatSession
 from gossipchat.base.status import WarningNotices
+from gossipchat.chat.model.replies import EDIT_CAVEAT
 from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.formatting import (
     NOT_RESPONDING,
@@ -232,4 +233,5 @@ def _describe_target(amendment: schema.Message, target: schema.Message) -> str:
     text = plain_text(target.spans)
     if len(text) > MAX_QUOTE_LENGTH:
         text = f"{text[:MAX_QUOTE_LENGTH]}…"
-    return escape_controls(f" (to <{target.nick}> {text})")
+    caveat = f" ({EDIT_CAVEAT})" if target.edited else ""
+    return escape_controls(f" (to <{target.nick}>{caveat} {text})")

@@ -75,8 +75,8 @@ def parse_period(text: str, now_ms: int, zone: tzinfo | None) -> range:
     """
     Return the Unix milliseconds that an age, a local time or a date stands for.
 
-    A date covers its whole day, and a time without seconds its whole minute, so that
-    they are included when they end a range.
+    A date covers its whole day, and a time its whole minute or second, so that they
+    are included when they end a range.
 
     Raises:
         UsageError: The text is none of those.
@@ -86,8 +86,8 @@ def parse_period(text: str, now_ms: int, zone: tzinfo | None) -> range:
     if age := re.fullmatch(r"([0-9]{1,5})([smhd])", text):
         time_ms = now_ms - 1000 * int(age[1]) * SECONDS_PER_UNIT[age[2]]
         return range(time_ms, time_ms + 1)
-    if re.fullmatch(r"[0-9]{1,2}:[0-9]{2}", text):
-        text = f"{local_time(now_ms, zone).date()} {text:0>5}"
+    if clock := re.fullmatch(r"([0-9]{1,2})((?::[0-9]{2}){1,2})", text):
+        text = f"{local_time(now_ms, zone).date()} {clock[1]:0>2}{clock[2]}"
     try:
         moment = datetime.fromisoformat(text)
         moment = moment.replace(tzinfo=moment.tzinfo or zone)
@@ -99,7 +99,8 @@ def parse_period(text: str, now_ms: int, zone: tzinfo | None) -> range:
             " '2026-11-22 14:30', or a date"
         ) from None
     has_seconds = re.search(r"[ T][0-9]{2}:?[0-9]{2}:?[0-9]{2}", text)
-    return range(first_ms, last_ms + (1 if has_seconds else 60_000))
+    length_ms = 1000 if has_seconds else 60_000
+    return range(first_ms, last_ms + (1 if moment.microsecond else length_ms))
 
 
 def _to_ms(moment: datetime) -> int:

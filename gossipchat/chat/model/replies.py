@@ -3,6 +3,10 @@ Describe the message that a reply answers, which is called its *parent*.
 
 A reply contains only a reference. The store looks the parent up each time it reads the
 reply, so an edit or a deletion of the parent leaves no copy of the old text behind.
+
+The reference does not say which version was answered, and times cannot tell either: an
+edit can be older than a reply whose sender had not received it. The quote of an edited
+parent therefore always warns that the reply may answer another text.
 """
 
 import re
@@ -24,6 +28,8 @@ from gossipchat.chat.model.spans import (
 from gossipchat.team.person import PersonId
 
 MAX_EXCERPT_CHARACTERS = 80
+
+EDIT_CAVEAT = "edited, may have read differently"
 
 _SEPARATORS = re.compile(r"[\s\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]+")
 """Whitespace, control characters and bidirectional overrides. An excerpt is shown next
@@ -55,16 +61,28 @@ class ReplyParent(Struct, frozen=True, kw_only=True):
     excerpt: Spans = ()
     is_emote: bool = False
 
-    def describe(self, nick_of: Callable[[PersonId], str]) -> str:
-        """Return a one-line quote, such as ``anna: lunch at noon? (edited)``."""
+    def describe(
+        self, nick_of: Callable[[PersonId], str], edit_note: str = EDIT_CAVEAT
+    ) -> str:
+        """
+        Return a one-line quote, such as ``anna: lunch at noon?``.
+
+        Args:
+            nick_of: Returns a person's current nick.
+            edit_note: The note about an edit. It precedes the text, because clients
+                cut off the end of a long quote.
+        """
         if self.sender is None:
             return "a message that is not available"
         nick = nick_of(self.sender)
         if self.state in (ParentState.DELETED, ParentState.HIDDEN, ParentState.MUTED):
             return f"a {self.state} message from {nick}"
         text = self.excerpt_text(nick_of)
-        line = f"* {nick} {text}" if self.is_emote else f"{nick}: {text}"
-        return f"{line} (edited)" if self.state is ParentState.EDITED else line
+        if self.state is ParentState.EDITED:
+            if not text:
+                return f"an edited message from {nick}"
+            nick = f"{nick} ({edit_note})"
+        return f"* {nick} {text}" if self.is_emote else f"{nick}: {text}"
 
     def excerpt_text(self, nick_of: Callable[[PersonId], str]) -> str:
         """

@@ -144,6 +144,8 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
     if message.late:
         text = f"(arrived out of order) {text}"
     notes = [note] if note else []
+    if message.edited and message.target is None:
+        notes.append("edited")  # History has the latest text, at the original time.
     if message.thread:
         notes.append("thread")
     if message.quote:

@@ -30,7 +30,7 @@ def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
         "its clock is 2 hours ahead of this host's; correct whichever clock is wrong"
     )
     lab.wait_for_each(others, lambda node: warning in str(node.status()["warnings"]))
-    local_warning = "this host's clock is 2 hours ahead of the clocks of anna, ben"
+    local_warning = "this host's clock is 2 hours ahead of the clocks of anna and ben"
     lab.wait_for(
         lambda: local_warning in str(carl.status()["warnings"]),
         "carl warns about his own clock",

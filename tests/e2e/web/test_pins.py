@@ -26,6 +26,8 @@ def test_pin_a_thread_reply_then_link_to_it_from_a_group(lab: Lab) -> None:
         ui.wait_for_text("Pinned by", ".message")
         click(ui, "Close thread", "Pinned messages")
         ui.wait_for_text("Failover runbook", "dialog")
+        anna.request("edit", target=plan["id"], text="Failover runbook: drain db-3")
+        ui.wait_for_text("(edited)", "dialog .result")
         ui.assert_accessible()
         ui.click("dialog .result")
         ui.wait_for_text("Failover runbook", ".message:focus")

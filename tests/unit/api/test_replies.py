@@ -53,7 +53,7 @@ def test_quote_in_a_reply_reflects_changes_to_the_original_in_history_and_in_tai
     }
     assert quote_after("edit", target=target, text="hunter3") == {
         "state": "edited",
-        "text": "alice: hunter3 (edited)",
+        "text": "alice (edited, may have read differently): hunter3",
         "sender": node.people.owner,
         "excerpt": "hunter3",
     }
@@ -196,4 +196,4 @@ def test_reply_to_an_edit_quotes_the_original_and_reply_to_a_reaction_is_refused
     sent = alice.call("reply", target=edit, text="yes", token="t")
 
     assert alice.call("reply", target=edit, text="yes", token="t") == sent
-    assert quotes(alice) == [None, "alice: hello (edited)"]
+    assert quotes(alice) == [None, "alice (edited, may have read differently): hello"]

@@ -186,8 +186,8 @@ def test_table_columns_are_aligned_by_display_width() -> None:
     ("relayed", "route", "status", "expected"),
     [
         (False, "direct", "alive", "10.0.0.1:7946"),
-        (False, "relay", "alive", "10.0.0.1:7946 via a, b"),
-        (True, "relay", "alive", "relayed via a, b"),
+        (False, "relay", "alive", "10.0.0.1:7946 via a and b"),
+        (True, "relay", "alive", "relayed via a and b"),
         (True, "lan", "alive", "relayed, same LAN"),
         (True, "relay", "dead", "relayed"),
     ],

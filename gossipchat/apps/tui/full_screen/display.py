@@ -44,6 +44,7 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.platforms import single_key_input, wait_for_io
 from gossipchat.base.wording import pluralize
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.client.connection import (
     PING_INTERVAL,
     RECONNECT_INTERVAL,
@@ -687,7 +688,12 @@ class FullScreenApp:
         self._input.insert_text(text)
         # The prompt also has the count, but long input scrolls it out of view.
         line_count = count_lines(text)
-        if line_count > 1:
+        if len(text.encode(errors="replace")) > MAX_TEXT_BYTES:
+            self.session.show_notice(
+                "This is too long for a message. Press Ctrl-C to cancel, and send it as"
+                " a file with /upload PATH."
+            )
+        elif line_count > 1:
             self.session.show_notice(
                 f"Pasted {line_count} lines. Press Enter to send them as one"
                 " message, or Ctrl-C to cancel."

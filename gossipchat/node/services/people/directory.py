@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import HandleTakenError, RateLimitError
 from gossipchat.base.token_bucket import TokenBucket
 from gossipchat.base.types import AuthorKey, NodeName
+from gossipchat.base.wording import join_with_and
 from gossipchat.chat.model.presence_types import (
     PeopleEdited,
     Presence,
@@ -18,6 +19,7 @@ from gossipchat.chat.model.presence_types import (
     SessionState,
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.node.services.people.server_names import server_names
 from gossipchat.team.identity.statements import AnnouncedWebhook, ServerProfile
 from gossipchat.team.person import (
     OWNER,
@@ -95,16 +97,14 @@ class PeopleService:
             hosts = [node for node in nodes if node not in person.devices]
         else:
             hosts = list(person.devices[:1])
-        owners = (
-            self.table.get(self.table.devices.person_on(host, OWNER)) for host in hosts
-        )
-        names = (
-            f"the server {owner.nick}"
-            if owner.kind is PersonKind.SERVER
-            else owner.nick
-            for owner in owners
-        )
-        return " and ".join(dict.fromkeys(names)) or None
+        names = []
+        for host in hosts:
+            owner = self.table.get(self.table.devices.person_on(host, OWNER))
+            if owner.kind is PersonKind.SERVER:
+                names.append(f"the server {self.device_label(host)}")
+            else:
+                names.append(owner.nick)
+        return join_with_and(list(dict.fromkeys(names))) or None
 
     def hosted_devices(self) -> dict[AuthorKey, tuple[AuthorKey, ...]]:
         """Return the team's hosted devices, each with all devices of its person."""
@@ -134,6 +134,11 @@ class PeopleService:
         if name is not None:
             return NodeName(name)
         return self.presence.node_name(device)
+
+    def device_label(self, device: AuthorKey) -> str:
+        """Return ``node_name``, except that a server has the name that people know."""
+        node = self.table.devices.node_of(device)
+        return server_names(self.table).get(node) or self.node_name(device)
 
     def has_sessions(self) -> bool:
         """Return whether any person is currently online through this node."""

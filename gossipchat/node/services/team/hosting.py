@@ -107,7 +107,7 @@ class Hosting:
         if not linked:
             self._require_may_link()
             if not has_agreed:
-                name = self._people.node_name(host)
+                name = self._people.device_label(host)
                 raise ConfirmationNeededError(CONSENT.format(host=name))
         offer = await self._requests.ask(host, OfferDevice())
         if self._roster.is_barred(person, offer.device):

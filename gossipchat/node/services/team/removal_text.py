@@ -3,7 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence, Set
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.base.wording import pluralize
+from gossipchat.base.wording import join_with_and, pluralize
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.team.roster_text import RosterText
@@ -180,4 +180,4 @@ def _describe_bots(
 def _join(names: Sequence[str]) -> str:
     if len(names) > MAX_NAMES:
         names = [*names[:MAX_NAMES], "others"]
-    return " and ".join(filter(None, [", ".join(names[:-1]), *names[-1:]]))
+    return join_with_and(names, limit=None)

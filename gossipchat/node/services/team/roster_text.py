@@ -5,6 +5,7 @@ from collections.abc import Iterable
 
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.types import AuthorKey
+from gossipchat.base.wording import join_with_and
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.team.identity.handles import validate_handle
 from gossipchat.team.person import PersonId, PersonKind
@@ -54,7 +55,7 @@ class RosterText:
             if former.is_final and (body.devices or former.proof.person != body.person)
         ]
         if others:
-            sentences.append(f"This removed {', '.join(others)}.")
+            sentences.append(f"This removed {join_with_and(others, limit=None)}.")
         return " ".join(sentences)
 
     def details(self, statement: RosterStatement) -> str:
@@ -152,7 +153,7 @@ class RosterText:
         """Return a device's name in quotes."""
         # Devices choose their own names. The quotes keep a name from posing as part of
         # the sentence.
-        name = short_repr(self._people.node_name(device), MAX_DEVICE_NAME_CHARACTERS)
+        name = short_repr(self._people.device_label(device), MAX_DEVICE_NAME_CHARACTERS)
         return f"{name} (hosted)" if device in self._roster.hosts else name
 
     def _signer(self, statement: RosterStatement) -> str:
@@ -169,7 +170,8 @@ class RosterText:
         return "Someone" if person is None else self.nick(person)
 
     def _action(self, body: RosterGrant | DeviceList) -> str:
-        devices = ", ".join(self.device_name(proof.device) for proof in body.devices)
+        names = [self.device_name(proof.device) for proof in body.devices]
+        devices = join_with_and(names, limit=None)
         if isinstance(body, DeviceList):
             if body.leaving is not None:
                 return f"asked to leave the team, and listed their devices as {devices}"

@@ -184,7 +184,8 @@ class TeamAdmin:
             matches = [
                 key
                 for key in candidates
-                if self._people.node_name(key) == text or _is_prefix(text, key)
+                if text in (self._people.node_name(key), self._people.device_label(key))
+                or _is_prefix(text, key)
             ]
             if matches:
                 return _only_match(text, matches, describe=bytes.hex)
@@ -197,7 +198,7 @@ class TeamAdmin:
         ]
         if matches:
             return _only_match(text, matches, describe=self._people.node_name)
-        names = ", ".join(map(self._people.node_name, current)) or "none"
+        names = ", ".join(map(self._people.device_label, current)) or "none"
         nick = self._people.table.get(person).nick
         raise RefusedError(
             f"{nick} has no device named {short_repr(text)}; their devices are: {names}"

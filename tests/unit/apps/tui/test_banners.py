@@ -39,7 +39,7 @@ def test_partition_shows_one_banner_that_disappears_after_recovery() -> None:
     set_status(ui, Status.DEAD, "bob", "carol")
     (banner,) = ui.body
     assert banner == ui.rows[1]
-    assert banner.startswith(" Warning: Lost contact with bob, carol. ")
+    assert banner.startswith(" Warning: Lost contact with bob and carol. ")
     assert ui.status_bar == "1 #lobby 2 unreachable"
     ui.type("/query bob")
     assert ui.title_bar == " @bob  unreachable"
@@ -210,7 +210,7 @@ def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> No
     node.member.warnings.problems()
     node.clock.advance(warnings.RESTART_SECONDS)
 
-    assert "Lost contact with cleo, the server hub, wren." in str(
+    assert "Lost contact with cleo, the server hub and wren." in str(
         SessionDriver(node).first_output
     )
 

@@ -146,6 +146,14 @@ def test_refused_message_is_reported_and_the_up_key_restores_its_text() -> None:
     assert ui.session.describe_unsent() == []
 
 
+def test_paste_that_is_too_long_for_a_message_suggests_a_file() -> None:
+    ui = ScreenDriver()
+
+    ui.paste("\N{GRINNING FACE}" * 7501)
+
+    assert "/upload PATH" in " ".join(ui.body)
+
+
 def test_paste_is_sent_as_one_message_and_only_after_enter() -> None:
     """Indentation is preserved, and a path does not count as a command."""
     lines = ["def f():", "\tif x:", "    return 1", "/usr/bin", "//end", "last"]
@@ -507,7 +515,7 @@ def test_people_who_go_offline_together_are_merged_into_one_notice() -> None:
         person.go_offline()
     ui.refresh()
 
-    assert ui.body == ["-- bob, carol went offline"]
+    assert ui.body == ["-- bob and carol went offline"]
 
 
 def test_flood_of_notices_does_not_grow_the_timeline_without_limit() -> None:

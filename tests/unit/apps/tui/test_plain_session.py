@@ -85,6 +85,18 @@ def test_muted_person_stays_muted_after_changing_nick(chat: SessionDriver) -> No
     assert chat.receive("lobby", "@alice it is me again") == []
 
 
+def test_reaction_warns_that_its_edited_target_may_have_read_differently(
+    chat: SessionDriver,
+) -> None:
+    message = chat.node.receive_message("lobby", "bob", "go")
+    chat.node.remote("bob").view.sending.edit(message.id, "stop")
+    chat.refresh()
+
+    (line,) = chat.type("/react +")
+
+    assert line.endswith("(to <bob> (edited, may have read differently) stop)")
+
+
 def test_reaction_quotes_its_target_message_until_that_message_is_deleted(
     chat: SessionDriver,
 ) -> None:
@@ -271,10 +283,14 @@ def test_partition_is_announced_when_it_starts_spreads_and_ends(
     for name, status, expected in [
         ("desk", Status.ALIVE, []),
         ("desk", Status.DEAD, []),
-        ("laptop", Status.DEAD, ["-- Warning: Lost contact with desk, laptop"]),
-        ("phone", Status.DEAD, ["-- Warning: Lost contact with desk, laptop, phone"]),
+        ("laptop", Status.DEAD, ["-- Warning: Lost contact with desk and laptop"]),
+        (
+            "phone",
+            Status.DEAD,
+            ["-- Warning: Lost contact with desk, laptop and phone"],
+        ),
         ("phone", Status.ALIVE, []),
-        ("laptop", Status.ALIVE, ["-- Resolved: Lost contact with desk, laptop"]),
+        ("laptop", Status.ALIVE, ["-- Resolved: Lost contact with desk and laptop"]),
         ("desk", Status.ALIVE, []),
     ]:
         member = chat.node.make_member(name, status)

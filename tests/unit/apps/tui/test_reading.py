@@ -187,7 +187,7 @@ def test_thread_is_started_counted_and_opened_from_the_list_and_from_search(
     laptop.pull(bert)
     settle(ui)
     assert ui.session.draft.text == "draft"
-    assert ui.body[-1].endswith("└ 2 replies from bert, anna")
+    assert ui.body[-1].endswith("└ 2 replies from bert and anna")
     assert any("1 new reply in threads" in row for row in ui.body)
 
     for keys in (["meta t"], ["ctrl r", *"noon"]):

@@ -26,10 +26,10 @@ def test_reply_quotes_the_chosen_message_and_reflects_later_changes_to_it() -> N
 
     bob.call("edit", target=parent, text="hunter3")
     ui.refresh()
-    assert quotes(ui) == ["bob: hunter3 (edited)"]
+    assert quotes(ui) == ["bob (edited, may have read differently): hunter3"]
     ui.node.remote("bob").rename("robert")
     ui.refresh()
-    assert quotes(ui) == ["robert: hunter3 (edited)"]
+    assert quotes(ui) == ["robert (edited, may have read differently): hunter3"]
     bob.call("redact", target=parent)
     ui.refresh()
     assert quotes(ui) == ["a deleted message from robert"]

@@ -46,6 +46,14 @@ def test_period_follows_the_rules_of_its_own_date(
     assert (iso_time(period.start)[:16], iso_time(period.stop)[:16]) == (start, stop)
 
 
+@pytest.mark.parametrize("text", ["02:25:40", "2:25:40", "2026-07-01 02:25:40"])
+def test_time_with_seconds_as_an_export_shows_it_covers_that_second(text: str) -> None:
+    period = parse_period(text, SUMMER_MS, find_zone("UTC"))
+
+    assert iso_time(period[0]) == "2026-07-01T02:25:40.000Z"
+    assert iso_time(period[-1]) == "2026-07-01T02:25:40.999Z"
+
+
 @pytest.mark.usefixtures("in_berlin")
 def test_terminal_shows_each_time_with_the_offset_of_its_own_date() -> None:
     assert format_time("2024-01-15T12:00:00.000Z") == "2024-01-15 13:00"

@@ -128,6 +128,21 @@ def test_edits_and_deletions_are_announced(server: Server) -> None:
     assert "bert deleted the message that bert sent" in client.receive()[0]
 
 
+def test_history_does_not_pass_an_edited_text_off_as_the_original(
+    server: Server,
+) -> None:
+    bert = server.node.remote("bert")
+    advice = bert.send(LOBBY, Say(text="go"))
+    result_of(server.view_of("alice").sending.reply(advice.id, Say(text="going")))
+    result_of(bert.view.sending.edit(advice.id, "stop"))
+    client = server.sign_in("alice", "draft/chathistory", "server-time")
+
+    assert texts(client.send("CHATHISTORY LATEST #lobby * 9"))[:2] == [
+        "[edited] stop",
+        "[re bert (edited, may have read differently): stop] going",
+    ]
+
+
 def test_rate_limit_slows_a_paste_down_without_losing_or_reordering_it(
     server: Server,
 ) -> None:

@@ -28,9 +28,9 @@ def blockage(name: str, *, is_incoming: bool, fault: LinkFault) -> Blockage:
 @pytest.mark.parametrize(
     ("from_anna", "from_bert", "summary"),
     [
-        (True, True, "Messages from anna, bert are not getting through"),
-        (False, False, "Messages are not getting through to anna, bert"),
-        (True, False, "Messages are not getting through to or from anna, bert"),
+        (True, True, "Messages from anna and bert are not getting through"),
+        (False, False, "Messages are not getting through to anna and bert"),
+        (True, False, "Messages are not getting through to or from anna and bert"),
     ],
 )
 def test_one_warning_gives_the_members_the_direction_and_the_best_known_cause(

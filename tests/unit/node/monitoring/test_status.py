@@ -136,7 +136,7 @@ def test_node_that_gets_packets_but_is_never_probed_becomes_unreachable(
             [
                 "a: its",
                 "a: cleared",
-                "local: this host's clock is 60 minutes behind the clocks of a, b",
+                "local: this host's clock is 60 minutes behind the clocks of a and b",
             ],
             id="all-neighbors-agree",
         ),

@@ -8,6 +8,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address
+from gossipchat.node.member.bootstrap import key_suffix
 from gossipchat.node.services.team.add_server import add_server
 from gossipchat.team.identity.statements import ServerProfile
 from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
@@ -18,6 +19,22 @@ from tests.unit.node.services.administered_team import (
     AdministeredTeam,
     team_with_server,
 )
+
+
+def test_people_see_a_host_by_its_name_without_the_suffix_of_its_key() -> None:
+    def team_with(server: str) -> TeamBuilder:
+        builder = TeamBuilder.of("anna")
+        builder.add_server(server)
+        builder.host("phone", on=server, to="anna")
+        return builder
+
+    # The builder draws the same keys each time.
+    key = team_with("hub").device("hub")
+    builder = team_with("hub" + key_suffix(key))
+    people = AdministeredTeam(builder)["anna"].people
+
+    assert people.device_label(builder.device("phone")) == "hub"
+    assert people.host_nick(people.table.get(people.owner)) == "the server hub"
 
 
 def test_server_is_chosen_only_if_no_other_one_fits() -> None:

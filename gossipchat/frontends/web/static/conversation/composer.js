@@ -3,7 +3,7 @@
 import { isTouchScreen } from "../state/navigation.js";
 import { people } from "../state/people.js";
 import { PersonName } from "../ui/avatar.js";
-import { IconButton } from "../ui/button.js";
+import { Button, IconButton } from "../ui/button.js";
 import { safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { useListbox } from "../ui/listbox.js";
@@ -27,6 +27,9 @@ const CODE_FENCE = "```";
 
 /** Such text is never a caption, since `/msg ann secret` would be shown to the whole room. */
 const COMMAND = /^\s*\/\w+(\s|$)/;
+
+/** The most that any node accepts in a message. */
+const MAX_TEXT_BYTES = 30_000;
 
 /** The fraction of the message list's height that Page Up and Page Down scroll by. */
 const PAGE_SCROLL = 0.85;
@@ -54,6 +57,8 @@ export function Composer({ conversation, thread }) {
   const text = draft.text.value;
   const isEditing = draft.editing.value !== null;
   const hasFiles = draft.files.value.length > 0 && !isEditing;
+  const isTooLong =
+    !isEditing && !COMMAND.test(text) && new Blob([text.trimEnd()]).size > MAX_TEXT_BYTES;
 
   useLayoutEffect(offerComposer, []);
 
@@ -109,10 +114,19 @@ export function Composer({ conversation, thread }) {
   function send() {
     setCompletion(null);
     box().focus();
+    if (isTooLong) return; // The offer to send it as a file says why.
     if (hasFiles && !COMMAND.test(draft.text.value)) sendFiles(draft);
     else if (draft.text.value.trim()) sendDraft(draft);
     else return;
     if (!isEditing) jumpToLatest(conversation.id, thread);
+  }
+
+  function sendAsFile() {
+    if (!draft.attach([new File([text], "pasted-text.txt", { type: "text/plain" })])) return;
+    draft.setText("");
+    sendFiles(draft);
+    focusComposer();
+    jumpToLatest(conversation.id, thread);
   }
 
   /** @param {KeyboardEvent} event */
@@ -156,6 +170,7 @@ export function Composer({ conversation, thread }) {
   const label = isEditing ? "Edit message" : purpose;
   return html`<div class="composer" data-thread=${thread ?? ""}>
     <${Notice} draft=${draft} />
+    ${isTooLong && html`<${FileOffer} onAccept=${sendAsFile} />`}
     <${DraftMode} draft=${draft} />
     <${AttachedFiles} draft=${draft} />
     <div class="composer-box">
@@ -232,6 +247,14 @@ function Notice({ draft }) {
   return html`<div class="composer-notice ${notice.isError ? "is-error" : ""}">
     <p class="grow" role=${notice.isError ? "alert" : "status"} tabindex="0">${safeText(notice.text)}</p>
     <${IconButton} icon="close" label="Dismiss" onClick=${dismiss} />
+  </div>`;
+}
+
+/** @param {{onAccept: () => void}} props */
+function FileOffer({ onAccept }) {
+  return html`<div class="composer-notice file-offer">
+    <p class="grow" role="alert">This is too long for a message.</p>
+    <${Button} variant="primary" onClick=${onAccept}>Send as a file<//>
   </div>`;
 }
 

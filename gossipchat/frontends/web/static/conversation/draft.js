@@ -71,19 +71,24 @@ export class Draft {
     return false;
   }
 
-  /** @param {File[]} files */
+  /**
+   * Add files, and return whether there was room for them.
+   *
+   * @param {File[]} files
+   */
   attach(files, isOriginal = false) {
     if (this.files.value.length + files.length > MAX_FILES) {
       this.notice.value = {
         text: `You can attach up to ${MAX_FILES} files at a time.`,
         isError: true,
       };
-      return;
+      return false;
     }
     // A message cannot gain a file by being edited.
     if (this.editing.peek()) this.setEditing(null);
     const added = files.map((file) => ({ file, isOriginal: signal(isOriginal) }));
     this.files.value = [...this.files.value, ...added];
+    return true;
   }
 
   /** Remove the files in order to send them. */

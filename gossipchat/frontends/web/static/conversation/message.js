@@ -70,6 +70,18 @@ export function MessageItem({
   const known = useComputed(() => people.get(message.sender)).value;
   const sender = known ?? { id: message.sender, nick: message.nick, name: message.name };
 
+  // An edit stands by itself only in Catch up, where it may be what matters most.
+  const isCorrection = message.kind === "edit" && Boolean(message.spans?.length);
+  if (isCorrection) {
+    return html`<article class="message correction" data-id=${message.id} tabindex=${isTabStop ? 0 : -1}>
+      <${Header} sender=${sender} time=${message.time} isGrouped=${false} />
+      <div class="message-body">
+        <p class="correction-label"><${Icon} name="edit" />Edited an earlier message to read:</p>
+        <${Text} message=${message} /><${Notes} message=${message} />
+      </div>
+    </article>`;
+  }
+
   if (message.summary && (message.target || !message.redacted)) {
     return html`<article class="message room-event" data-id=${message.id} tabindex=${isTabStop ? 0 : -1}>
       <${Icon} name="info" />
@@ -253,16 +265,19 @@ function DelayedChange({ change: { text, time, arrived } }) {
  */
 function Quote({ message, quote }) {
   const author = people.get(quote.sender);
+  // Nobody can tell whether an edit had reached the sender of the reply.
+  const isEdited = quote.state === "edited";
   const content =
     author && quote.excerpt
       ? html`<${Avatar} person=${author} size=${16} /><b><${PersonName} person=${author} /></b>
-          <bdi class="truncate">${safeText(quote.excerpt)}</bdi>${quote.state === "edited" && html`<span>(edited)</span>`}`
+          ${isEdited && html`<i>(edited, may have read differently)</i>`}
+          <bdi class="truncate">${safeText(quote.excerpt)}</bdi>`
       : html`<${Icon} name="reply" /><bdi class="truncate"><i>${safeText(quote.text)}</i></bdi>`;
   const { conversation, reply_to: parentId } = message;
   if (!parentId || quote.state === "unavailable" || quote.state === "muted") {
     return html`<div class="quote">${content}</div>`;
   }
-  return html`<button type="button" class="quote" onClick=${() => jumpToMessage(conversation, parentId, message.thread)}>
+  return html`<button type="button" class="quote ${isEdited ? "edited" : ""}" onClick=${() => jumpToMessage(conversation, parentId, message.thread)}>
     <span class="visually-hidden">In reply to</span>${content}
   </button>`;
 }

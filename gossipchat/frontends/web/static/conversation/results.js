@@ -82,6 +82,7 @@ export function MessageSummary({ message }) {
         <${PersonName} person=${sender} />
         <bdi class="small dim truncate">${message.thread ? `in a thread ${origin}` : origin}</bdi>
         <time>${formatTime(message.time)}</time>
+        ${message.edited && html`<span class="small dim">(edited)</span>`}
       </span>
       <span class="excerpt" dir="auto">${fileName}${fileName && text && " · "}${text}</span>
     </span>`;

@@ -42,7 +42,10 @@ export function endAutostartOffer() {
 }
 
 onConnect(async () => {
-  store(NODE_KEY, { name: greeting.value?.name, startCommand: greeting.value?.start_command });
+  // A server's member name has a suffix that means nothing to the user of a phone.
+  const isServer = nodeDescription.value.startsWith("the server ");
+  const name = isServer ? nodeDescription.value : greeting.value?.name;
+  store(NODE_KEY, { name, startCommand: greeting.value?.start_command });
   if (!isOwnComputer.value || load(ANSWERED_KEY)) return;
   const info = await request("autostart").catch(() => null);
   isAutostartOffered.value = info?.is_available ?? false;

@@ -4,7 +4,7 @@ import { request } from "../api/client.js";
 import { privateRooms } from "../state/conversations.js";
 import { team, teamName } from "../state/team.js";
 import { confirmAction } from "../ui/dialog.js";
-import { safeName } from "../ui/format.js";
+import { formatNames, safeName } from "../ui/format.js";
 import { showError, showToast } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
 
@@ -22,7 +22,10 @@ export async function leaveTeam() {
   </p>`;
   const created = privateRooms.values().filter((room) => room.needs_you);
   const founderWarning = html`<p>
-    You founded <bdi>${created.map(({ room }) => safeName(room)).join(", ")}</bdi>. Once you have left,
+    You founded <bdi>${formatNames(
+      created.map(({ room }) => safeName(room)),
+      Infinity,
+    )}</bdi>. Once you have left,
     nobody can appoint room admins there until a member continues the room in a new one.
   </p>`;
   const isConfirmed = await confirmAction({
