@@ -95,12 +95,12 @@ class ChatConnection(ApiConnection):
             result = schema.Done()
         super()._request_succeeded(result, request_id)
 
-    def _send_item(self, request_id: int, item: schema.Result) -> None:
-        if isinstance(item, schema.FileData):
-            self._send({"id": request_id, "bytes": len(item.data)})
-            self.transport.write(item.data)
-        else:
-            super()._send_item(request_id, item)
+    def _send_item(self, request_id: int, item: schema.Result) -> int:
+        if not isinstance(item, schema.FileData):
+            return super()._send_item(request_id, item)
+        header_size = self._send({"id": request_id, "bytes": len(item.data)})
+        self.transport.write(item.data)
+        return header_size + len(item.data)
 
     def _receive_content(self, incoming: IncomingFile) -> None:
         incoming.start(self._set_waiting_for_disk).addErrback(self._upload_failed)

@@ -36,10 +36,13 @@ class ClusterCaller:
     Attributes:
         stop_stream: Stops the stream with the given request ID, and returns whether it
             existed. The connection sets this.
+        resume_stream: Resumes the stream with the given request ID, if it is paused.
+            The connection sets this too.
         session: The ID of the session that the client signed in with, if any.
     """
 
     stop_stream: Callable[[int], bool]
+    resume_stream: Callable[[int], None]
     session: str | None = None
 
     def __init__(

@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -29,7 +30,12 @@ from zope.interface import implementer
 from gossipchat import __version__
 from gossipchat.api.cluster_caller import ClusterCaller
 from gossipchat.api.dispatch import RequestDispatcher
-from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
+from gossipchat.api.protocol import (
+    API_VERSION,
+    ENVELOPE_FIELDS,
+    ERROR_KINDS,
+    JsonObject,
+)
 from gossipchat.api.requests.base import MAX_NUMBER, Access, Result
 from gossipchat.api.requests.cluster import Greeting
 from gossipchat.api.streams import ItemStream
@@ -76,9 +82,12 @@ class ApiConnection(LineReceiver):
         self._pacer = pacer
         self._wall_ms = caller.wall_ms
         caller.stop_stream = self._stop_stream
+        caller.resume_stream = self._resume_stream
         self._is_waiting_for_disk = False
         self._pending_requests: set[int] = set()
         self._streams: dict[int, ItemStream] = {}
+        self._windows: dict[int, _Window] = {}
+        """The windows of the streams that have one."""
         self._sending_streams: set[int] = set()
         """IDs of the streams that are sending now or will continue on the next turn."""
         self._failed_chain: int | None = None
@@ -140,6 +149,10 @@ class ApiConnection(LineReceiver):
             if stream.follows:
                 self._streams.pop(request_id).stop()
         self._close_if_done()
+        # The client can no longer resume a stream.
+        self._windows.clear()
+        for request_id in list(self._streams):
+            self._send_items(request_id)
 
     def writeConnectionLost(self) -> None:
         """Abort the connection, because responses can no longer be delivered."""
@@ -181,6 +194,7 @@ class ApiConnection(LineReceiver):
 
     def _start_request(self, request_id: int, request: JsonObject) -> None:
         name, chain = _parse_envelope(request)
+        window = _parse_window(request)
         if request_id in self._pending_requests or request_id in self._streams:
             raise UsageError(f"request ID {request_id} is already in use")
         if chain is not None and chain == self._failed_chain:
@@ -191,9 +205,12 @@ class ApiConnection(LineReceiver):
         if (written_ms := _parse_written(request)) is not None:
             self._caller.note_written(request["token"], written_ms)
 
+        fields = {key: request[key] for key in request if key not in ENVELOPE_FIELDS}
         self._pending_requests.add(request_id)
+        if window is not None:
+            self._windows[request_id] = window
         result: Deferred[Any] = maybeDeferred(
-            self._handlers.dispatch, self._caller, name, request
+            self._handlers.dispatch, self._caller, name, fields
         )
         result.addCallback(self._request_succeeded, request_id)
         result.addErrback(self._request_failed, request_id, chain)
@@ -221,6 +238,8 @@ class ApiConnection(LineReceiver):
 
     def _finish_request(self, request_id: int) -> None:
         self._pending_requests.discard(request_id)
+        if request_id not in self._streams:
+            self._windows.pop(request_id, None)
         self._apply_backpressure()
         self._close_if_done()
 
@@ -252,6 +271,9 @@ class ApiConnection(LineReceiver):
         # Taking an item can wake the stream, which calls this method reentrantly.
         if stream is None or request_id in self._sending_streams:
             return
+        window = self._windows.get(request_id)
+        if window is not None and window.is_full:
+            return
         self._sending_streams.add(request_id)
         while self._pacer.has_time():
             item = None if self._output_paused else _take_item(stream)
@@ -260,11 +282,24 @@ class ApiConnection(LineReceiver):
                 if stream.finished and not self._output_paused:
                     self._end_stream(request_id, stream.failure)
                 return
-            self._send_item(request_id, item)
+            size = self._send_item(request_id, item)
+            if window is None:
+                continue
+            window.used_bytes += size
+            if window.is_full:
+                self._sending_streams.discard(request_id)
+                self._send({"id": request_id, "paused": True})
+                return
         self._pacer.wait().addCallback(lambda _: self._continue_stream(request_id))
 
-    def _send_item(self, request_id: int, item: Result) -> None:
-        self._send({"id": request_id, "item": item})
+    def _send_item(self, request_id: int, item: Result) -> int:
+        """Write an item of a stream, and return its size in bytes."""
+        return self._send({"id": request_id, "item": item})
+
+    def _resume_stream(self, request_id: int) -> None:
+        if request_id in self._windows:
+            self._windows[request_id].used_bytes = 0
+            self._send_items(request_id)
 
     def _continue_stream(self, request_id: int) -> None:
         self._sending_streams.discard(request_id)
@@ -272,6 +307,7 @@ class ApiConnection(LineReceiver):
 
     def _end_stream(self, request_id: int, failure: Failure | None) -> None:
         self._streams.pop(request_id).stop()
+        self._windows.pop(request_id, None)
         if failure is None:
             self._send({"id": request_id, "end": True})
         else:
@@ -296,21 +332,23 @@ class ApiConnection(LineReceiver):
     def _send_error(self, failure: Failure, request_id: int | None) -> None:
         self._send({"id": request_id, "error": error_object(failure)})
 
-    def _send(self, response: JsonObject) -> None:
+    def _send(self, response: JsonObject) -> int:
         """
-        Write a response, flushing the transport unless it continues a burst.
+        Write a response, and return its size in bytes.
 
         A lone response is sent without delay. The rest of a burst is buffered and
         written together on the next turn of the reactor.
         """
         if self._disconnected:
-            return
-        self.transport.write(_encode_response(response) + b"\n")
+            return 0
+        line = _encode_response(response) + b"\n"
+        self.transport.write(line)
         now_ms = self._wall_ms()
         is_in_burst = abs(now_ms - self._last_response_ms) < BURST_GAP_MS
         self._last_response_ms = now_ms
         if not is_in_burst:
             self._flush()
+        return len(line)
 
     def _flush(self) -> None:
         """
@@ -340,6 +378,23 @@ def error_object(failure: Failure) -> JsonObject:
         "kind": "internal",
         "text": "internal error; see the node's log for details",
     }
+
+
+@dataclass
+class _Window:
+    """
+    How much a stream may send before the client has to resume it.
+
+    A client that waits for one response must read whatever precedes it, so it cannot
+    slow a single stream down by not reading.
+    """
+
+    limit_bytes: int
+    used_bytes: int = 0
+
+    @property
+    def is_full(self) -> bool:
+        return self.used_bytes >= self.limit_bytes
 
 
 @implementer(IPushProducer)
@@ -414,6 +469,15 @@ def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
     if chain is not None and not _is_integer(chain):
         raise UsageError('the request field "chain" must be an integer')
     return name, chain
+
+
+def _parse_window(request: JsonObject) -> _Window | None:
+    limit_bytes: int | None = request.get("window")
+    if limit_bytes is None:
+        return None
+    if not _is_integer(limit_bytes) or limit_bytes < 1:
+        raise UsageError('the request field "window" must be a positive integer')
+    return _Window(limit_bytes=limit_bytes)
 
 
 def _parse_written(request: JsonObject) -> int | None:

@@ -60,10 +60,11 @@ class Handlers:
 
     def dispatch(self, caller: HasRights, name: str, fields: JsonObject) -> Any:
         """
-        Carry out a request, and return what its handler returns.
+        Carry out a request, given its own fields, and return what its handler returns.
 
         Raises:
-            UsageError: The request is unknown, invalid or not allowed.
+            UnsupportedError: The request or one of its fields is unknown.
+            UsageError: The request is invalid or not allowed.
         """
         if name not in self._by_name:
             raise UnsupportedError(
@@ -91,13 +92,16 @@ class Handlers:
 
 
 def _parse(request_type: type[Request], fields: JsonObject) -> Request:
-    """Convert JSON to a request. Unknown fields and null fields are ignored."""
+    """Convert JSON to a request. A null field counts as left out."""
     request_name = request_type.wire_name()
-    known = {
-        name: fields[name]
-        for name in request_type.__struct_fields__
-        if fields.get(name) is not None
-    }
+    for name in fields:
+        # An unknown field may be the one that makes the request safe, like `dry_run`.
+        if name not in request_type.__struct_fields__:
+            raise UnsupportedError(
+                f"the request {request_name!r} has no field {short_repr(name)}; check"
+                " the spelling, or upgrade the node if it is older than this client"
+            )
+    known = {name: value for name, value in fields.items() if value is not None}
     exempt = request_type.member_name_fields
     for name, value in known.items():
         if name not in exempt and not _is_valid_unicode(value):

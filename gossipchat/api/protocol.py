@@ -21,6 +21,9 @@ from gossipchat.base.errors import (
 API_VERSION = 1
 """Version of the client API. The client and the node must use the same version."""
 
+ENVELOPE_FIELDS = frozenset({"v", "id", "do", "chain", "window", "written_ms"})
+"""The fields that any request can have in addition to its own."""
+
 JsonObject = dict[str, Any]
 """A decoded JSON object, such as a request or a response."""
 

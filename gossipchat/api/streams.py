@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from gossipchat.api.requests.base import Result
+from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import BoundedDict
 from gossipchat.node.async_utils import Unsubscribe
 
@@ -75,7 +76,8 @@ class Listing(ItemStream, Generic[Item]):
         wall_ms: The clock for the times of changes.
         key: Identifies an item. Only the latest change for each key stays in the
             queue. By default, every change is distinct.
-        max_queued: The size of the queue. The oldest change is dropped when it is full.
+        max_queued: The size of the queue. If it overflows, the stream drops the oldest
+            key or, if there is no ``key``, ends with an error after the queued changes.
         fetch_supersedes_changes: Whether the initial items already reflect the changes
             that are reported while they are being fetched.
     """
@@ -88,7 +90,7 @@ class Listing(ItemStream, Generic[Item]):
         watch: Callable[[Callable[[Item], None]], Unsubscribe] | None = None,
         render_change: Callable[[Item, int], Result] | None = None,
         wall_ms: Callable[[], int] = lambda: 0,
-        key: Callable[[Item], Hashable] = lambda _: object(),
+        key: Callable[[Item], Hashable] | None = None,
         max_queued: int = MAX_QUEUED_CHANGES,
         fetch_supersedes_changes: bool = False,
     ) -> None:
@@ -100,6 +102,7 @@ class Listing(ItemStream, Generic[Item]):
         self._ignores_changes = fetch_supersedes_changes
         self._wall_ms = wall_ms
         self._key = key
+        self._max_queued = max_queued
         self._initial_items: Iterator[Item] = iter(())
         self._changes = BoundedDict[Hashable, tuple[Item, int]](max_queued)
 
@@ -107,7 +110,15 @@ class Listing(ItemStream, Generic[Item]):
         """Queue an item that is new or has changed."""
         if self.finished or self._ignores_changes:
             return
-        self._changes.put(self._key(item), (item, self._wall_ms()))
+        if self._key is None and len(self._changes) >= self._max_queued:
+            error = RefusedError(
+                f"the stream was read too slowly, and fell over {self._max_queued}"
+                " items behind; the later items are lost"
+            )
+            self._fail(Failure(error))
+            return
+        key = object() if self._key is None else self._key(item)
+        self._changes.put(key, (item, self._wall_ms()))
         self._wake()
 
     def take(self) -> Result | None:
@@ -130,7 +141,7 @@ class Listing(ItemStream, Generic[Item]):
     def _handle_fetched(self, items: Iterable[Item]) -> None:
         self._initial_items = iter(items)
         self._ignores_changes = False
-        self.finished = not self.follows
+        self.finished = self.finished or not self.follows
         self._wake()
 
 

@@ -16,16 +16,17 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import math
 import os
 import socket
 import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, TypeVar
+from typing import Any, NamedTuple, Self, TypeVar
 
 import msgspec
 
@@ -81,8 +82,9 @@ BACKLOG_RETRY_INTERVAL = 0.02
 
 READ_SIZE = 256 * 1024
 
-_LAST_RESPONSE_KEYS = ("ok", "end", "error")
-"""The keys that mark the last response to a request."""
+WINDOW_BYTES = 1024 * 1024
+"""How far the node may send a stream ahead of its reader. This bounds the items that
+pile up in memory while the reader waits for the responses to other requests."""
 
 _CONVERSION_LOCK = threading.Lock()
 """msgspec crashes the process if two threads convert to a new type at the same time."""
@@ -147,13 +149,21 @@ class ApiResponse(msgspec.Struct, frozen=True, kw_only=True):
         return self.result
 
 
+_Inbox = deque[tuple[JsonObject, Any]]
+"""The responses that wait for one reader, each with the type of its result."""
+
+
+class _Pending(NamedTuple):
+    result_type: Any
+    inbox: _Inbox
+
+
 class Client:
     """
     A connection to a node. Use ``connect`` to create one.
 
-    ``request`` and ``stream`` handle one request at a time and discard the responses to
-    any others. To have several requests in flight, use ``send`` and
-    ``next_response``.
+    A loop over a ``stream`` can make any other call on the same client. To have several
+    requests in flight, use ``send`` and ``next_response``. A client is not thread-safe.
 
     Attributes:
         hello: The node's greeting, with its name and the person that we act as.
@@ -170,11 +180,12 @@ class Client:
         self._socket = sock
         self._data_dir = data_dir
         self._request_ids = itertools.count(1)
-        self._result_types: dict[int, Any] = {}
-        """The result type of each request that has not had its last response."""
+        self._pending: dict[int, _Pending] = {}
+        """The requests whose last response has not been read from the socket."""
         self._is_greeted = False
         self._is_awaiting_pong = False
-        self._responses: deque[JsonObject] = deque()
+        self._inbox: _Inbox = deque()
+        """The inbox for ``send``, the greeting and errors of the whole connection."""
         self._partial_line: list[bytes] = []
         self._content_id: int | None = None
         self._content_bytes = 0
@@ -202,7 +213,7 @@ class Client:
         """Open a second connection to the same node."""
         return connect(self._data_dir, startup_wait=0)
 
-    # --- One request at a time --------------------------------------------------------
+    # --- Requests and streams ---------------------------------------------------------
 
     def request(
         self,
@@ -210,14 +221,29 @@ class Client:
         timeout: float | None = RESPONSE_TIMEOUT,
     ) -> ResultT:
         """
-        Send a request and return its result, waiting up to ``timeout`` seconds.
+        Send a request and return its result.
+
+        If the sender has reached its rate limit, this waits and tries again.
+
+        Args:
+            request: The request.
+            timeout: Seconds to wait for the response, and at most for the rate limit.
 
         Raises:
-            GossipChatError: The node responded with an error.
+            GossipChatError: The node responded with an error, or did not respond.
         """
-        (response,) = self.wait_for_responses([self.send(request)], timeout)
-        result: ResultT = response.unwrap()
-        return result
+        deadline = math.inf if timeout is None else time.monotonic() + timeout
+        while True:
+            inbox: _Inbox = deque()
+            self._send(request, inbox)
+            response = self._take(inbox, timeout)
+            error = response.error
+            if not isinstance(error, RateLimitError):
+                result: ResultT = response.unwrap()
+                return result
+            if time.monotonic() + error.retry_after > deadline:
+                raise error
+            time.sleep(error.retry_after)
 
     def stream(
         self,
@@ -238,40 +264,63 @@ class Client:
         Raises:
             GossipChatError: The node ended the stream with an error.
         """
-        request_id = self.send(request)
-        status_id = self.send(schema.WatchStatusRequest()) if on_status else None
-        status = None
-        try:
+        inbox: _Inbox = deque()
+        with contextlib.ExitStack() as streams:
+            request_id = streams.enter_context(self._open_stream(request, inbox))
+            if on_status:
+                watch = schema.WatchStatusRequest()
+                streams.enter_context(self._open_stream(watch, inbox))
+            status = None
             while True:
-                if on_status and self._wait_for_response(partial(on_status, None)):
+                if on_status and self._wait_and_ping(inbox, partial(on_status, None)):
                     on_status(status)
-                response = self.next_response()
-                if on_status and response.request_id == status_id and response.result:
+                response = self._receive_one(inbox, timeout=None)
+                if response is None:
+                    continue
+                if response.request_id == request_id:
+                    item = response.unwrap()
+                    if response.is_last:
+                        return
+                    yield item
+                elif on_status and isinstance(response.result, schema.NodeStatus):
                     status = response.result
                     on_status(status)
-                if response.request_id != request_id:
-                    continue
+
+    def merged_streams(
+        self, *requests: schema.StreamRequest[Any]
+    ) -> Generator[Any, None, None]:
+        """Yield the items of several streams as they arrive, until one of them ends."""
+        inbox: _Inbox = deque()
+        with contextlib.ExitStack() as streams:
+            for request in requests:
+                streams.enter_context(self._open_stream(request, inbox))
+            while True:
+                response = self._take(inbox, timeout=None)
                 item = response.unwrap()
                 if response.is_last:
                     return
                 yield item
-        except GeneratorExit:
-            self._stop_stream(request_id)
-            raise
-        finally:
-            if status_id is not None:
-                self._stop_stream(status_id)
 
-    def _wait_for_response(self, on_hang: Callable[[], None]) -> bool:
-        """Wait until a response has arrived. Return whether the node hung meanwhile."""
+    @contextlib.contextmanager
+    def _open_stream(self, request: schema.Request, inbox: _Inbox) -> Iterator[int]:
+        """Start a stream, yield its ID, and stop it afterward unless it has ended."""
+        request_id = self._send(request, inbox)
+        try:
+            yield request_id
+        finally:
+            if self._pending.pop(request_id, None) is not None:
+                self._send_and_forget(schema.StopRequest(stream=request_id))
+
+    def _wait_and_ping(self, inbox: _Inbox, on_hang: Callable[[], None]) -> bool:
+        """Wait for a response in an inbox. Return whether the node hung meanwhile."""
         has_hung = False
-        while not self._responses:
+        while not inbox:
             readable, _ = wait_for_io(
                 [self.fileno()], [], PING_INTERVAL, self.output_fd
             )
             if readable:
                 self._read()
-            elif not self.ping() and not has_hung:
+            elif not self._ping(inbox) and not has_hung:
                 has_hung = True
                 on_hang()
         return has_hung
@@ -285,16 +334,20 @@ class Client:
         Returns:
             Whether the node is responding.
         """
+        return self._ping(self._inbox)
+
+    def _ping(self, inbox: _Inbox) -> bool:
         if self._is_awaiting_pong:
             return False
-        self.send(schema.VersionRequest())
+        self._send(schema.VersionRequest(), inbox)
         self._is_awaiting_pong = True
         return True
 
-    def _stop_stream(self, request_id: int) -> None:
+    def _send_and_forget(self, request: schema.Request) -> None:
+        """Send a request about a stream. If that fails, so will the next read."""
         if self._socket.fileno() >= 0:
             with contextlib.suppress(GossipChatError, BrokenPipeError):
-                self.send(schema.StopRequest(stream=request_id))
+                self._send(request, inbox=None)
 
     def latest_message_number(self, *, unordered: bool = False) -> int:
         """Return the ``since`` with which a ``TailRequest`` starts from now on."""
@@ -307,16 +360,29 @@ class Client:
         """
         Send a request without waiting, and return its ID.
 
+        Its responses stay in memory until ``next_response`` returns them.
+
         Args:
             request: The request.
             chain: Once a request fails, the node refuses the later ones that have the
                 same chain number. This keeps pipelined messages in order.
         """
+        return self._send(request, self._inbox, chain)
+
+    def _send(
+        self, request: schema.Request, inbox: _Inbox | None, chain: int | None = None
+    ) -> int:
+        """Send a request whose responses go to an inbox, or are dropped."""
         request_id = next(self._request_ids)
-        self._result_types[request_id] = request.result_type()
+        # A request omits the fields that have their defaults, so a node that is too old
+        # to know such a field accepts it.
         fields = {"v": API_VERSION, "id": request_id, **msgspec.to_builtins(request)}
         if chain is not None:
             fields["chain"] = chain
+        if isinstance(request, schema.StreamRequest):
+            fields["window"] = WINDOW_BYTES
+        if inbox is not None:
+            self._pending[request_id] = _Pending(request.result_type(), inbox)
         self.send_bytes(json.dumps(fields).encode("ascii") + b"\n")
         return request_id
 
@@ -334,30 +400,37 @@ class Client:
                 unsent = unsent[sent_bytes:]
 
     def next_response(self) -> ApiResponse:
-        """Wait for the next response to any request, however long that takes."""
-        return self._decode(self._next_response(timeout=None))
+        """Wait for the next response to any ``send``, however long that takes."""
+        return self._take(self._inbox, timeout=None)
 
     def receive(self) -> list[ApiResponse]:
         """
-        Return the responses that have arrived so far, without blocking.
+        Return the responses to ``send`` that have arrived so far, without blocking.
 
         Raises:
             NodeStoppedError: The node has closed the connection.
         """
-        if not self._responses:
+        if not self._inbox:
             self._read()
-        responses = [self._decode(response) for response in self._responses]
-        self._responses.clear()
+        responses = []
+        while self._inbox:
+            response = self._receive_one(self._inbox, timeout=None)
+            if response is not None:
+                responses.append(response)
         return responses
 
     def wait_for_responses(
         self, request_ids: Sequence[int], timeout: float | None = RESPONSE_TIMEOUT
     ) -> list[ApiResponse]:
-        """Wait for the responses to the given requests, and return them in order."""
+        """
+        Wait for the responses to some calls of ``send``, and return them in order.
+
+        The responses to other calls of ``send`` are discarded in the meantime.
+        """
         wanted = set(request_ids)
         responses: dict[int | None, ApiResponse] = {}
         while len(responses) < len(wanted):
-            response = self._decode(self._next_response(timeout))
+            response = self._take(self._inbox, timeout)
             if response.request_id in wanted:
                 responses[response.request_id] = response
         return [responses[request_id] for request_id in request_ids]
@@ -372,8 +445,8 @@ class Client:
 
     @property
     def has_buffered_responses(self) -> bool:
-        """Whether any responses have been read from the socket but not yet returned."""
-        return bool(self._responses)
+        """Whether ``receive`` has work to do although the socket may be empty."""
+        return bool(self._inbox)
 
     # --- Connecting -------------------------------------------------------------------
 
@@ -393,11 +466,10 @@ class Client:
         """
         previous_id = self.hello.id
         self.close()
-        self._responses.clear()
+        self._abandon_requests()
         self._partial_line.clear()
         self._content_bytes = 0
         self.closing_error = None
-        self._result_types.clear()
         self._is_greeted = False
         self._is_awaiting_pong = False
         self._socket = _open_socket(self._data_dir)
@@ -408,6 +480,13 @@ class Client:
                 "the node has joined or left a team, so its conversations have"
                 " changed; run the command again"
             )
+
+    def _abandon_requests(self) -> None:
+        """Make open streams end with an error, so that their loops do not hang."""
+        error = {"kind": "refused", "text": "the stream ended with its connection"}
+        for request_id in list(self._pending):
+            self._deliver({"id": request_id, "error": error})
+        self._inbox.clear()
 
     def wait_for_node(
         self, timeout: float = RECONNECT_TIMEOUT, *, allow_new_identity: bool = False
@@ -453,7 +532,7 @@ class Client:
         Raises:
             RefusedError: The node rejected the connection or uses another version.
         """
-        greeting = self._next_response(GREETING_TIMEOUT)
+        greeting, _ = self._next_response(self._inbox, GREETING_TIMEOUT)
         if "error" in greeting:
             raise _error_from_response(greeting)
         version = greeting.get("v")
@@ -472,16 +551,27 @@ class Client:
 
     # --- Decoding ---------------------------------------------------------------------
 
-    def _decode(self, response: JsonObject) -> ApiResponse:
-        request_id = response.get("id")
-        if request_id is None or request_id not in self._result_types:
-            error = _error_from_response(response) if "error" in response else None
-            return ApiResponse(request_id=None, error=error)
-        if "item" in response:
-            item = self._convert(response["item"], self._result_types[request_id])
-            return ApiResponse(request_id=request_id, result=item, is_last=False)
+    def _take(self, inbox: _Inbox, timeout: float | None) -> ApiResponse:
+        """Wait for an inbox's next response."""
+        while True:
+            response = self._receive_one(inbox, timeout)
+            if response is not None:
+                return response
 
-        result_type = self._result_types.pop(request_id)
+    def _receive_one(self, inbox: _Inbox, timeout: float | None) -> ApiResponse | None:
+        """Like ``_take``, but return None after resuming a stream that had paused."""
+        response, result_type = self._next_response(inbox, timeout)
+        if "paused" in response:
+            # The stream's earlier items have all been taken, so there is room for more.
+            self._send_and_forget(schema.ResumeRequest(stream=response["id"]))
+            return None
+        return self._decode(response, result_type)
+
+    def _decode(self, response: JsonObject, result_type: Any) -> ApiResponse:
+        request_id = response.get("id")
+        if "item" in response:
+            item = self._convert(response["item"], result_type)
+            return ApiResponse(request_id=request_id, result=item, is_last=False)
         if "error" in response:
             error = _error_from_response(response)
             return ApiResponse(request_id=request_id, error=error)
@@ -504,21 +594,37 @@ class Client:
     def _is_from_later_release(self, response: JsonObject) -> bool:
         """Return whether a response, or its item, is of a kind that we do not know."""
         if "item" not in response:
-            return self._is_greeted and response.keys().isdisjoint(_LAST_RESPONSE_KEYS)
-        item_type = self._result_types.get(response.get("id", 0))
-        if item_type is None:
+            is_known = "paused" in response or _is_last(response)
+            return self._is_greeted and not is_known
+        pending = self._pending.get(response.get("id", 0))
+        if pending is None:
             return False
-        return is_other_kind_of_item(response["item"], item_type)
+        return is_other_kind_of_item(response["item"], pending.result_type)
 
     # --- Socket I/O -------------------------------------------------------------------
 
-    def _next_response(self, timeout: float | None) -> JsonObject:
+    def _next_response(
+        self, inbox: _Inbox, timeout: float | None
+    ) -> tuple[JsonObject, Any]:
         deadline = None if timeout is None else time.monotonic() + timeout
-        while not self._responses:
+        while not inbox:
             remaining = None if deadline is None else deadline - time.monotonic()
             self._poll(remaining)
             self._read()
-        return self._responses.popleft()
+        return inbox.popleft()
+
+    def _deliver(self, response: JsonObject) -> None:
+        """Put a response in its request's inbox, unless nobody is waiting for it."""
+        request_id = response.get("id")
+        if not isinstance(request_id, int):
+            self._inbox.append((response, None))  # It is about the whole connection.
+            return
+        pending = self._pending.get(request_id)
+        if pending is None:
+            return
+        pending.inbox.append((response, pending.result_type))
+        if _is_last(response):
+            del self._pending[request_id]
 
     def _poll(
         self, timeout: float | None, *, is_writing: bool = False
@@ -577,7 +683,7 @@ class Client:
             self._content_id = response["id"]
             self._content_bytes = response["bytes"]
         elif not self._is_from_later_release(response):
-            self._responses.append(response)
+            self._deliver(response)
         return end + 1
 
     def _take_content(self, chunk: bytes, start: int) -> int:
@@ -588,7 +694,7 @@ class Client:
         """
         data = chunk[start : start + self._content_bytes]
         self._content_bytes -= len(data)
-        self._responses.append({"id": self._content_id, "item": {"data": data}})
+        self._deliver({"id": self._content_id, "item": {"data": data}})
         return start + len(data)
 
     def _parse_response(self, line: bytes) -> JsonObject:
@@ -613,6 +719,11 @@ class Client:
             f"the node in {self._data_dir} has stopped; restart it with"
             f" `{command_for(self._data_dir, 'node')}`"
         )
+
+
+def _is_last(response: JsonObject) -> bool:
+    """Return whether a response is the last one to its request."""
+    return not response.keys().isdisjoint(("ok", "end", "error"))
 
 
 def _error_from_response(response: JsonObject) -> GossipChatError:

@@ -17,15 +17,14 @@ import os
 import re
 import stat
 import tempfile
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from enum import StrEnum
 from pathlib import Path
 from typing import BinaryIO
 
 from gossipchat.api import schema
-from gossipchat.base.errors import NodeStoppedError, RateLimitError, RefusedError
+from gossipchat.base.errors import NodeStoppedError, RefusedError
 from gossipchat.base.system.platforms import is_broken_pipe, move_file
 from gossipchat.base.types import is_invisible, shorten_file_name
 from gossipchat.client.connection import Client
@@ -99,7 +98,8 @@ def upload_file(
         )
         try:
             _send_content(client, file, size, report)
-            return _send_message(client, request)
+            # Syncing several gigabytes to a slow disk takes minutes.
+            return client.request(request, timeout=None)
         except NodeStoppedError:
             if client.closing_error is None:
                 raise
@@ -117,15 +117,6 @@ def _send_content(
         client.send_bytes(piece)
         done += len(piece)
         report(TransferStage.UPLOADING, done, size)
-
-
-def _send_message(client: Client, request: schema.SendFileRequest) -> schema.FileSent:
-    while True:
-        try:
-            # Syncing several gigabytes to a slow disk takes minutes.
-            return client.request(request, timeout=None)
-        except RateLimitError as exc:
-            time.sleep(exc.retry_after)
 
 
 def find_file(client: Client, reference: str) -> schema.Message:
@@ -167,22 +158,16 @@ def download_file(
         GossipChatError: The file is unavailable, or the node has stopped.
     """
     size = attachment_of(message).size
-    watch_id = client.send(schema.WatchFilesRequest())
-    download_id = client.send(schema.DownloadRequest(target=message.id))
+    download = schema.DownloadRequest(target=message.id)
     done = 0
-    while True:
-        response = client.next_response()
-        result = response.unwrap()
-        if response.request_id == watch_id:
-            if result.id == message.id and not done:
-                report(TransferStage.FETCHING, min(result.received_bytes, size), size)
-        elif response.request_id == download_id:
-            if response.is_last:
-                break
-            output.write(result.data)
-            done += len(result.data)
-            report(TransferStage.SAVING, done, size)
-    client.send(schema.StopRequest(stream=watch_id))
+    with closing(client.merged_streams(schema.WatchFilesRequest(), download)) as items:
+        for item in items:
+            if isinstance(item, schema.FileData):
+                output.write(item.data)
+                done += len(item.data)
+                report(TransferStage.SAVING, done, size)
+            elif item.id == message.id and not done:
+                report(TransferStage.FETCHING, min(item.received_bytes, size), size)
     if done != size:
         raise RefusedError(
             f"the download ended after {done} of {size} bytes; try again"

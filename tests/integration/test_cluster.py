@@ -60,6 +60,11 @@ class MembershipTests(IntegrationTestCase):
         self.assertEqual(tags["role"], "spare")
         with self.raises(RefusedError, "512"):
             await bob.set_tags({"role": "x" * 600})
+        for name in ("gc", "gc-kind", "gc-store", "gc-later"):
+            with self.raises(UsageError, "reserved"):
+                await bob.set_tags({name: "x"})
+            with self.raises(UsageError, "reserved"):
+                await bob.set_tags({}, drop=[name])
         await wait_until(lambda: "zone" not in alice.members()[1].tags)
 
         await bob.leave()

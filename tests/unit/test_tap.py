@@ -190,6 +190,7 @@ INVALID_COMMAND_LINES = {
     "--advertise :7": "HOST:PORT",
     "--tag nonsense": "KEY=VALUE",
     "--tag gc=x": "'gc' is reserved",
+    "--tag gc-zone=x": "'gc-zone' is reserved",
     "--profile sluggish": "lan, wan or local",
     "--name ''": "1 to 128",
     "--name " + "x" * 129: "1 to 128",

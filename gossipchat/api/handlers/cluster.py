@@ -47,6 +47,12 @@ def _stop(caller: ClusterCaller, request: schema.StopRequest) -> schema.StreamSt
 
 
 @HANDLERS.register
+def _resume(caller: ClusterCaller, request: schema.ResumeRequest) -> Done:
+    caller.resume_stream(request.stream)
+    return Done()
+
+
+@HANDLERS.register
 async def _status(caller: ClusterCaller, request: schema.StatusRequest) -> NodeStatus:
     return caller.visible_status(await caller.member.status())
 

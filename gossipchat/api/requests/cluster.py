@@ -210,6 +210,19 @@ class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="
     stream: Number
 
 
+class ResumeRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="resume"):
+    """
+    Let a stream that has filled its ``window`` send as much again.
+
+    This does nothing if the stream has ended.
+    """
+
+    access = Access.SIGNED_IN
+
+    stream: Number
+    """The stream's request ID."""
+
+
 class StatusRequest(SingleRequest[NodeStatus], frozen=True, kw_only=True, tag="status"):
     """Return the node's status."""
 
@@ -308,7 +321,12 @@ class EventRequest(SingleRequest[EventInfo], frozen=True, kw_only=True, tag="eve
 
 
 class EventsRequest(StreamRequest[EventInfo], frozen=True, kw_only=True, tag="events"):
-    """List recent Serf user events. If ``follow`` is set, stream new ones instead."""
+    """
+    List recent Serf user events. If ``follow`` is set, stream new ones instead.
+
+    Events are not stored, so the stream ends with an error if its reader falls too far
+    behind.
+    """
 
     access = Access.LOCAL
 

@@ -68,7 +68,7 @@ class UploadRequest(
 
     Sending a file takes three steps, because the node never opens a path on behalf of a
     client: this request, ``upload_data`` (or ``PUT /uploads/ID`` in a browser), and
-    ``send_file``. In Python, ``gossipchat.client.files`` does all of this.
+    ``send_file``. The command ``gossipchat upload`` does all of this.
 
     An upload is discarded when its connection closes. A person can have 8 unfinished
     uploads at a time.
@@ -90,8 +90,8 @@ class UploadDataRequest(
     Start sending an upload's content.
 
     The client waits for the response to this request, and then sends exactly ``size``
-    raw bytes. If the node cannot store them, it sends an error with a null ``id`` and
-    closes the connection.
+    raw bytes, in Python with ``Client.send_bytes``. If the node cannot store them, it
+    sends an error with a null ``id`` and closes the connection.
     """
 
     # The content is raw bytes, for which browsers use HTTP.

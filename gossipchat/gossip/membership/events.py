@@ -256,7 +256,7 @@ class TagsRequest(Struct, frozen=True):
     Set or delete some of this node's tags.
 
     The result is the complete set of tags, including ``gc``. The request is rejected if
-    it changes a reserved tag or if the encoded tags would exceed 512 bytes.
+    the encoded tags would exceed 512 bytes.
     """
 
     request_id: Hashable

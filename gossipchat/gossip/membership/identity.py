@@ -33,9 +33,6 @@ starts, so nobody waits for it to return, even if it has a configured name."""
 ROUTE_TAG = "gc-route"
 """The tag in which a relayed member says how to reach it. See ``routing.directory``."""
 
-RESERVED_TAGS = (IDENTITY_TAG, KIND_TAG, ROUTE_TAG)
-"""The tags that gossipchat sets itself and that users cannot change."""
-
 STORE_TAG = "gc-store"
 """The tag that a member has, with the value ``failing``, while it stores nothing."""
 
@@ -48,6 +45,11 @@ DOMAIN = b"gossipchat identity 1\0"
 KEY_BYTES = 32
 
 TAG_PATTERN = re.compile(re.escape(VERSION_PREFIX) + "[A-Za-z0-9_-]{128}")
+
+
+def is_reserved_tag(name: str) -> bool:
+    """Return whether only gossipchat may set a tag, in this release or a later one."""
+    return name == IDENTITY_TAG or name.startswith(f"{IDENTITY_TAG}-")
 
 
 def identity_tag(signing_key: Ed25519PrivateKey, name: NodeName, label: bytes) -> str:

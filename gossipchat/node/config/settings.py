@@ -8,7 +8,7 @@ the packages in ``TABLES`` is a field of the dataclass in that package's ``confi
 import ipaddress
 import os
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from importlib import import_module
 from pathlib import Path
@@ -18,7 +18,7 @@ from gossipchat.base.errors import ConfigError, RefusedError, UsageError
 from gossipchat.base.system.data_files import KEYRING_FILE, TEAM_DIRECTORY
 from gossipchat.base.system.platforms import API_FILE_NAME, IS_WINDOWS, path_exists
 from gossipchat.base.types import DEFAULT_PORT, escape_invisible, log_level
-from gossipchat.gossip.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
+from gossipchat.gossip.membership.identity import MAX_NAME_BYTES, is_reserved_tag
 from gossipchat.gossip.routing.events import Reachable
 from gossipchat.node.config.options import (
     HostPort,
@@ -551,11 +551,6 @@ class NodeSettings:
         if self.nick is not None:
             validate_handle(self.nick)
         check_tags(self.tags)
-        for tag in RESERVED_TAGS:
-            if tag in self.tags:
-                raise UsageError(
-                    f"the tag {tag!r} is reserved by gossipchat; choose another name"
-                )
         for table in self.overrides:
             self.config_for(table)
 
@@ -703,12 +698,18 @@ def is_in_team(data: Path) -> bool:
     return os.path.lexists(data / TEAM_DIRECTORY)
 
 
-def check_tags(tags: Mapping[str, str]) -> None:
-    """Raise ``UsageError`` if the tags cannot be sent to other members."""
+def check_tags(tags: Mapping[str, str], removed: Sequence[str] = ()) -> None:
+    """Raise ``UsageError`` unless a user may set some tags, and remove others."""
     if not all(is_valid_unicode(text) for text in [*tags, *tags.values()]):
         raise UsageError("tag names and values must be valid UTF-8")
     if "" in tags:
         raise UsageError("a tag name cannot be empty")
+    reserved = [name for name in [*tags, *removed] if is_reserved_tag(name)]
+    if reserved:
+        raise UsageError(
+            f"the tag {reserved[0]!r} is reserved by gossipchat; choose a name that is"
+            " not 'gc' and does not start with 'gc-'"
+        )
 
 
 def table_config(table: str) -> Any:

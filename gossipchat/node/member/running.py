@@ -414,7 +414,7 @@ class RunningMember:
         Returns:
             All of the member's tags after the change.
         """
-        check_tags(put)
+        check_tags(put, drop)
         request = events.TagsRequest(
             request_id=object(), put=dict(put), drop=tuple(drop)
         )

@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.errors import RateLimitError
 from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
@@ -90,9 +89,12 @@ def test_rate_limit_rejects_a_flood_without_affecting_other_users(lab: Lab) -> N
         "anna", *lab.config_option("[chat]\nsay_burst = 3\nsay_rate = 1\n")
     )
 
-    with anna.connect() as client, pytest.raises(RateLimitError, match="too fast"):
-        for _ in range(20):  # separate commands might be too slow to hit the limit
-            client.request("say", room="lobby", text="again", nick="hasty")
+    with anna.connect() as client:
+        hasty = [
+            client.send("say", room="lobby", text="again", nick="hasty")
+            for _ in range(20)
+        ]
+        assert "too fast" in client.wait_for_responses(hasty)[-1]["error"]["text"]
 
     anna.say("somebody else")
     anna.say_many("1234567", "--nick=patient", "ops")

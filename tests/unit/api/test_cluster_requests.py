@@ -48,7 +48,7 @@ def test_events_request_lists_past_events_or_follows_only_new_ones() -> None:
     assert node.watchers == 0
 
 
-def test_oldest_events_are_dropped_when_a_streaming_client_stops_reading() -> None:
+def test_stream_of_events_ends_with_an_error_instead_of_skipping_some() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
     client.request(1, "events", follow=True)
@@ -57,9 +57,10 @@ def test_oldest_events_are_dropped_when_a_streaming_client_stops_reading() -> No
     for number in range(MAX_QUEUED_EVENTS + 5):
         node.receive_event(f"e{number}")
 
-    names = [event["name"] for event in items(client.resume_reading())]
-    assert len(names) == MAX_QUEUED_EVENTS
-    assert names[0] == "e5"
+    responses = client.resume_reading()
+    names = [event["name"] for event in items(responses)]
+    assert names == [f"e{number}" for number in range(MAX_QUEUED_EVENTS)]
+    assert "too slowly" in responses[-1]["error"]["text"]
 
 
 def test_query_streams_each_reply_and_then_ends() -> None:

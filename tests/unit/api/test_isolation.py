@@ -212,6 +212,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "remove_account": [{"account": "nobody"}],
     "version": NO_FIELDS,
     "stop": [{"stream": 1}],
+    "resume": [{"stream": 1}],
     "status": NO_FIELDS,
     "watch_status": NO_FIELDS,
     "members": FOLLOW,

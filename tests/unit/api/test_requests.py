@@ -9,6 +9,8 @@ from twisted.internet.interfaces import IWriteDescriptor
 from twisted.internet.testing import StringTransport
 from zope.interface import directlyProvides
 
+from gossipchat.api import schema
+from gossipchat.api.protocol import ENVELOPE_FIELDS
 from gossipchat.base.errors import RateLimitError, RefusedError, StoreError
 from tests.fakes import FakeNode, key_of
 from tests.unit.api.builders import InMemoryClient, items, stall_requests
@@ -142,7 +144,11 @@ def test_arbitrary_field_values_never_cause_an_internal_error(
     shared_node: FakeNode, request_name: str, fields: dict[str, object]
 ) -> None:
     client = InMemoryClient(shared_node)
-    responses = client.request(1, request_name, **fields)
+    # An unknown field would keep the request from reaching its handler.
+    request_type = schema.REQUESTS.get(request_name, schema.Request)
+    names = {*request_type.__struct_fields__, *ENVELOPE_FIELDS}
+    known = {name: value for name, value in fields.items() if name in names}
+    responses = client.request(1, request_name, **known)
     client.disconnect()
 
     for response in responses:

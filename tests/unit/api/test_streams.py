@@ -149,3 +149,24 @@ def test_long_member_list_is_sent_over_several_reactor_turns() -> None:
     assert (last_member["name"], last_member["status"]) == (names[-1], "dead")
     assert len(first_turn) + len(remaining) == len(names) + 1
     assert end["end"] is True
+
+
+def test_stream_pauses_when_its_window_is_full_and_continues_on_resume() -> None:
+    client = InMemoryClient(node_with_messages("one", "two"))
+
+    first = client.request(1, "tail", since=0, window=1)
+    assert (texts(first), first[-1]) == (["one"], {"id": 1, "paused": True})
+    assert client.request(2, "version")[0]["id"] == 2
+    assert texts(client.request(3, "resume", stream=1)) == ["two"]
+    assert {"id": 1, "end": True} in client.request(4, "resume", stream=1)
+    assert client.request(5, "resume", stream=1) == [{"id": 5, "ok": {}}]
+
+
+def test_paused_stream_is_completed_once_the_client_can_no_longer_resume_it() -> None:
+    client = InMemoryClient(node_with_messages("one", "two", "three"))
+    client.request(1, "tail", since=0, window=1)
+
+    client.connection.readConnectionLost()
+
+    assert texts(client.receive()) == ["two", "three"]
+    assert client.transport.disconnecting

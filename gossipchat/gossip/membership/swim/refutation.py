@@ -21,7 +21,7 @@ from gossipchat.gossip.membership.events import (
     PersistCounter,
     Spread,
 )
-from gossipchat.gossip.membership.identity import RESERVED_TAGS, with_route
+from gossipchat.gossip.membership.identity import with_route
 from gossipchat.gossip.wire.memberlist import Alive, Dead, State, Suspect
 from gossipchat.gossip.wire.serf import encode_tags
 
@@ -106,12 +106,9 @@ def change_tags(
         drop: The names of the tags to delete.
 
     Raises:
-        UsageError: A tag is reserved, the encoded tags would exceed 512 bytes, or this
-            node has left the cluster.
+        UsageError: The encoded tags would exceed 512 bytes, or this node has left the
+            cluster.
     """
-    for tag in RESERVED_TAGS:
-        if tag in put or tag in drop:
-            raise UsageError(f"the tag {tag!r} is reserved and cannot be changed")
     if state.has_left:
         raise UsageError("cannot change tags: this node is leaving the cluster")
 

@@ -19,7 +19,7 @@ from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import Address, AuthorKey, escape_invisible, split_host_port
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
-from gossipchat.gossip.membership.events import Member
+from gossipchat.gossip.membership.events import Member, TagsRequest
 from gossipchat.gossip.membership.identity import IPV6_TAG, STORE_TAG
 from gossipchat.node.config.options import HostPort, parse_web_url
 from gossipchat.node.member.bootstrap import key_suffix
@@ -219,8 +219,9 @@ class Servers:
     async def _set_tag(self, name: str, value: str | None) -> None:
         if value != self._member.tags.get(name):
             tags = {} if value is None else {name: value}
+            request = TagsRequest(request_id=object(), put=tags, drop=(name,))
             with suppress(UsageError):  # The operator's own tags have left no room.
-                await self._member.set_tags(tags, drop=[name])
+                await self._member.driver.request(request)
 
     def _further_ipv6_address(self) -> str | None:
         bound = self._member.bound

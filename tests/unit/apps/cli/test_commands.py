@@ -26,7 +26,7 @@ async def test_refused_request_prints_the_reason_and_exits_with_status_1(
     assert refused.status == 1
     assert refused.error_line == "gossipchat: you are banned"
 
-    for error in (StoreError("the disk is full"), RateLimitError("too fast", 1.0)):
+    for error in (StoreError("the disk is full"), RateLimitError("too fast", 3600)):
         served.node.next_error = error
         assert (await run_on(served, "say", "lobby", "x")).status == 1
     assert (await run_on(served, "cluster", "forget", "alice")).status == 1

@@ -131,7 +131,9 @@ export class Connection {
    */
   #write(name, fields) {
     this.#lastId += 1;
-    this.#socket?.send(JSON.stringify({ ...fields, v: 1, id: this.#lastId, do: name }));
+    // A node refuses a field that it does not know, even if the field is null.
+    const set = Object.fromEntries(Object.entries(fields).filter(([, value]) => value !== null));
+    this.#socket?.send(JSON.stringify({ ...set, v: 1, id: this.#lastId, do: name }));
     return this.#lastId;
   }
 

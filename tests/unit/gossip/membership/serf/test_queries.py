@@ -17,7 +17,7 @@ from gossipchat.gossip.membership.events import (
     UserEventReceived,
     UserEventRequest,
 )
-from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG, fallback_name
+from gossipchat.gossip.membership.identity import fallback_name
 from gossipchat.gossip.membership.serf.queries import MAX_RESPONSE_BYTES
 from gossipchat.gossip.membership.serf.serf import MAX_QUERY_BYTES
 from gossipchat.gossip.wire import serf as wire
@@ -352,8 +352,6 @@ def test_response_is_also_sent_through_the_requested_number_of_relays() -> None:
         (events.KeysRequest(1, "burn"), "one of install, use, remove, list"),
         (events.KeysRequest(1, "install", b"short"), "16, 24 or 32 bytes"),
         (events.KeysRequest(1, "use"), "16, 24 or 32 bytes"),
-        (events.TagsRequest(1, put={IDENTITY_TAG: "x"}), "is reserved"),
-        (events.TagsRequest(1, put={}, drop=(KIND_TAG,)), "is reserved"),
         (events.TagsRequest(1, put={"big": "x" * 512}), "the limit is 512"),
     ],
 )
