@@ -55,7 +55,10 @@ class WarningKind(Struct, frozen=True, kw_only=True):
     meaning: str
     """The explanation for the reference page."""
     advice: str
-    """What to do."""
+    """What to do at the computer that runs the node."""
+    remote_advice: str = ""
+    """What someone else can do, such as the user of a phone. It has no commands. By
+    default, they are referred to whoever runs the node."""
     severity: WarningSeverity
     audience: Audience = Audience.EVERYONE
     delay: float = 0.0
@@ -179,6 +182,8 @@ NOT_DELIVERING = WarningKind(
     " cause.",
     advice="Allow TCP as well as UDP on the nodes' ports, and check the MTU of any VPN."
     " The messages are delivered once the network lets them through.",
+    remote_advice="Reach those people in some other way, and tell whoever looks after"
+    " the network.",
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED, STORE_FAILING),
     notifies=True,
@@ -192,6 +197,7 @@ MEMBER_CANNOT_STORE = WarningKind(
     " Only a server causes a notification.",
     advice="Whoever runs it should run `gossipchat status` there, and free some disk"
     " space. It then catches up by itself.",
+    remote_advice="Ask whoever runs it to free some disk space.",
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
     notifies=True,
@@ -216,6 +222,8 @@ PARTITION = WarningKind(
     " Outside a team, the warning has no delay.",
     advice="Check the network. Keep writing, because both sides catch up by"
     " themselves.",
+    remote_advice="Keep writing, because both sides catch up by themselves. If this"
+    " lasts, tell whoever looks after the network.",
     severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
@@ -229,6 +237,8 @@ SERVER_UNREACHABLE = WarningKind(
     " Servers that were lost together share one warning.",
     advice="Check this device's network connection, and that the server is running. If"
     " it is gone for good, an admin should run `gossipchat server remove`.",
+    remote_advice="Keep writing, because messages catch up by themselves. If this"
+    " lasts, tell whoever runs the server.",
     severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
@@ -241,6 +251,7 @@ WEBHOOK_HOST_UNREACHABLE = WarningKind(
     meaning="Someone's computer receives alerts, and is off or cut off. Laptops are"
     " closed every day, so only the webhook's rooms show this.",
     advice="Start that computer, or move the webhook to a server.",
+    remote_advice="Ask its owner to start that computer.",
     severity=WarningSeverity.CRITICAL,
     delay=RESTART_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
@@ -253,6 +264,7 @@ WEBHOOK_REFUSING = WarningKind(
     " minutes, or was lost when its node was restored from an older backup.",
     advice="An admin should run `gossipchat webhook list` for the reason, and check the"
     " sender for what is missing.",
+    remote_advice="Check the sender for what is missing, and tell an admin.",
     severity=WarningSeverity.CRITICAL,
     hidden_by=(DEVICE_REMOVED,),
     is_forwarded=True,
@@ -313,6 +325,7 @@ OLDER_VERSION = WarningKind(
     title="A member needs an upgrade",
     meaning="A member uses a format that this release no longer supports.",
     advice="Upgrade gossipchat on that member.",
+    remote_advice="Ask whoever runs that member to upgrade gossipchat.",
     severity=WarningSeverity.CRITICAL,
 )
 MEMBERS_DEAD = WarningKind(
@@ -354,6 +367,8 @@ PUSH_FAILING = WarningKind(
     meaning="A push service has not accepted a person's latest notification. Only that"
     " person is told.",
     advice="Open gossipchat there, and send a test notification from Preferences.",
+    remote_advice="Open gossipchat there, and send a test notification from"
+    " Preferences.",
     severity=WarningSeverity.WARNING,
 )
 RELAYS_WITHOUT_CHAT = WarningKind(
@@ -381,6 +396,8 @@ PASSWORD_EXPOSED = WarningKind(
     " it. Only the password's owner is told, for up to a week.",
     advice="Turn on TLS in the client, and generate a new password with `gossipchat irc"
     " --new-password` or under IRC settings in the web UI.",
+    remote_advice="Turn on TLS in the client, and generate a new password under IRC"
+    " settings in the web UI.",
     severity=WarningSeverity.WARNING,
 )
 INSTALLATION_CHANGED = WarningKind(
@@ -400,6 +417,7 @@ SERVER_WARNING = WarningKind(
     " text.",
     advice="Run `gossipchat status` on the server for advice, or look up that code in"
     f" {REFERENCE_PAGE}.",
+    remote_advice="Whoever runs the server can see there what to do.",
     severity=WarningSeverity.WARNING,
     audience=Audience.ADMINS,
     hidden_by=(DEVICE_REMOVED,),
@@ -524,6 +542,7 @@ CLOCKS_DISAGREE = WarningKind(
     " Messages still arrive, but their times mislead.",
     advice="Turn on time synchronization (NTP) on the host whose clock is wrong.",
     severity=WarningSeverity.WARNING,
+    audience=Audience.OWNER,
 )
 UDP_BLOCKED = WarningKind(
     code="udp_blocked",
@@ -555,6 +574,7 @@ DEVICE_ADDED = WarningKind(
     " last three days. Only you and whoever runs your node see this.",
     advice="To remove it, run `gossipchat team remove NICK --device NAME` or ask an"
     " admin, and tell the team's owner.",
+    remote_advice="To remove it, ask an admin, and tell the team's owner.",
     severity=WarningSeverity.INFO,
     notifies=True,
 )
@@ -566,6 +586,7 @@ WENT_OFFLINE = WarningKind(
     " meeting look the same as laptops behind a failed network, so screens state this"
     " without a banner. In a team with a server, it is only listed.",
     advice="If those people should be online, check the network.",
+    remote_advice="If those people should be online, reach them in some other way.",
     severity=WarningSeverity.INFO,
     delay=3.0,  # The members of a group are not all declared dead at the same moment.
     hidden_by=(DEVICE_REMOVED,),
@@ -583,6 +604,7 @@ LEAVE_REQUESTED = WarningKind(
     title="Someone has asked to leave the team",
     meaning="A person wants to leave, but has made changes that need a review first.",
     advice="Run `gossipchat team remove NICK` to review them and remove the person.",
+    remote_advice="Review their changes and remove them on your own computer.",
     severity=WarningSeverity.INFO,
     audience=Audience.ADMINS,
 )
@@ -592,6 +614,7 @@ NICK_DISPUTED = WarningKind(
     meaning="Two people use the same nick, or a nick has passed to a new key.",
     advice="Run `gossipchat verify NICK` before you write in private, or choose another"
     " nick if it is yours.",
+    remote_advice="Verify the person before you write in private.",
     severity=WarningSeverity.INFO,
 )
 KEYS_AWAITED = WarningKind(

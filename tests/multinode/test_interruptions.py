@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address
-from gossipchat.base.warnings import DEVICE_ADDED, RESTART_SECONDS
+from gossipchat.base.warnings import CLOCKS_DISAGREE, DEVICE_ADDED, RESTART_SECONDS
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
@@ -302,6 +302,24 @@ def test_server_with_lost_alerts_is_listed_before_one_with_only_phones(
     lose(bert, monitor, at=500)
 
     assert [rooms for _, rooms in shown_later(bert)] == [["#ops"], []]
+
+
+def test_phone_gets_advice_for_a_phone_and_hears_nothing_of_clocks(
+    team: InlineTeam,
+) -> None:
+    *_, hub, monitor = team.nodes.values()
+    wren = team.host("wren", on="hub")
+    hub.warn(CLOCKS_DISAGREE.problem("its clock is 2 minutes ahead"))
+    lose(hub, monitor, at=100)
+    shown_later(hub)
+
+    (on_phone,) = hub.member.warnings.list(
+        hub.interruptions.reader(wren, is_owner=False)
+    )
+    on_server, _ = hub.api.call("status")["warnings"]
+
+    assert "gossipchat server remove" in on_server["advice"]
+    assert "tell whoever runs the server" in on_phone.advice
 
 
 def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) -> None:

@@ -31,6 +31,8 @@ warning under Network and Alt-W. The plain terminal, IRC and `tail --follow` pri
 line when a warning begins and when it ends, except for info that has no banner. `tail`
 leaves out all info except `went_offline`.
 
+Phones and other guests of a node get advice without commands.
+
 A warning states only what this node saw, and a cause hides its consequences. Closed
 lids, waking up and a restart of under ten seconds are not warnings."""
 

@@ -60,6 +60,8 @@ class WarningReader(Struct, frozen=True, kw_only=True):
     is_owner: bool
     """Whether the reader has the rights of the node's owner."""
     is_admin: bool = False
+    remote_host: str | None = None
+    """What the node is called, if the reader cannot run commands on its computer."""
     person: str | None = None
     """The reader's ID. None stands for all of the node's people."""
     alert_rooms: Callable[[AuthorKey], Iterable[str]] = lambda node: ()
@@ -75,6 +77,13 @@ class WarningReader(Struct, frozen=True, kw_only=True):
             case Audience.ADMINS:
                 return self.is_admin
         return True
+
+    def advice_for(self, kind: WarningKind) -> str:
+        """Return advice that the reader can follow on their own device."""
+        if self.remote_host is None:
+            return kind.advice
+        referral = f"Whoever runs {self.remote_host} can see there what to do."
+        return kind.remote_advice or referral
 
 
 class WarningChange(Struct, frozen=True, kw_only=True):
@@ -225,7 +234,7 @@ class WarningList:
             id=problem.key,
             summary=summary,
             text=text,
-            advice=kind.advice,
+            advice=reader.advice_for(kind),
             rooms=rooms,
             is_room_only=kind.is_room_only,
             is_quiet=problem.is_quiet,

@@ -90,7 +90,11 @@ class Interruptions:
             )
 
     def reader(
-        self, view: PersonView | None = None, *, is_owner: bool = True
+        self,
+        view: PersonView | None = None,
+        *,
+        is_owner: bool = True,
+        is_remote: bool = False,
     ) -> WarningReader:
         """
         Describe a person as a reader of warnings.
@@ -99,11 +103,14 @@ class Interruptions:
             view: The person's view. Without one, private rooms are left out, and the
                 notifications of all local people count.
             is_owner: Whether the person has the rights of the node's owner.
+            is_remote: Whether the person has signed in from another device.
         """
+        name = self._servers.names().get(self._member.key, self._member.name)
         person = self._people.get(self._people.owner if view is None else view.id)
         return WarningReader(
             is_owner=is_owner,
             is_admin=person.role in (Role.OWNER, Role.ADMIN),
+            remote_host=name if is_remote or not is_owner else None,
             person=None if view is None else view.id,
             alert_rooms=partial(self._alert_rooms, view=view),
         )

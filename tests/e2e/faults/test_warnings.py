@@ -41,7 +41,7 @@ READ_BANNERS = """
     const slots = () => [...document.querySelectorAll(".banner-slot")];
     const slot = () => slots().findLast((each) => each.checkVisibility());
     const next = () => slot()?.querySelector(".next-banner");
-    const count = parseInt(next()?.textContent.split("/")[1] ?? "1");
+    const count = 1 + parseInt(next()?.textContent ?? "0");
     (async () => {
         let text = "";
         for (let step = 0; step < count; step += 1) {
@@ -171,7 +171,7 @@ def test_clients_without_their_node_say_so_and_show_nobody_as_online(lab: Lab) -
 
         for client in (tail, plain):
             client.wait_for("Your node is responding again")
-        phone.wait_for_text("2 of 2 devices connected")
+        phone.wait_for_text("2 of 2", ".ring-center")
 
 
 def batches() -> list[set[str]]:

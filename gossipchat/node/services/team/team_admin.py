@@ -228,15 +228,13 @@ class TeamAdmin:
     def warnings(self) -> Iterator[Problem]:
         """Warn of team problems that this node's user should fix."""
         for change in self.void_changes():
-            yield warnings.TEAM_CHANGE_UNDONE.problem(
-                f"{change.text} See `gossipchat team`.", subject=change.text
-            )
+            yield warnings.TEAM_CHANGE_UNDONE.problem(change.text, subject=change.text)
         yield from self._leave_requests()
         if self._team.is_nearly_full:
             yield warnings.NEAR_LIMIT.problem(
                 "the team's roster is nearly full, so people who ask to leave are no"
                 " longer removed automatically; the owner can make room by removing"
-                " whoever flooded it, with `gossipchat team remove NICK --discard all`",
+                " whoever flooded it (`gossipchat team remove NICK --discard all`)",
                 subject="roster",
             )
         path = self.stored_recovery_key()
@@ -251,8 +249,8 @@ class TeamAdmin:
         for person in map(table.get, self.leaving()):
             if is_owner or person.role is Role.MEMBER:
                 yield warnings.LEAVE_REQUESTED.problem(
-                    "To review their changes and remove them, run `gossipchat team"
-                    f" remove {person.nick}`.",
+                    "Review their changes and remove them (`gossipchat team remove"
+                    f" {person.nick}`).",
                     summary=f"{person.nick} has asked to leave the team",
                     subject=person.id,
                 )

@@ -18,6 +18,7 @@ from gossipchat.node.monitoring.warning_list import (
     SETTLING_TIME,
     WarningChange,
     WarningList,
+    WarningReader,
 )
 
 
@@ -56,6 +57,15 @@ def test_warning_that_makes_a_node_unhealthy_is_shown_to_everyone(
         kind.severity is not WarningSeverity.CRITICAL
         or kind.audience is Audience.EVERYONE
     )
+
+
+def test_phone_is_never_advised_to_run_a_command() -> None:
+    phone = WarningReader(is_owner=True, remote_host="hub")
+
+    advice = {code: phone.advice_for(kind) for code, kind in KINDS.items()}
+
+    assert not [code for code, text in advice.items() if "`" in text or "--" in text]
+    assert "hub" in advice["store_failing"]
 
 
 def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:

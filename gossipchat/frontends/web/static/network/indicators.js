@@ -12,7 +12,15 @@ import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
 import { hasOwnReceipt, receiptOf, useReceiptPolling } from "./receipts.js";
-import { connectedCount, devices, hasMembers, isCurrent, nodeStatus, warnings } from "./state.js";
+import {
+  connectedCount,
+  devices,
+  hasMembers,
+  isCurrent,
+  isOutOfContact,
+  nodeStatus,
+  warnings,
+} from "./state.js";
 
 /** @import { Message, StatusWarning } from "../api/schema.js" */
 
@@ -125,8 +133,10 @@ function Gauge({ count, total, hasCenter }) {
 
 /** @returns {{label: string, detail?: string, isWarning?: boolean}} */
 function summarize() {
-  if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
-  if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
+  if (!isCurrent.value) {
+    const label = connectionState.value === "unresponsive" ? "Not responding" : "Reconnecting…";
+    return { label, isWarning: isOutOfContact.value };
+  }
   if (!hasMembers.value) return { label: "Connecting…" };
   const shown = warnings.value.filter((each) => !each.is_quiet && !each.is_room_only);
   const outage = shown.find(({ severity }) => severity === "critical");

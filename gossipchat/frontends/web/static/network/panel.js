@@ -11,15 +11,8 @@ import { isComposing, SearchField } from "../ui/text-field.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
 import { receiptOf, useReceiptPolling } from "./receipts.js";
-import { DeviceCircle, DeviceLabel, Ring, routeLabel } from "./ring.js";
-import {
-  connectedCount,
-  devices,
-  isCurrent,
-  nodeStatus,
-  refreshMembers,
-  separations,
-} from "./state.js";
+import { DeviceLabel, Ring, routeLabel } from "./ring.js";
+import { devices, isCurrent, nodeStatus, refreshMembers } from "./state.js";
 import { WarningList } from "./warnings.js";
 
 /** @import { MemberInfo, Message, ReceiptInfo } from "../api/schema.js" */
@@ -29,9 +22,6 @@ const REFRESH_INTERVAL_MS = 5000;
 
 /** A longer table is truncated, and gets a filter. */
 const MAX_ROWS = 20;
-
-/** Maximum number of devices in the box below the ring. */
-const MAX_ABSENT = 6;
 
 const MAX_PREVIEW_LENGTH = 200;
 
@@ -66,7 +56,6 @@ export function NetworkPanel({ banner }) {
     closeNetworkPanel();
   }
 
-  const total = formatCount(devices.value.length, "device");
   // On a phone, the panel is the whole page.
   return html`<section
     class="sheet side-panel network"
@@ -75,8 +64,7 @@ export function NetworkPanel({ banner }) {
     onKeyDown=${closeOnEscape}
   >
     <div class="sheet-header">
-      <h2 ref=${heading} tabindex="-1" aria-level=${isPhone.value ? 1 : 2}>Network</h2>
-      <span class="grow dim truncate">${isCurrent.value && `${connectedCount.value} of ${total} connected`}</span>
+      <h2 ref=${heading} tabindex="-1" aria-level=${isPhone.value ? 1 : 2} class="grow">Network</h2>
       <${IconButton} icon="close" label="Close" onClick=${closeNetworkPanel} />
     </div>
     ${banner}
@@ -112,15 +100,7 @@ function Overview({ message }) {
     ({ key, name, isLocal }) =>
       !receipt || isLocal || holders?.has(name) || receipt.waiting.includes(key),
   );
-  const lost = shown.filter(({ state }) => state === "unreachable");
-  const absent = shown.filter(({ state }) => state === "offline");
-  // Unlike a laptop, a server is never meant to be offline.
-  const servers = absent
-    .filter(({ serverName }) => serverName)
-    .map((device) => ({ ...device, state: "unreachable" }));
-  const offline = absent.filter(({ serverName }) => !serverName);
   const hasPhones = people.values().some((person) => person.devices?.some(({ host }) => host));
-  const since = lost.length > 0 && formatTime(separations.value[0].since_ms);
   return html`
     <${Ring}
       devices=${shown}
@@ -129,9 +109,6 @@ function Overview({ message }) {
       ...${centerText(shown, receipt)}
     />
     ${receipt && hasPhones && html`<p class="small dim">A phone is not counted: it shows what its server has, once it is connected.</p>`}
-    <${AbsentDevices} title="Unreachable since ${since}" devices=${lost} holders=${holders} />
-    <${AbsentDevices} title="Unreachable" devices=${servers} holders=${holders} />
-    <${AbsentDevices} title="Offline" devices=${offline} holders=${holders} />
     <${DeviceTable} devices=${shown} receipt=${receipt} />
   `;
 }
@@ -149,32 +126,15 @@ function centerText(shown, receipt) {
   return { figure: `${receipt.have.length} of ${receipt.of}`, caption };
 }
 
-/** @param {{title: string, devices: Device[], holders: Set<string> | null}} props */
-function AbsentDevices({ title, devices, holders }) {
-  if (devices.length === 0) return null;
-  const hiddenCount = devices.length - MAX_ABSENT;
-  const items = devices.slice(0, MAX_ABSENT).map(
-    (device) => html`<li key=${device.key}>
-      <${DeviceCircle} device=${device} holders=${holders} />
-      <span class="device-label"><${DeviceLabel} device=${device} /></span>
-    </li>`,
-  );
-  return html`<div class="absent-devices ${devices[0].state}">
-    <p class="title">${title}</p>
-    <ul class="plain-list">${items}</ul>
-    ${hiddenCount > 0 && html`<p class="small dim">and ${hiddenCount} more</p>`}
-  </div>`;
-}
-
 /** @param {{devices: Device[], receipt: ReceiptInfo | undefined}} props */
 function DeviceTable({ devices, receipt }) {
   const [filter, setFilter] = useState("");
   const matches = devices.filter((device) => searchText(device).includes(filter.toLowerCase()));
   const connected = matches.filter(isConnected);
   const absent = matches.filter((device) => !isConnected(device));
-  // In a long table, the devices with a problem must not be the ones that are cut off.
+  // The ring does not name the absent devices, and a long table must not cut them off.
+  const rows = [...absent, ...connected];
   const isLong = devices.length > MAX_ROWS;
-  const rows = isLong ? [...absent, ...connected] : [...connected, ...absent];
   const filterField = html`<${SearchField}
     label="Filter devices"
     placeholder="Filter by name, address or tag"
@@ -200,7 +160,7 @@ function DeviceTable({ devices, receipt }) {
 function DeviceRow({ device, receipt }) {
   const [isExpanded, setExpanded] = useState(false);
   const route = routeLabel(device);
-  const tone = device.state === "unreachable" || device.state === "slow" ? "warn" : "dim";
+  const tone = device.state === "unreachable" ? "warn" : "dim";
   return html`<tr>
       <td>
         <button type="button" aria-expanded=${isExpanded} onClick=${() => setExpanded(!isExpanded)}>
@@ -234,9 +194,8 @@ function Backfill() {
 }
 
 /** @param {Device} device */
-function latencyText({ state, isLocal, serverName, member }) {
+function latencyText({ state, isLocal, member }) {
   if (isLocal) return "–";
-  if (serverName && state === "offline") return DEVICE_STATE_LABELS.unreachable;
   if (state !== "online" || !member?.rtt_ms) return DEVICE_STATE_LABELS[state];
   return member.rtt_ms < 1 ? "<1 ms" : `${Math.round(member.rtt_ms)} ms`;
 }

@@ -64,7 +64,7 @@ export function Ring({ devices, linked, holders, figure, caption }) {
 }
 
 /** @param {{device: Device, holders: Set<string> | null}} props */
-export function DeviceCircle({ device, holders }) {
+function DeviceCircle({ device, holders }) {
   return html`<span class="device-circle ${device.state} ${device.isLocal ? "local" : ""}">
     <${Icon} name=${device.person ? "laptop" : "server"} />
     ${holders?.has(device.name) && html`<span class="has-message"><${Icon} name="check" /></span>`}

@@ -23,6 +23,21 @@ const versions = signal(/** @type {Map<string, string | null>} */ (new Map()));
 /** Whether the node is answering. If not, what it last said about others may no longer be true. */
 export const isCurrent = computed(() => connectionState.value === "open");
 
+/** Time for a phone to reconnect after it wakes up, or for the node to restart. */
+const RECONNECT_GRACE_MS = 5000;
+
+/** Whether the node has been silent for too long to be an everyday event. */
+export const isOutOfContact = signal(false);
+let graceTimer = 0;
+isCurrent.subscribe((isAnswering) => {
+  clearTimeout(graceTimer);
+  isOutOfContact.value = false;
+  if (isAnswering) return;
+  graceTimer = setTimeout(() => {
+    isOutOfContact.value = true;
+  }, RECONNECT_GRACE_MS);
+});
+
 const lastStatus = signal(/** @type {NodeStatus | null} */ (null));
 
 export const nodeStatus = computed(() => (isCurrent.value ? lastStatus.value : null));

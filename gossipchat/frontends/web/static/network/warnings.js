@@ -61,7 +61,7 @@ export function WarningList() {
     ) => html`<${Note} key=${warning.id} icon=${isCalm(warning) ? "info" : "warning"} isWarning=${!isCalm(warning)}>
       <span class="listed-warning">
         <span>${warningText(warning)}</span>
-        <span>${safeName(warning.advice)}</span>
+        <span>${withCode(warning.advice)}</span>
         <span class="small dim">Since ${formatTime(warning.since_ms)} · <code>${warning.code}</code></span>
       </span>
     <//>`,
@@ -99,5 +99,12 @@ function warningBanner(warning) {
 function warningText({ summary, text }) {
   const headingLength = summary.length + 1;
   const detail = withoutShellHints(text.slice(headingLength).trim());
-  return html`<b>${safeName(text.slice(0, headingLength))}</b> ${safeName(detail)}`;
+  return html`<b>${safeName(text.slice(0, headingLength))}</b> ${withCode(detail)}`;
+}
+
+/** @param {string} text A text from the node, which puts commands between backticks. */
+function withCode(text) {
+  return safeName(text)
+    .split("`")
+    .map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 }

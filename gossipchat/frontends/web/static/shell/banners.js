@@ -3,6 +3,7 @@
 import { connectionState } from "../api/client.js";
 import { NotificationOffer } from "../conversation/notifications.js";
 import { BackfillBanner } from "../network/indicators.js";
+import { isOutOfContact } from "../network/state.js";
 import { warningBanners } from "../network/warnings.js";
 import { lastNode } from "../state/own-computer.js";
 import { team } from "../state/team.js";
@@ -14,7 +15,7 @@ import {
   teamBanners,
 } from "../team/banners.js";
 import { Banner } from "../ui/banner.js";
-import { safeName } from "../ui/format.js";
+import { formatCount, safeName } from "../ui/format.js";
 import { html, useState } from "../vendor/preact.js";
 import { PartitionNotice } from "./partition.js";
 
@@ -68,9 +69,9 @@ function BannerSlot({ candidates }) {
   const next = html`<button
     type="button"
     class="next-banner"
-    title="Next notice"
+    title="Show the next notice"
     onClick=${() => setChoice({ index: (index + 1) % count, count })}
-  >${index + 1}/${count}<span class="visually-hidden"> notices. Show the next</span></button>`;
+  >${formatCount(count - 1, "more notice")}</button>`;
   return html`<div class="banner-slot">${banners[index]}${count > 1 && next}</div>`;
 }
 
@@ -105,7 +106,7 @@ function listBanners(conversation) {
  */
 function blockingBanners(critical) {
   const problem = CONNECTION_PROBLEMS[connectionState.value];
-  if (problem) {
+  if (problem && isOutOfContact.value) {
     const { name, startCommand } = lastNode();
     const advice = startCommand
       ? html` If gossipchat has stopped, run <code>${startCommand}</code>.`
