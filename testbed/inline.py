@@ -200,6 +200,9 @@ class CompleteLog:
     def obtainable(self, signed: FeedId) -> Ranges:
         return self.persisted(signed)
 
+    def expired_elsewhere(self, signed: FeedId) -> None:
+        return None
+
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
         return False
 

@@ -374,6 +374,7 @@ class FakeNode(InlineNode):
             write_other_files
         )
         self.store.scrubber.on_erased = _ignore
+        self.store.trimmer.on_news_expired = _ignore
         if self._roster is not None:
             self.store.scrubber.on_erased = lambda erased: node._batches_erased(erased)
         self.store.trimmer.enforce(StoreConfig(), on_floor=_ignore)
@@ -478,6 +479,14 @@ class FakeNode(InlineNode):
         """Crash, and start again from the data directory."""
         self.stop()
         self._start_chat()
+
+    def expire_all(self) -> None:
+        """Have retention delete everything that it may, as it would in two days."""
+        trimmer = self.store.trimmer
+        config = StoreConfig(max_age=86_400, trim_interval=10**6)
+        trimmer.enforce(config, on_floor=_ignore)
+        self.wall_ms += 2 * 86_400_000
+        trimmer.trim(self.wall_ms, _ignore)
 
     def remote(self, nick: str, node: str | None = None) -> RemotePerson:
         """

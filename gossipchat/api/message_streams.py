@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, maybeDeferred, succeed
 
 from gossipchat.api.schema import Result
 from gossipchat.api.streams import ItemStream
@@ -15,8 +15,13 @@ from gossipchat.base.memory import MemoryUsage
 from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import Edit
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.model.message import ChatMessage, StreamPosition
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.chat.model.message import (
+    ChatMessage,
+    Expiries,
+    ExpiryNotice,
+    StreamPosition,
+)
+from gossipchat.node.async_utils import Unsubscribe, deferred
 
 PAGE_SIZE = 128
 """Number of messages that a ``Tail`` reads from the store at a time."""
@@ -68,6 +73,9 @@ class MessageSource(Protocol):
         /,
     ) -> Deferred[list[ChatMessage]]:
         """Like ``messages``, but in the order of streams: history, and then news."""
+
+    def expiries(self, after: StreamPosition, /) -> Deferred[Expiries]:
+        """Return where retention may have deleted messages after a position."""
 
     def watch_news(self, watcher: Callable[[DeliverNews], None], /) -> Unsubscribe:
         """Call a watcher when messages are appended to the live streams."""
@@ -191,6 +199,8 @@ class _MessageStream(ItemStream):
         """Return the next message, or None if none is available right now."""
         while self._reloaded is None and not self._is_reloading:
             self._refill()
+            if self._is_held_up:
+                return None
             if not self._queue:
                 self.finished = self.finished or self._is_complete
                 return None
@@ -198,6 +208,7 @@ class _MessageStream(ItemStream):
             if isinstance(message, ChatMessage):
                 return message
             self._is_reloading = True
+            message.addCallback(self._check_reloaded)
             message.addCallback(self._handle_reloaded).addErrback(self._fail)
         reloaded = self._reloaded
         self._reloaded = None
@@ -208,8 +219,18 @@ class _MessageStream(ItemStream):
         super().stop()
         self._queue.close()
 
+    @property
+    def _is_held_up(self) -> bool:
+        """Whether another item has to be sent before the next message."""
+        return False
+
     def _refill(self) -> None:
         """Start reading more messages from the store, if the stream needs them."""
+
+    @deferred
+    async def _check_reloaded(self, message: ChatMessage | None) -> ChatMessage | None:
+        """Pass on a message that was read again, which is None if it is gone."""
+        return message
 
     def _render_next(self) -> None:
         message = self.take_message()
@@ -280,6 +301,8 @@ class Tail(_MessageStream):
     has not queued yet. In that state it does not queue new messages either, but reads
     them from the store when it gets to them.
 
+    Where retention may have deleted messages that it has not sent, it sends a notice.
+
     Args:
         source: The messages that the client may read.
         totals: Shared with the frontend's other streams.
@@ -288,7 +311,10 @@ class Tail(_MessageStream):
         last: If ``find_start`` is None, start with this many of the latest messages.
         follow: Continue with new messages until the stream is stopped.
         render: Converts a message to a result.
+        render_notice: Converts a notice to a result.
         shown_as: See ``Groups.shown_as``.
+        starts_at_oldest: Whether ``find_start`` stands for "whatever is stored", so
+            that what was deleted earlier needs no notice.
     """
 
     def __init__(
@@ -300,7 +326,10 @@ class Tail(_MessageStream):
         last: int,
         follow: bool,
         render: RenderMessage,
+        render_notice: Callable[[ExpiryNotice], Result],
         shown_as: Callable[[Conversation], Conversation] = lambda each: each,
+        *,
+        starts_at_oldest: bool = False,
     ) -> None:
         super().__init__(source, totals, render)
         self.follows = follow
@@ -315,6 +344,35 @@ class Tail(_MessageStream):
         self._is_reading = False
         self._missed_message = False
         """True if a message has arrived since the latest read was started."""
+        self._render_notice = render_notice
+        self._notice: ExpiryNotice | None = None
+        """A notice to send before the queued messages."""
+        self._last_sent = START_OF_NEWS
+        is_fresh_start = starts_at_oldest or self._initial_count > 0
+        self._known_deleted = None if is_fresh_start else START_OF_NEWS
+        """The last deleted message that needs no notice. None stands for all so far."""
+        self._known_notices: tuple[ExpiryNotice, ...] = ()
+        """The notices that the previous read found."""
+
+    def take(self) -> Result | None:
+        """Return the next notice or message, or None if none is available right now."""
+        item = super().take()
+        if item is not None or self._notice is None or self._is_rendering:
+            return item
+        notice = self._notice
+        self._notice = None
+        return self._render_notice(notice)
+
+    def take_message(self) -> ChatMessage | None:
+        """Return the next message, unless a notice has to be sent first."""
+        message = super().take_message()
+        if message is not None:
+            self._last_sent = self._position_of(message)
+        return message
+
+    @property
+    def _is_held_up(self) -> bool:
+        return self._notice is not None
 
     @property
     def queued_count(self) -> int:
@@ -322,8 +380,17 @@ class Tail(_MessageStream):
         return len(self._queue)
 
     def _refill(self) -> None:
-        if self._is_behind and not self._queue and not self._is_reading:
+        while self._is_behind and not (self._is_reading or self._queue or self._notice):
+            if self.finished:
+                return
             Deferred.fromCoroutine(self._read_page()).addErrback(self._fail)
+
+    @deferred
+    async def _check_reloaded(self, message: ChatMessage | None) -> ChatMessage | None:
+        if message is None:
+            expiries = await self._read_expiries(self._last_sent)
+            self._note_deletions(expiries, after=self._last_sent)
+        return message
 
     def _start(self) -> None:
         if self.follows:
@@ -343,6 +410,9 @@ class Tail(_MessageStream):
         if after is not None and self.follows:
             after = max(after, START_OF_NEWS)  # History may still be arriving.
         return self._source.news(self._conversation, after, limit)
+
+    def _read_expiries(self, after: StreamPosition) -> Deferred[Expiries]:
+        return self._source.expiries(after)
 
     def _handle_news(self, news: DeliverNews) -> None:
         if news.messages is None:
@@ -388,10 +458,19 @@ class Tail(_MessageStream):
             messages = await self._read(None, self._initial_count)
             self._initial_count = 0
             reached_end = True
+            if messages:
+                first = self._position_of(messages[0])
+                self._cursor = first._replace(n=first.n - 1)
         else:
             messages = await self._read(self._cursor, PAGE_SIZE)
             reached_end = len(messages) < PAGE_SIZE
+        # This comes second, so that it covers whatever the page lacks.
+        expiries = await self._read_expiries(self._cursor)
         self._is_reading = False
+        self._note_deletions(expiries, after=self._cursor)
+        if expiries.notices:
+            messages = self._stop_at_notice(messages, expiries.notices)
+            reached_end = False
         if messages:
             self._cursor = self._position_of(messages[-1])
         self._queue.extend(messages)
@@ -399,9 +478,41 @@ class Tail(_MessageStream):
         self._is_complete = not (self.follows or self._is_behind)
         self._wake()
 
+    def _note_deletions(self, expiries: Expiries, *, after: StreamPosition) -> None:
+        """Prepare a notice if retention has newly deleted messages after a position."""
+        known = self._known_deleted
+        self._known_deleted = expiries.last_deleted
+        if known is not None and expiries.last_deleted > max(known, after):
+            self._notice = ExpiryNotice(stream_position=expiries.last_deleted)
+
+    def _stop_at_notice(
+        self, messages: list[ChatMessage], notices: tuple[ExpiryNotice, ...]
+    ) -> list[ChatMessage]:
+        """Return the messages before the first notice, or else move on to it."""
+        # A notice that is new to us may be newer than the page, and so may be messages
+        # that precede it.
+        known = [each for each in notices if each in self._known_notices]
+        self._known_notices = notices
+        first = notices[0].stream_position
+        earlier = [each for each in messages if each.stream_position < first]
+        if not earlier:
+            # Consecutive notices count as one.
+            for notice in known:
+                if not messages or notice.stream_position < messages[0].stream_position:
+                    self._notice = notice
+                    self._cursor = notice.stream_position
+        return earlier
+
 
 class ArrivalTail(Tail):
-    """A ``Tail`` in order of arrival, with history, for clients that sort messages."""
+    """
+    A ``Tail`` in order of arrival, with history, for clients that sort messages.
+
+    Those show whatever is stored, so it sends no notices.
+    """
+
+    def _read_expiries(self, after: StreamPosition) -> Deferred[Expiries]:
+        return succeed(Expiries(last_deleted=START_OF_NEWS))
 
     def _subscribe(self) -> Unsubscribe:
         return self._source.watch_messages(self._handle_message)

@@ -26,10 +26,14 @@ from gossipchat.chat.model.bodies import (
     Topic,
     Void,
 )
-from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    ConversationId,
+    DirectConversation,
+)
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.markup.mentions import has_at_sign
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, ExpiryNotice
 from gossipchat.chat.model.replies import (
     EDIT_CAVEAT,
     ParentState,
@@ -51,6 +55,11 @@ longest case, a deletion targets a reaction, which targets the message."""
 
 MAX_LISTED_CHANGES = 20
 """Maximum length of ``Message.changes``, in which the reactions come last."""
+
+EXPIRY_NOTICE = (
+    "Some messages may be missing here, because retention deleted them before they"
+    " could be delivered."
+)
 
 _CHANGE_LABELS = {
     MessageKind.EDIT: "edited",
@@ -87,6 +96,29 @@ async def sent_text(
         "" if conversation is None else view.sending.mention_warning(conversation, text)
     )
     return replace(sent(entry_id), warning=warning)
+
+
+def render_expiry_notice(
+    caller: Caller, notice: ExpiryNotice, *, has_position: bool
+) -> schema.Message:
+    """Build the item with which ``tail`` says that messages may be missing."""
+    time = iso_time(notice.arrived_ms or caller.wall_ms())
+    return schema.Message(
+        id="",
+        n=notice.stream_position.n,
+        conversation=ConversationId(""),
+        room="",
+        sender=PersonId(""),
+        nick="",
+        kind=MessageKind.NOTICE,
+        text=EXPIRY_NOTICE,
+        summary=EXPIRY_NOTICE,
+        time=time,
+        arrived=time,
+        sort_key="",
+        position=notice.resume_token if has_position else "",
+        is_expiry_notice=True,
+    )
 
 
 def renderer_for(caller: Caller, *, is_following: bool = False) -> "MessageRenderer":

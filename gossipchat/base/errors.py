@@ -135,7 +135,17 @@ class SlowConsumerError(UsageError):
 
 
 class PositionError(UsageError):
-    """A stream cannot resume from a saved position without missing something."""
+    """
+    A stream cannot continue from a position, because something may be missing.
+
+    Attributes:
+        position: The value to pass as ``since`` to go on with the broadcasts that
+            remain. It is 0 if the old position is not one of this data directory's.
+    """
+
+    def __init__(self, *args: object, position: int = 0) -> None:
+        super().__init__(*args)
+        self.position = position
 
 
 class PeerError(GossipChatError):

@@ -129,7 +129,7 @@ def format_message(message: schema.Message, show_room: bool = False) -> str | No
     body = _format_body(message)
     if body is None:
         return None
-    room = f" {escape_controls(message.room)}" if show_room else ""
+    room = f" {escape_controls(message.room)}" if show_room and message.room else ""
     line = f"{format_time(message.time)}{room} {body}{format_annotations(message)}"
     if message.replies is not None:
         line += f"\n{format_replies_line(message.replies)}"

@@ -292,6 +292,23 @@ class HistoryFound(Struct, frozen=True):
     ends: tuple[HistoryEnd, ...]
 
 
+class ExpiredEntries(Struct, frozen=True, kw_only=True):
+    """The start of a feed, which retention has deleted."""
+
+    feed: FeedId
+    """The ID that the feed was signed with."""
+    last: int
+    order_key: int
+    """No deleted entry has a higher order key."""
+
+
+class ExpiredElsewhere(Struct, frozen=True):
+    """A neighbor's retention has deleted entries that this node lacks."""
+
+    feed: FeedId
+    """The ID that the feed was signed with."""
+
+
 class BatchesArrived(Struct, frozen=True):
     """
     New batches from other nodes have been verified and assigned to their feeds.

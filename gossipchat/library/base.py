@@ -589,7 +589,7 @@ class BaseCluster(ABC):
         Return an iterator over the broadcasts, including those that this member sends.
 
         Each sender's broadcasts come once and in order, except those marked ``late``.
-        They are read from disk, so a slow reader misses none.
+        They are read from disk, so a slow reader misses none unless they expire.
 
         Args:
             since: Resume after the broadcast with this ``position``. With 0, start at
@@ -597,8 +597,10 @@ class BaseCluster(ABC):
                 default is to start with the next broadcast, and to leave out history.
 
         Raises:
-            PositionError: Retention or a restore has invalidated the position. If the
-                member has not started yet, ``start`` raises this instead.
+            PositionError: Broadcasts may be missing after the position, because of
+                retention or a restore. If the member has not started yet, ``start``
+                raises this instead. The iterator raises it too, when it reaches a place
+                at which entries expired before they could be read.
         """
         return self._require_log().cursor(since)
 

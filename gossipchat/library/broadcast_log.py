@@ -22,6 +22,7 @@ from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.store.engine import database
 from gossipchat.store.messages.broadcasts import (
     BroadcastPage,
+    KnownLosses,
     StoredBroadcast,
     check_position,
     read_broadcasts,
@@ -103,10 +104,10 @@ class BroadcastLog:
         driver = self._member.driver
         return self._may_send.wait().addCallback(lambda _: driver.request(request))
 
-    async def read(self, after: int, known_expiry: int) -> BroadcastPage:
+    async def read(self, after: int, known: KnownLosses | None) -> BroadcastPage:
         """Return the next few broadcasts after a position. See ``read_broadcasts``."""
         return await self.storage.read(
-            partial(read_broadcasts, after=after, known_expiry=known_expiry)
+            partial(read_broadcasts, after=after, known=known)
         )
 
     def describe(self, stored: StoredBroadcast) -> BroadcastMessage:
@@ -145,7 +146,7 @@ class BroadcastLog:
             self._check(since)
 
     def _check(self, position: int) -> None:
-        # This blocks for two lookups, so that the caller itself gets the error.
+        # This blocks for a few lookups, so that the caller itself gets the error.
         with closing(database.connect(self.storage.store.path, "ro")) as connection:
             check_position(connection, position)
 
@@ -170,7 +171,7 @@ class BroadcastCursor:
     ) -> None:
         self._log = log
         self._position = position
-        self._known_expiry = 0
+        self._known_losses: KnownLosses | None = None
         self._with_history = with_history
         self._is_wanted = False
         self._is_reading = False
@@ -214,8 +215,8 @@ class BroadcastCursor:
         if self._position is None:
             self._position = self._log.storage.stored.last_broadcast
         self._may_have_more = False
-        page = await self._log.read(self._position, self._known_expiry)
-        self._known_expiry = page.known_expiry
+        page = await self._log.read(self._position, self._known_losses)
+        self._known_losses = page.known
         for stored in page.broadcasts:
             self._position = stored.position
             self._may_have_more = True

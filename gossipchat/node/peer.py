@@ -113,6 +113,7 @@ ROUTES: dict[type, str] = {
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.HistoryFound: CHAT,
+    effects.ExpiredElsewhere: CHAT,
     effects.RegisterChanged: CHAT,
     effects.ValidEntriesChanged: CHAT,
     # Datagrams from other nodes.

@@ -23,17 +23,19 @@ from typing import Literal, NamedTuple
 from msgspec import Struct, field
 
 from gossipchat.base.types import FeedId
+from gossipchat.chat.core.events import News
+from gossipchat.chat.model.message import StreamPosition
+from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
 from gossipchat.gossip.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.engine.database import (
     fetch_value,
-    get_mark,
-    set_mark,
     to_signed,
     to_unsigned,
 )
 from gossipchat.store.messages import search
+from gossipchat.store.messages.news import NewsTables
 from gossipchat.store.retention_clock import RetentionClock
 
 MAX_DELETIONS_PER_STEP = 256
@@ -69,6 +71,9 @@ class Step(Struct):
     deleted_entries: int = 0
     deleted_bytes: int = 0
     has_shrunk_file: bool = False
+    has_missed_news: bool = False
+    """Whether the step has deleted news that live streams had yet to be given."""
+    news: News = News()
 
     @property
     def is_finished(self) -> bool:
@@ -88,6 +93,7 @@ class _StoredBatch(NamedTuple):
     last: int
     tip: bytes
     cost: int
+    order_key: int
 
 
 class Retention:
@@ -96,14 +102,16 @@ class Retention:
 
     Args:
         database: The connection to write to.
+        news: The tables behind the live streams, which must not skip what is deleted.
 
     Attributes:
         config: The limits.
         is_limit_too_low: Whether the data that is never deleted exceeds ``max_bytes``.
     """
 
-    def __init__(self, database: sqlite3.Connection) -> None:
+    def __init__(self, database: sqlite3.Connection, news: NewsTables) -> None:
         self._database = database
+        self._news = news
         self._clock = RetentionClock(database)
         self.config = StoreConfig()
         self.is_limit_too_low = False
@@ -120,7 +128,11 @@ class Retention:
             cutoff_ms = now_ms - int(self.config.max_age * 1000)
             self._delete_oldest(step, time="kept_since", before_ms=cutoff_ms)
         if self.config.max_bytes and not step.deleted_bytes:
-            return self._limit_size(self.config.max_bytes)
+            step = self._limit_size(self.config.max_bytes)
+        if step.floors:
+            step.news = self._news.after_expiry(
+                has_missed=step.has_missed_news, wall_ms=wall_ms
+            )
         return step
 
     def evict(self, needed_bytes: int) -> Step:
@@ -169,7 +181,7 @@ class Retention:
         execute = self._database.execute
         feeds = execute(_SELECT_OLDEST_FEEDS.format(time=time), (before_ms,)).fetchall()
         query = (
-            f"SELECT {time}, feed, last, tip, cost FROM batches"
+            f"SELECT {time}, feed, last, tip, cost, order_key FROM batches"
             " WHERE feed = ? ORDER BY first"
         )
         newest_by_feed: dict[int, _StoredBatch] = {}
@@ -190,20 +202,20 @@ class Retention:
         execute = self._database.execute
         parameters = {"feed": newest.feed_row, "last": newest.last, "tip": newest.tip}
         below_floor = "WHERE feed = :feed AND seq <= :last"
-        conversations, last_news = execute(
-            "SELECT json_group_array(DISTINCT conversation), max(news_number)"
+        step.has_missed_news |= self._tell_streams(newest)
+        (conversations,) = execute(
+            "SELECT json_group_array(DISTINCT conversation)"
             f" FROM entries {below_floor}",
             parameters,
         ).fetchone()
-        if last_news and last_news > get_mark(self._database, "expired_news"):
-            set_mark(self._database, "expired_news", last_news)
         # Entries are counted by their batches, because only messages have rows.
         batches = execute(
             "DELETE FROM batches WHERE feed = :feed AND first <= :last"
-            " RETURNING last - first + 1, order_key",
+            " RETURNING last - first + 1, order_key, n",
             parameters,
         ).fetchall()
-        step.deleted_entries += sum(length for length, _ in batches)
+        step.deleted_entries += sum(length for length, _, _ in batches)
+        self._news.delete_notices(before_n=max(n for _, _, n in batches))
         for table in ("entries", "withheld"):
             execute(f"DELETE FROM {table} {below_floor}", parameters)
         execute(
@@ -219,7 +231,7 @@ class Retention:
             " floor_order_key = max(floor_order_key, :order_key)"
             " WHERE id = :feed"
             " RETURNING author, epoch, floor, floor_tip, floor_order_key",
-            {**parameters, "order_key": max(key for _, key in batches)},
+            {**parameters, "order_key": max(key for _, key, _ in batches)},
         ).fetchone()
         feed = FeedId(author, to_unsigned(epoch))
         step.floors.append(
@@ -230,3 +242,22 @@ class Retention:
                 order_key=to_unsigned(floor_order_key),
             )
         )
+
+    def _tell_streams(self, newest: _StoredBatch) -> bool:
+        """Record what is about to be deleted. Return whether streams will miss news."""
+        execute = self._database.execute
+        released = "FROM entries WHERE feed = ? AND seq <= ? AND news_number > 0"
+        parameters = (newest.feed_row, newest.last)
+        (highest_n,) = execute(f"SELECT max(n) {released}", parameters).fetchone()
+        if highest_n is not None:
+            last = execute(f"SELECT max(news_number), n {released}", parameters)
+            self._news.record_deleted(StreamPosition._make(last.fetchone()), highest_n)
+        author, signed = execute(
+            "SELECT author, signed FROM feeds WHERE id = ?", (newest.feed_row,)
+        ).fetchone()
+        expired = ExpiredEntries(
+            feed=FeedId(author, to_unsigned(signed)),
+            last=newest.last,
+            order_key=to_unsigned(newest.order_key),
+        )
+        return self._news.expire_here(expired, newest.feed_row)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core import events
+from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.store.engine.database import NEWS_SCHEMA
 from gossipchat.store.messages.news_queue import (
     Item,
@@ -64,6 +65,9 @@ class SimulatedNews:
 
     def release(self, request: events.ReleaseNews) -> events.NewsReleased:
         """Release the next few waiting entries."""
+        self._queue.expire_elsewhere(
+            request.expired, joined_key=0, now_key=request.wall_ms << COUNTER_BITS
+        )
         self._queue.skip(request.skip)
         released, has_more = self._queue.release()
         if request.history_ends_at is not None:

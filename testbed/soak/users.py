@@ -99,7 +99,7 @@ class User:
             with suppress(GossipChatError), self._device.connect() as client:
                 for message in client.stream(request):
                     last_n = message.n
-                    if message.kind in SHOWN_KINDS:
+                    if message.kind in SHOWN_KINDS and not message.is_expiry_notice:
                         record(message)
 
     def work(self, round_over: threading.Event) -> None:

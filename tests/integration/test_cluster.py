@@ -34,6 +34,18 @@ OTHER_KEY = "EBESExQVFhcYGRobHB0eHw=="
 OTHER_KEY_BYTES = bytes(range(16, 32))
 
 
+async def wait_for_status(
+    member: TwistedCluster, condition: Callable[[Any], bool]
+) -> None:
+    statuses: list[Any] = []
+
+    def is_met() -> bool:
+        member.status().addCallback(statuses.append)
+        return any(map(condition, statuses))
+
+    await wait_until(is_met)
+
+
 def signal_handlers() -> list[object]:
     return [signal.getsignal(signal.SIGINT), signal.getsignal(signal.SIGTERM)]
 
@@ -275,6 +287,38 @@ class MessagingTests(IntegrationTestCase):
         )
         self.assertGreater((await alice.status()).entries, 0)
         self.assertEqual((await without_chat.status()).entries, 0)
+
+    async def test_callback_that_misses_expired_broadcasts_makes_its_member_unhealthy(
+        self,
+    ) -> None:
+        retention = {"store": {"max_age": 0.5, "trim_interval": 0.1}}
+        alice = await self.start_member(
+            "alice", chat=True, data=self.make_directory(), overrides=retention
+        )
+        data = self.make_directory()
+        bob = await self.start_member("bob", alice, chat=True, data=data)
+        own = bob.broadcasts()
+        await bob.broadcast(b"read")
+        position = (await anext(own)).position
+        await bob.leave()
+        await alice.broadcast(b"expired")
+        await wait_for_status(alice, lambda status: not status.entries)
+
+        bob = await self.start_member("bob", alice, chat=True, data=data)
+        received: list[BroadcastMessage] = []
+        bob.subscribe_broadcasts(received.append, since=position)
+        with self.raises(PositionError, "may be missing"):
+            await anext(bob.broadcasts(since=position))
+        await wait_for_status(bob, lambda status: not status.healthy)
+        await alice.broadcast(b"later")
+
+        with self.assertRaises(PositionError) as raised:
+            bob.subscribe_broadcasts(received.append, since=position)
+        self.assertFalse((await bob.status()).healthy)
+        bob.subscribe_broadcasts(received.append, since=raised.exception.position)
+        await wait_until(lambda: received)
+        self.assertEqual([each.payload for each in received], [b"later"])
+        self.assertTrue((await bob.status()).healthy)
 
     async def test_empty_or_oversized_broadcast_is_rejected(self) -> None:
         alice = await self.start_member("alice", chat=True, data=self.make_directory())

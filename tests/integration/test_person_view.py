@@ -24,7 +24,7 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.store.messages.written_since import WrittenSince
@@ -431,6 +431,7 @@ def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
         "mutes.all": view.mutes.all,
         "streams.watch_messages": lambda: view.streams.watch_messages(print),
         "streams.watch_news": lambda: view.streams.watch_news(print),
+        "streams.expiries": lambda: view.streams.expiries(StreamPosition(0, 0)),
         "streams.stream_position": lambda: view.streams.stream_position(0),
         "streams.resume_position": lambda: view.streams.resume_position("1-1"),
         "history.mentions": lambda: view.history.mentions(9),

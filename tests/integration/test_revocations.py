@@ -40,7 +40,7 @@ from gossipchat.node.services.push import PushSubscription
 from gossipchat.node.services.webhooks import AddWebhook, Destination, RemoveWebhook
 from gossipchat.store.engine.database import set_mark
 from gossipchat.store.log.local_feed import renew_marker
-from gossipchat.store.retention import Retention
+from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.joining.inviter import IssuedInvite
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.edits import RosterEdit
@@ -500,7 +500,8 @@ class RevocationTests(NodeTestCase):
         await bert.stopService()
         await self.service.stopService()
         with closing(sqlite3.connect(data / DATABASE)) as database, database:
-            self.assertTrue(Retention(database).evict(10**9).deleted_entries)
+            retention = LogTables(database, 1, None).retention
+            self.assertTrue(retention.evict(10**9).deleted_entries)
         return data
 
     async def start_bert(self, data: Path) -> None:

@@ -14,7 +14,7 @@ from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers.reading import page_with_unread
 from gossipchat.api.message_streams import ArrivalTail, MessagePage, Tail
-from gossipchat.api.rendering import renderer_for, sent, sent_text
+from gossipchat.api.rendering import render_expiry_notice, renderer_for, sent, sent_text
 from gossipchat.api.schema import DeliveryState
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.base.errors import UsageError
@@ -243,7 +243,9 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
         last=last,
         follow=request.follow,
         render=render_with_position if is_live else renderer.render_with_update,
+        render_notice=partial(render_expiry_notice, caller, has_position=is_live),
         shown_as=view.access.groups.shown_as,
+        starts_at_oldest=request.since == 0,
     )
 
 

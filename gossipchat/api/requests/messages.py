@@ -195,6 +195,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     position: str = ""
     """In ``tail`` with ``follow``, the value to save in order to resume after this
     message. It is valid only on this node."""
+    is_expiry_notice: bool = False
+    """Whether this is no message, but ``tail``'s notice that retention may have deleted
+    some at this point. It has a ``text``, but no ID, room or sender."""
     late: bool = False
     """Whether this node's live streams delivered the message out of order, because they
     had stopped waiting for a message that was unavailable. It came after a later
@@ -425,6 +428,9 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
     The exceptions are marked as ``late``. With ``follow``, the history that the node
     fetched when it first joined is left out, except from the ``last`` messages.
 
+    Where retention may have deleted messages that the stream has not sent, in any room,
+    it sends an item with ``is_expiry_notice``, and continues.
+
     If a message in a private room turns out to be invalid because its sender had been
     removed, it is sent again with the kind ``void``.
     """
@@ -438,7 +444,7 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
     greeting's ``first_n``, the messages that you missed may now be history."""
     position: str | None = None
     """Resume after the message that had this ``position``. Unlike ``since``, this fails
-    if retention or a restore may have removed later messages, in any room."""
+    if the node's data was restored or replaced since."""
     unordered: bool = False
     """Send every message as soon as it arrives, including history. This is for clients
     that sort messages by ``sort_key``."""

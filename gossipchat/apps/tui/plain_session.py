@@ -127,7 +127,7 @@ class PlainSession(ChatSession):
             self._load_current()
 
     def _display_message(self, message: schema.Message) -> None:
-        if message.conversation != self.current.id:
+        if message.conversation != self.current.id and not message.is_expiry_notice:
             if not message.is_muted:
                 self._print(message, show_room=True)
         elif self._buffered is not None:

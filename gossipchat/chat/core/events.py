@@ -499,6 +499,15 @@ class News(Struct, frozen=True, kw_only=True):
     """The highest position of a broadcast, or 0 if none was released."""
     has_waiting: bool = False
     """Whether any stored entry has yet to be released."""
+    notice_number: int = 0
+    """If news has expired before it could be released, the news number of the notice
+    that says so. It comes before the ``messages``."""
+
+
+class NewsExpired(Struct, frozen=True):
+    """Retention has deleted entries that live streams were still waiting for."""
+
+    news: News
 
 
 class WaitingFeed(Struct, frozen=True, kw_only=True):
@@ -700,7 +709,7 @@ _FromUsers = (
     WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
-_FromStore = Persisted | PersistFailed | StoreResponse
+_FromStore = Persisted | PersistFailed | NewsExpired | StoreResponse
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = (
@@ -709,6 +718,7 @@ Event = (
     | AddHostedDevice
     | effects.ValidEntriesChanged
     | effects.HistoryFound
+    | effects.ExpiredElsewhere
     | _FromNode
     | _FromStore
     | _FromPeers
@@ -946,6 +956,9 @@ class ReleaseNews(Struct, frozen=True, kw_only=True):
 
     skip: Mapping[FeedId, int] = field(default_factory=dict)
     """For some feeds, the sequence number up to which to stop waiting."""
+    expired: tuple[effects.ExpiredEntries, ...] = ()
+    """What retention has deleted on every neighbor, so that it will not arrive."""
+    wall_ms: int = 0
     history_ends_at: int | None = None
     """The current order key, if the node has fetched all the history that it can."""
 

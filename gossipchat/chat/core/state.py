@@ -12,7 +12,7 @@ from gossipchat.chat.core.events import Effect, StoredChat
 from gossipchat.chat.core.local_devices import LocalDevice, LocalDevices
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.rules import Rules
-from gossipchat.gossip.effects import StartTimer
+from gossipchat.gossip.effects import ExpiredEntries, StartTimer
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
 from gossipchat.gossip.log.clock import OrderClock
@@ -65,6 +65,9 @@ class LogView(Protocol):
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
         """Return whether a neighbor has said that its retention deleted an entry."""
+
+    def expired_elsewhere(self, signed: FeedId) -> ExpiredEntries | None:
+        """Find the news that this node lacks, and that its neighbors have deleted."""
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """

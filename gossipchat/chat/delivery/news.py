@@ -4,7 +4,9 @@ Pass news to live streams, and decide how long they wait for a missing entry.
 The store releases each feed's entries in order
 (``gossipchat.store.messages.news_queue``). An entry that a member has offered is worth
 waiting for, even if the connection is lost. Any other must not block a stream, so it is
-skipped after a few seconds, and is marked if it arrives after all.
+skipped after a few seconds, and is marked if it arrives after all. If retention has
+deleted it on the neighbors, the streams also get a notice, whether or not any later
+entry is waiting.
 
 Waits are counted in checks, so time for which the node was paused does not count.
 """
@@ -14,13 +16,18 @@ from collections.abc import Sequence
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.types import FeedId
+from gossipchat.base.types import BoundedDict, FeedId
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Effect, WaitingFeed
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import HistoryEnd, HistoryFound
+from gossipchat.gossip.effects import (
+    ExpiredElsewhere,
+    ExpiredEntries,
+    HistoryEnd,
+    HistoryFound,
+)
 from gossipchat.gossip.log.ranges import span
 
 CHECK_INTERVAL = 0.5
@@ -33,6 +40,9 @@ message that is stored but not visible."""
 OFFERED_WAIT = 300.0
 """Seconds for which a stream waits for an entry that a member has offered. Without a
 limit, a member that never returns would block it forever."""
+
+MAX_EXPIRING_FEEDS = 1024
+"""Number of feeds that are watched for entries that have expired on the neighbors."""
 
 
 class _Wait(Struct):
@@ -63,6 +73,13 @@ class NewsDelivery:
         self._waits: dict[FeedId, tuple[WaitingFeed, _Wait]] = {}
         self._skip: dict[FeedId, int] = {}
 
+        self._expiring: dict[FeedId, float] = {}
+        """The seconds for which no neighbor has offered what one has deleted."""
+        self._expired: dict[FeedId, ExpiredEntries] = {}
+        """What the next request reports."""
+        self._reported = BoundedDict[FeedId, int](MAX_EXPIRING_FEEDS)
+        """The last expired entry that the store knows of, which saves asking again."""
+
         self._unsaved_history: list[HistoryEnd] = []
         self._is_fetching_history = stored.is_fetching_history
         self._lacking_history = dict(
@@ -79,6 +96,17 @@ class NewsDelivery:
         """Note which entries are history, for the next write to record."""
         self._unsaved_history += found.ends
         return []
+
+    def handle_expired_elsewhere(self, event: ExpiredElsewhere) -> list[Effect]:
+        """Give the other neighbors a few seconds to offer what one has deleted."""
+        if len(self._expiring) < MAX_EXPIRING_FEEDS:
+            self._expiring.setdefault(event.feed, 0.0)
+        return self._next_step()
+
+    def handle_expired(self, event: events.NewsExpired) -> list[Effect]:
+        """Continue after this node's retention has ended a wait."""
+        self._has_work |= event.news.has_waiting
+        return _deliveries(event.news, shown=()) + self._next_step()
 
     @property
     def unsaved_history(self) -> tuple[HistoryEnd, ...]:
@@ -114,6 +142,10 @@ class NewsDelivery:
             self._has_work = True
             return self._state.call_later(CHECK_INTERVAL, self._check)
         self._has_work |= released.has_more
+        for expired in request.expired:
+            self._reported.put(expired.feed, expired.last)
+            if self._expired.get(expired.feed) == expired:
+                del self._expired[expired.feed]
         if request.history_ends_at is not None and not released.has_more:
             self._is_fetching_history = bool(self._lacking_history)
         self._waits = {each.feed: self._wait_for(each) for each in released.waiting}
@@ -130,12 +162,14 @@ class NewsDelivery:
 
     def _next_step(self) -> list[Effect]:
         effects: list[Effect] = []
-        if self._waits or self._is_fetching_history:
+        if self._waits or self._expiring or self._is_fetching_history:
             effects += self._state.call_later(CHECK_INTERVAL, self._check)
         ends_history = self._is_fetching_history and not self._lacking_history
         if self._request is None and (self._has_work or ends_history):
             self._request = events.ReleaseNews(
                 skip=self._skip,
+                expired=tuple(self._expired.values()),
+                wall_ms=self._state.wall_ms,
                 history_ends_at=self._state.clock.value if ends_history else None,
             )
             self._skip = {}
@@ -146,6 +180,7 @@ class NewsDelivery:
     def _check(self) -> list[Effect]:
         for waiting, wait in self._waits.values():
             self._check_feed(waiting, wait)
+        self._check_expiring()
         if self._lacking_history:
             self._check_history()
         return self._next_step()
@@ -162,6 +197,28 @@ class NewsDelivery:
                 last = expected.lowest - 1
             self._skip[waiting.feed] = last
             self._has_work = True
+            # If the entries have expired, the notice must precede the later ones.
+            self._expiring[waiting.feed] = WAIT
+
+    def _check_expiring(self) -> None:
+        found = []
+        for feed in list(self._expiring):
+            expired = self._state.log.expired_elsewhere(feed)
+            if expired is None or expired.last == self._reported.get(feed):
+                del self._expiring[feed]
+            elif expired.last:
+                self._expiring[feed] += CHECK_INTERVAL
+                found.append(expired)
+            else:
+                self._expiring[feed] = 0.0
+        if all(self._expiring[each.feed] < WAIT for each in found):
+            return
+        # Taking the feeds that are nearly due as well gives one notice for one absence.
+        for expired in found:
+            if self._expiring[expired.feed] >= WAIT / 2:
+                self._expiring[expired.feed] = 0.0
+                self._expired[expired.feed] = expired
+        self._has_work = True
 
     def _is_expected(
         self, waiting: WaitingFeed, wait: _Wait, *, is_offered: bool
@@ -204,6 +261,9 @@ class NewsDelivery:
 
 def _deliveries(news: events.News, shown: Sequence[ChatMessage]) -> list[Effect]:
     effects: list[Effect] = []
+    if news.notice_number:
+        first = news.notice_number
+        effects.append(events.DeliverNews(first_number=first, messages=None))
     if news.messages:
         by_arrival = {message.n: message for message in shown}
         messages = None

@@ -58,6 +58,28 @@ class StreamPosition(NamedTuple):
     n: int
 
 
+class ExpiryNotice(Struct, frozen=True, kw_only=True):
+    """A place in a stream at which retention may have deleted unread messages."""
+
+    stream_position: StreamPosition
+    arrived_ms: int = 0
+    """When the node noticed, or 0 if it is the stream that has fallen behind."""
+
+    @property
+    def resume_token(self) -> str:
+        """The ``position`` that a client saves, like a message's."""
+        return f"{self.stream_position.news_number}-{self.arrived_ms}"
+
+
+class Expiries(Struct, frozen=True, kw_only=True):
+    """What a stream must know of retention in order not to skip messages silently."""
+
+    last_deleted: StreamPosition
+    """The last message that was deleted after it had been given a position."""
+    notices: tuple[ExpiryNotice, ...] = ()
+    """The next few places at which news expired before that, in order."""
+
+
 class MessageChange(Struct, frozen=True, kw_only=True):
     """An edit, reaction, deletion or pin that shows on a message, and its times."""
 

@@ -121,6 +121,10 @@ class MessageRelay:
         return self._render_text(message, is_old=True)
 
     async def _relay(self, message: schema.Message) -> None:
+        if message.is_expiry_notice:
+            self._output.notice(message.text)
+            self._cursor.advance(message.n, was_sent=True)
+            return
         await self._refresh_channel(message)
         replies = [] if self._cursor.was_shown(message.id) else self._render(message)
         if replies:

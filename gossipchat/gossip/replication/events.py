@@ -298,6 +298,7 @@ class Load(Struct, frozen=True):
 _ForNetwork = Dial | EndLink | SendFrames | SendDatagram
 _ForChat = (
     shared.BatchesArrived
+    | shared.ExpiredElsewhere
     | shared.HistoryFound
     | shared.RegisterChanged
     | shared.Rename

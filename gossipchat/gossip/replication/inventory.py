@@ -40,6 +40,10 @@ from gossipchat.gossip.wire.frames import MAX_RANGES, FeedRanges
 MAX_REFUSED_AUTHORS = 256
 """Maximum number of authors for which a refusal is remembered and reported."""
 
+MAX_EMPTIED_FEEDS = 256
+"""Number of completely expired feeds that a new neighbor is told of. A node that has
+missed an older one has almost certainly missed one of these too."""
+
 FEED_BYTES = 1024
 """Approximate memory for a feed in the index, including its digest."""
 
@@ -77,6 +81,7 @@ class Inventory:
         changes: The number of each feed's latest change, in ascending order. Branches
             count as their original feed, and registers are left out.
         last_change: The highest of those numbers.
+        emptied: The feeds that have most recently expired completely.
         cache: The batches that are in memory.
         entries: The total number of entries, excluding registers.
         authors: The IDs of each author's feeds and branches, excluding registers.
@@ -105,6 +110,7 @@ class Inventory:
         self.buckets = Buckets()
         self.changes: dict[FeedId, int] = {}
         self.last_change = 0
+        self.emptied = BoundedDict[FeedId, None](MAX_EMPTIED_FEEDS)
         self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
         self.authors: dict[AuthorKey, list[FeedId]] = {}
@@ -191,7 +197,13 @@ class Inventory:
             else:
                 tip = feed.tip_at(part.highest) or b""
                 yield FeedRanges.of(
-                    feed_id, part, feed.floor, tip[:8], signed, order_key
+                    feed_id,
+                    part,
+                    feed.floor,
+                    tip[:8],
+                    signed,
+                    order_key,
+                    floor_order_key=feed.floor_order_key,
                 )
 
     def digest(self) -> bytes:
@@ -322,13 +334,17 @@ class Inventory:
         self.allowances.charge(author, int(feeds * FEED_COST))
 
     def _recency(self, feed: Feed) -> tuple[bool, int]:
-        return feed.id.author == self._local_key, feed.last_order_key
+        order_key = max(feed.last_order_key, feed.floor_order_key)
+        return feed.id.author == self._local_key, order_key
 
     def _record_change(self, feed: Feed) -> None:
         if feed.id.epoch not in REGISTERS:
             self.last_change += 1
             self.changes.pop(feed.signed, None)
             self.changes[feed.signed] = self.last_change
+        self.emptied.pop(feed.id, None)
+        if feed.floor and not feed.segments:
+            self.emptied.put(feed.id, None)
 
     def _update_digest(self, feed: Feed) -> None:
         self._record_change(feed)

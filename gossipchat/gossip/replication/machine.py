@@ -272,6 +272,34 @@ class Replication:
         floors = (each.floors.get(entry.feed, 0) for each in self.state.neighbors)
         return entry.seq <= max(floors, default=0)
 
+    def expired_elsewhere(self, signed: FeedId) -> shared.ExpiredEntries | None:
+        """
+        Find the news that this node lacks, and that a neighbor's retention has deleted.
+
+        Returns:
+            None if there is no such news. Otherwise the result ends before the first
+            of it that another neighbor offers, so its ``last`` can be 0.
+        """
+        feeds = self.feeds_of(signed) or [self._inventory[signed]]
+        floors = (
+            (neighbor.floors[feed.id], neighbor.floor_order_keys[feed.id])
+            for neighbor in self.state.neighbors
+            for feed in feeds
+            if feed.id in neighbor.floors
+        )
+        floor, order_key = max(floors, default=(0, 0))
+        lacking = span(self.state.history.end_of(signed) + 1, floor)
+        for feed in feeds:
+            lacking = lacking.minus(feed.ranges).minus(span(1, feed.floor))
+        if not lacking or self._inventory.is_restricted(signed.author):
+            return None
+        offered = lacking.intersection(self.obtainable(signed))
+        if offered:
+            lacking = lacking.within(1, offered.lowest - 1)
+        return shared.ExpiredEntries(
+            feed=signed, last=lacking.highest, order_key=order_key
+        )
+
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """Return the last range of a feed that starts at or before an entry."""
         return self._inventory[entry.feed].segment_up_to(entry.seq)
@@ -678,7 +706,11 @@ class Replication:
         if sender.was_asked_for_history and not have.fresh:
             effects += self.state.history.add_offers(have.feeds, now)
         for item in have.feeds:
+            is_new_floor = item.floor > sender.floors.get(item.feed, 0)
             has_wanted_entries = pull.receive_have(self.state, sender, item)
+            signed = self.signed_feed(item.feed)
+            if is_new_floor and self.expired_elsewhere(signed):
+                effects.append(shared.ExpiredElsewhere(signed))
             if has_wanted_entries and have.fresh:
                 effects += push.wait_or_graft(self.state, sender, item.feed, now)
             elif has_wanted_entries:
@@ -693,6 +725,11 @@ class Replication:
         differing = sender.digests.compare(digest)
         for feed in differing:
             sender.advertise(feed)
+        if digest.day_hashes:
+            # This is the link's first digest. A feed without entries is in no digest,
+            # so the neighbor could not tell otherwise that it has missed them.
+            for feed in self._inventory.emptied:
+                sender.advertise(feed)
         if digest.ms_since_join is not None:
             self._offer_history(sender, differing, digest.ms_since_join)
 

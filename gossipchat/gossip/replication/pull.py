@@ -140,6 +140,7 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
     sender.last_order_keys[feed_id] = item.order_key
     if item.floor:
         sender.floors[feed_id] = item.floor
+        sender.floor_order_keys[feed_id] = item.floor_order_key
         sender.unlearn(feed_id, span(1, item.floor))
     return bool(inventory.missing(feed_id, sender.offered_ranges(feed_id)))
 

@@ -232,6 +232,8 @@ class Neighbor(Struct, eq=False):
     """For feeds in ``known``, the last entry's timestamp according to the peer."""
     floors: dict[FeedId, int] = {}
     """For feeds in ``known``, the last entry that the peer's retention has deleted."""
+    floor_order_keys: dict[FeedId, int] = {}
+    """For feeds in ``floors``, the highest timestamp among the deleted entries."""
     offers: dict[FeedId, bool] = {}
     """Feeds in which the peer may have entries that we lack, and whether those entries
     are live."""
@@ -447,6 +449,7 @@ class Neighbor(Struct, eq=False):
             self.offer_table(feed).pop(feed, None)
             self.last_order_keys.pop(feed, None)
             self.floors.pop(feed, None)
+            self.floor_order_keys.pop(feed, None)
 
     def _value(self, feed_id: FeedId, inventory: Inventory) -> tuple[int, int]:
         """

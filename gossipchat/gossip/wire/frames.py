@@ -207,6 +207,8 @@ class FeedRanges(ArrayMessage, frozen=True):
     history: Seq = 0
     """In the answer to a digest with ``ms_since_join``, the last entry that the sender
     had before the receiver joined."""
+    floor_order_key: Annotated[int, Meta(ge=0)] = 0
+    """In a ``Have`` frame, the highest timestamp among the entries up to ``floor``."""
 
     @classmethod
     def of(
@@ -217,6 +219,8 @@ class FeedRanges(ArrayMessage, frozen=True):
         tip: bytes = b"",
         signed: int | None = None,
         order_key: int = 0,
+        *,
+        floor_order_key: int = 0,
     ) -> Self:
         """Build an instance from a feed ID and ``(low, high)`` pairs."""
         return cls(
@@ -227,6 +231,7 @@ class FeedRanges(ArrayMessage, frozen=True):
             tip=tip,
             signed=signed,
             order_key=order_key,
+            floor_order_key=floor_order_key,
         )
 
     @property

@@ -33,7 +33,7 @@ from gossipchat.gossip.log.batch import PREV_OFFSET
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 32
+SCHEMA_VERSION = 33
 """The value of ``PRAGMA user_version``. A change to the schema, or to the encoding of a
 column, must increment it."""
 
@@ -205,8 +205,12 @@ NEWS_SCHEMA = f"""
         id INTEGER PRIMARY KEY,
         author BLOB NOT NULL,
         epoch INTEGER NOT NULL,  -- the signed epoch, even for a branch
-        settled BLOB,  -- the ranges that were stored or skipped, as MessagePack
-        complete_up_to INTEGER NOT NULL DEFAULT 0,  -- all is settled or history
+        settled BLOB,  -- the ranges that were stored or are below the floor
+        skipped_seq INTEGER NOT NULL DEFAULT 0,  -- nothing up to here is waited for
+        -- The last entry that the neighbors have deleted before it could be fetched.
+        expired_seq INTEGER NOT NULL DEFAULT 0,
+        expired_key INTEGER NOT NULL DEFAULT {-(2**63)},
+        complete_up_to INTEGER NOT NULL DEFAULT 0,  -- nothing before it is missing
         -- The last entry of the history, and the last one that was released in order.
         history_seq INTEGER NOT NULL DEFAULT 0,
         history_key INTEGER NOT NULL DEFAULT {-(2**63)},
@@ -399,6 +403,15 @@ SCHEMA = f"""
         INSERT INTO expiries (position) VALUES (old.position);
         DELETE FROM expiries WHERE position < old.position;
     END;
+
+    -- The places in the live streams at which news expired before they could deliver
+    -- it. Each takes an arrival number, a news number and a position. See news.
+    CREATE TABLE expiry_notices (
+        n INTEGER PRIMARY KEY,
+        news_number INTEGER NOT NULL UNIQUE,
+        position INTEGER NOT NULL UNIQUE,
+        arrived INTEGER NOT NULL
+    ) STRICT;
 
     -- An index of the words in entries.mentions.
     CREATE TABLE mentioned (
@@ -767,6 +780,9 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``news``: the highest news number that may have been used.
     - ``history``: set while history is being fetched. See ``broadcasts``.
     - ``expired_news``: the highest news number of a message that retention has deleted.
+    - ``expired_news_n``: the arrival number of that message.
+    - ``expired_n``: the highest arrival number of any such message.
+    - ``joined_at``: the wall time at which the node first heard of another node's log.
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``contacts``: the ``ContactState``, as MessagePack. See ``outages``.
     - ``open``: set while the store is open.

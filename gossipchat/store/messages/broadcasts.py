@@ -7,6 +7,9 @@ keep it from mistaking an old position for one of its own.
 
 History arrives newest first, so it gets its positions only when it is complete. They
 are below ``FIRST_NEWS``, which lets news go ahead for programs that want no history.
+
+A reader gets ``PositionError`` where broadcasts may be missing. ``expiries`` records
+those that were deleted after they had positions, and ``expiry_notices`` the others.
 """
 
 import json
@@ -36,6 +39,8 @@ FIRST_NEWS = 1 << (32 + RANDOM_BITS)
 """A position after all history and before all news. The first four billion positions of
 each kind are exact even in a JSON parser that has only floating-point numbers."""
 
+MAX_POSITION = 2**63 - 1
+
 MAX_NUMBERED_PER_STEP = 2048
 """Number of broadcasts from history that get their positions in one transaction."""
 
@@ -64,11 +69,20 @@ class StoredBroadcast(NamedTuple):
     is_late: bool
 
 
+class KnownLosses(NamedTuple):
+    """What was already missing when a reader started, and so causes no error."""
+
+    expiry: int = 0
+    """The last such row of ``expiries``."""
+    notice: int = 0
+    """The position of the last such row of ``expiry_notices``."""
+
+
 class BroadcastPage(NamedTuple):
     """Some consecutive broadcasts."""
 
     broadcasts: list[StoredBroadcast]
-    known_expiry: int
+    known: KnownLosses
     """The argument of that name with which to read the next page."""
 
 
@@ -80,9 +94,39 @@ class BroadcastTable:
 
     def last_position(self) -> int:
         """Return the position that all future news will come after."""
-        query = "SELECT max(position) FROM broadcasts"
-        stored: int = fetch_value(self._database, query) or 0
-        return max(stored, _expired_up_to(self._database), FIRST_NEWS)
+        query = """
+            SELECT max(position) FROM (
+                SELECT max(position) AS position FROM broadcasts
+                UNION ALL SELECT max(position) FROM expiries
+                UNION ALL SELECT max(position) FROM expiry_notices
+            )
+        """
+        last: int = fetch_value(self._database, query) or 0
+        return max(last, FIRST_NEWS)
+
+    def next_position(self) -> int:
+        """Return a new position after all others."""
+        counter = (self.last_position() >> RANDOM_BITS) + 1
+        query = f"SELECT {_position_sql('?')}"
+        position: int = fetch_value(self._database, query, counter)
+        return position
+
+    def record_deleted(self, position: int) -> None:
+        """Treat a position like that of a broadcast which retention has deleted."""
+        execute = self._database.execute
+        execute("INSERT INTO expiries (position) VALUES (?)", (position,))
+        execute("DELETE FROM expiries WHERE position < ?", (position,))
+
+    def has_unnumbered_news(self, feed_row: int, last: int) -> bool:
+        """Return whether any news up to an entry of a feed is waiting for history."""
+        if get_mark(self._database, "history") != _HistoryState.WITH_NEWS:
+            return False
+        query = """
+            SELECT 1 FROM batches CROSS JOIN broadcasts AS item
+                ON item.n BETWEEN batches.n AND batches.n + last - first
+            WHERE feed = ? AND first <= ? AND position IS NULL AND NOT is_history
+        """
+        return bool(fetch_value(self._database, query, feed_row, last))
 
     def begin_history(self) -> None:
         """Record that history is about to arrive."""
@@ -143,66 +187,120 @@ def is_fetching_history(database: sqlite3.Connection) -> bool:
     return bool(get_mark(database, "history") != _HistoryState.COMPLETE)
 
 
-def check_position(
-    database: sqlite3.Connection, position: int, known_expiry: int = 0
-) -> None:
-    """Raise ``PositionError`` unless every broadcast after a position can be read."""
-    expired = _expired_up_to(database, known_expiry)
-    if position in (0, expired):
-        return
-    advice = "pass since=0 to start again from the oldest stored broadcast"
-    if position < expired:
-        raise PositionError(
-            f"cannot resume after position {position}, because retention has deleted"
-            f" later broadcasts: {advice}"
-        )
-    query = "SELECT 1 FROM broadcasts WHERE position = ?"
-    if position != FIRST_NEWS and not fetch_value(database, query, position):
-        raise PositionError(
-            f"cannot resume after position {position}, which comes from another member"
-            f" or from before this member's data was restored or replaced: {advice}"
-        )
+def check_position(database: sqlite3.Connection, position: int) -> None:
+    """Raise ``PositionError`` unless a reader can start after a position."""
+    with database:
+        database.execute("BEGIN")
+        _find_readable_end(database, position, _known_losses(database, position, None))
 
 
-def read_broadcasts(reader: Reader, after: int, known_expiry: int = 0) -> BroadcastPage:
+def read_broadcasts(
+    reader: Reader, after: int, known: KnownLosses | None = None
+) -> BroadcastPage:
     """
     Return the next page of broadcasts. It is empty if there are no more yet.
-
-    Retention does not delete in order of position, so it leaves gaps. A subscriber that
-    starts at 0 has asked for whatever is stored, and skips the gaps that exist by then.
 
     Args:
         reader: The database.
         after: A position, or 0 for the oldest stored broadcast.
-        known_expiry: The last row of ``expiries`` that is no reason for an error.
+        known: The value from the reader's previous page, if it has had one.
 
     Raises:
-        PositionError: The position is not valid.
+        PositionError: The position is not valid, or broadcasts may be missing after it.
         StoreError: A broadcast is corrupt.
     """
     database = reader.database
     # In one snapshot, so that retention cannot intervene after the check.
     with database:
         database.execute("BEGIN")
-        if after == 0:
-            known_expiry = fetch_value(database, "SELECT max(id) FROM expiries") or 0
-        check_position(database, after, known_expiry)
-        is_incomplete = get_mark(database, "history") == _HistoryState.BEFORE_NEWS
-        must_wait = is_incomplete and after < FIRST_NEWS
-        broadcasts = [] if must_wait else _read_page(reader, after)
-    return BroadcastPage(broadcasts=broadcasts, known_expiry=known_expiry)
+        known = _known_losses(database, after, known)
+        end = _find_readable_end(database, after, known)
+        broadcasts = _read_page(reader, after, end)
+    return BroadcastPage(broadcasts=broadcasts, known=known)
 
 
-def _read_page(reader: Reader, after: int) -> list[StoredBroadcast]:
+def _known_losses(
+    database: sqlite3.Connection, after: int, known: KnownLosses | None
+) -> KnownLosses:
+    """
+    Return the losses that a reader accepts.
+
+    Retention does not delete in order of position, so it leaves gaps. A reader that
+    starts at 0, or where an error told it to go on, skips those that exist by then.
+    """
+    if known is None:
+        query = "SELECT max(position) FROM expiry_notices"
+        last_notice = (fetch_value(database, query) or 0) if after == 0 else 0
+        known = KnownLosses(notice=last_notice)
+    if after == 0 or _is_stored(database, after + 1):
+        last_expiry = fetch_value(database, "SELECT max(id) FROM expiries") or 0
+        known = known._replace(expiry=last_expiry)
+    return known
+
+
+def _find_readable_end(
+    database: sqlite3.Connection, after: int, known: KnownLosses
+) -> int:
+    """Return the position up to which a reader can go, or raise ``PositionError``."""
+    query = "SELECT min(position) FROM broadcasts WHERE position > ?"
+    next_stored: int = fetch_value(database, query, after) or MAX_POSITION
+    query = "SELECT max(position) FROM expiries WHERE id > ?"
+    expired: int = fetch_value(database, query, known.expiry) or 0
+    if after < expired:
+        # The number just below a stored broadcast stands for "accept the gaps".
+        raise _may_be_missing(after, go_on_from=min(next_stored - 1, expired))
+    if after not in (0, expired, FIRST_NEWS, next_stored - 1):
+        _require_own_position(database, after)
+    is_incomplete = get_mark(database, "history") == _HistoryState.BEFORE_NEWS
+    if is_incomplete and after < FIRST_NEWS:
+        return after
+
+    accepted = max(after, known.notice)
+    query = (
+        "SELECT max(position) FROM expiry_notices WHERE position > ? AND position < ?"
+    )
+    if notice := fetch_value(database, query, accepted, next_stored):
+        raise _may_be_missing(after, go_on_from=notice)
+    query = "SELECT min(position) FROM expiry_notices WHERE position > ?"
+    return fetch_value(database, query, accepted) or MAX_POSITION
+
+
+def _may_be_missing(after: int, *, go_on_from: int) -> PositionError:
+    return PositionError(
+        f"broadcasts may be missing after position {after}, because retention has"
+        " deleted entries before they were read here: reload any state that depends on"
+        f" them, and go on with since={go_on_from}",
+        position=go_on_from,
+    )
+
+
+def _require_own_position(database: sqlite3.Connection, position: int) -> None:
+    query = "SELECT 1 FROM expiry_notices WHERE position = ?"
+    if not _is_stored(database, position) and not fetch_value(
+        database, query, position
+    ):
+        raise PositionError(
+            f"cannot resume after position {position}, which comes from another member"
+            " or from before this member's data was restored or replaced: pass since=0"
+            " to start again from the oldest stored broadcast"
+        )
+
+
+def _is_stored(database: sqlite3.Connection, position: int) -> bool:
+    query = "SELECT 1 FROM broadcasts WHERE position = ?"
+    return bool(fetch_value(database, query, min(position, MAX_POSITION)))
+
+
+def _read_page(reader: Reader, after: int, end: int) -> list[StoredBroadcast]:
     rows = reader.database.execute(
         """
         SELECT position, is_history, is_late, author, epoch, first + item.n - batches.n
         FROM broadcasts AS item
         CROSS JOIN batches ON batches.n = (SELECT max(n) FROM batches WHERE n <= item.n)
         CROSS JOIN feeds ON id = feed
-        WHERE position > ? ORDER BY position LIMIT ?
+        WHERE position > ? AND position <= ? ORDER BY position LIMIT ?
         """,
-        (after, MAX_PAGE_LENGTH),
+        (after, end, MAX_PAGE_LENGTH),
     ).fetchall()
     page: list[StoredBroadcast] = []
     size = 0
@@ -239,8 +337,3 @@ def _read_page(reader: Reader, after: int) -> list[StoredBroadcast]:
 def _position_sql(counter: str) -> str:
     """Return the SQL for a new position, which is NULL if its counter is."""
     return f"(({counter}) << {RANDOM_BITS}) | (random() & {2**RANDOM_BITS - 1})"
-
-
-def _expired_up_to(database: sqlite3.Connection, known_expiry: int = 0) -> int:
-    query = "SELECT max(position) FROM expiries WHERE id > ?"
-    return fetch_value(database, query, known_expiry) or 0

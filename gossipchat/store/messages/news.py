@@ -4,15 +4,21 @@ Number the messages and broadcasts that the ``NewsQueue`` releases.
 A stream reads messages by ``entries.news_number``. That is 0 while a message waits, and
 counts up from 1 as news is released. For history it is a negative form of the order
 key, so history sorts before all news, and in the order in which it was written.
+
+News that expires before it is released leaves an *expiry notice* in its place. Expired
+entries cannot be inspected, so the notice goes into both the messages and the
+broadcasts.
 """
 
 import json
 import sqlite3
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core import events
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage, StreamPosition
+from gossipchat.gossip.effects import ExpiredEntries
+from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.store.engine.database import (
     fetch_value,
     get_mark,
@@ -27,16 +33,24 @@ from gossipchat.store.messages.news_queue import (
     NewsKind,
     NewsQueue,
     ReleasedItem,
+    has_waiting_news,
     items_in,
 )
 from gossipchat.store.private_rooms.room_keys import NewBatch, may_become_readable
 
 
 class NewsTables:
-    """The tables behind live streams. Use this inside a transaction."""
+    """
+    The tables behind live streams. Use this inside a transaction.
 
-    def __init__(self, database: sqlite3.Connection) -> None:
+    Args:
+        database: The connection to write to.
+        take_n: Assigns an arrival number to an expiry notice.
+    """
+
+    def __init__(self, database: sqlite3.Connection, take_n: Callable[[], int]) -> None:
         self._database = database
+        self._take_n = take_n
         self._queue = NewsQueue(database, self._is_withheld)
         self._broadcasts = BroadcastTable(database)
 
@@ -51,6 +65,8 @@ class NewsTables:
 
         ``visible`` has the arrival numbers of the messages that were shown.
         """
+        if not request.is_local:
+            self._record_join(request.arrived_ms)
         if request.history:
             self._queue.extend_history(request.history)
             self._broadcasts.begin_history()
@@ -80,9 +96,10 @@ class NewsTables:
 
     def release(self, request: events.ReleaseNews) -> events.NewsReleased:
         """Release the next few waiting entries."""
+        notice = self._expire_elsewhere(request)
         self._queue.skip(request.skip)
         released, has_more = self._queue.release()
-        last_broadcast = self._broadcasts.add([], released)
+        last_broadcast = self._broadcasts.add([], released) or notice.last_broadcast
         if request.history_ends_at is not None:
             self._queue.close_history(request.history_ends_at)
             has_more |= self._broadcasts.end_history()
@@ -92,8 +109,81 @@ class NewsTables:
             messages=self._number_messages(released),
             last_broadcast=last_broadcast,
             has_waiting=bool(waiting),
+            notice_number=notice.notice_number,
         )
         return events.NewsReleased(news=news, waiting=waiting, has_more=has_more)
+
+    def expire_here(self, expired: ExpiredEntries, feed_row: int) -> bool:
+        """
+        Record that retention is about to delete the start of a row of ``feeds``.
+
+        Returns:
+            Whether that includes news which has not been released, or not arrived.
+        """
+        has_missed = self._queue.expire_here(expired, self._joined_key())
+        return has_missed or self._broadcasts.has_unnumbered_news(
+            feed_row, expired.last
+        )
+
+    def after_expiry(self, *, has_missed: bool, wall_ms: int) -> events.News:
+        """Append a notice if news was missed, and say whether entries are waiting."""
+        has_waiting = has_waiting_news(self._database)
+        if not has_missed:
+            return events.News(has_waiting=has_waiting)
+        number = get_mark(self._database, "news") + 1
+        set_mark(self._database, "news", number)
+        position = self._broadcasts.next_position()
+        self._database.execute(
+            "INSERT INTO expiry_notices VALUES (?, ?, ?, ?)",
+            (self._take_n(), number, position, wall_ms),
+        )
+        return events.News(
+            last_broadcast=position, has_waiting=has_waiting, notice_number=number
+        )
+
+    def record_deleted(self, position: StreamPosition, highest_n: int) -> None:
+        """
+        Record that retention has deleted released messages.
+
+        Args:
+            position: The position of the last one in the streams.
+            highest_n: The highest arrival number among them.
+        """
+        database = self._database
+        if position.news_number > get_mark(database, "expired_news"):
+            set_mark(database, "expired_news", position.news_number)
+            set_mark(database, "expired_news_n", position.n)
+        set_mark(database, "expired_n", max(highest_n, get_mark(database, "expired_n")))
+
+    def delete_notices(self, before_n: int) -> None:
+        """Delete the notices before an arrival number, as if they were entries."""
+        rows = self._database.execute(
+            "DELETE FROM expiry_notices WHERE n < ? RETURNING n, news_number, position",
+            (before_n,),
+        ).fetchall()
+        if rows:
+            n, news_number, position = max(rows)
+            self.record_deleted(StreamPosition(news_number, n), highest_n=n)
+            self._broadcasts.record_deleted(position)
+
+    def _expire_elsewhere(self, request: events.ReleaseNews) -> events.News:
+        if not request.expired:
+            return events.News()
+        self._record_join(request.wall_ms)
+        has_missed = self._queue.expire_elsewhere(
+            request.expired,
+            joined_key=self._joined_key(),
+            now_key=request.wall_ms << COUNTER_BITS,
+        )
+        return self.after_expiry(has_missed=has_missed, wall_ms=request.wall_ms)
+
+    def _record_join(self, wall_ms: int) -> None:
+        query = "INSERT OR IGNORE INTO marks VALUES ('joined_at', ?)"
+        self._database.execute(query, (wall_ms,))
+
+    def _joined_key(self) -> int:
+        joined_at: int = get_mark(self._database, "joined_at")
+        return joined_at << COUNTER_BITS
 
     def _number_history(self, items: Iterable[Item]) -> None:
         numbers = [item.n for item in items if item.kind is NewsKind.MESSAGE]

@@ -24,7 +24,7 @@ from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.events import StoredBatch, WaitingFeed
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import HistoryEnd
+from gossipchat.gossip.effects import ExpiredEntries, HistoryEnd
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.ranges import Ranges, span
 from gossipchat.store.engine.database import fetch_value, to_signed, to_unsigned
@@ -89,6 +89,9 @@ class _Feed(Struct, kw_only=True):
 
     row: int
     settled: Ranges
+    skipped_seq: int
+    expired_seq: int
+    expired_key: int
     history_seq: int
     history_key: int
     released_seq: int
@@ -98,7 +101,23 @@ class _Feed(Struct, kw_only=True):
 
     @property
     def complete_up_to(self) -> int:
-        return self.settled.union(span(1, self.history_seq)).prefix
+        not_awaited = max(self.history_seq, self.skipped_seq, self.expired_seq)
+        return self.settled.union(span(1, not_awaited)).prefix
+
+    def has_missed(self, last: int) -> bool:
+        """Return whether any news up to an entry is neither stored nor reported."""
+        first = max(self.history_seq, self.expired_seq) + 1
+        return bool(span(first, last).minus(self.settled))
+
+    def is_before_join(self, expired: ExpiredEntries, joined_key: int) -> bool:
+        """
+        Return whether expired entries were written before this node joined.
+
+        No neighbor can offer them as history, so this is left to their timestamps,
+        unless the node has had earlier entries of the feed.
+        """
+        is_known = self.history_seq or self.released_seq or self.settled.covers(1)
+        return not is_known and expired.order_key < joined_key
 
     def is_history(self, item: Item) -> bool:
         # A device that was restored from a snapshot reuses numbers, but not keys.
@@ -194,12 +213,49 @@ class NewsQueue:
         feeds = _FeedRows(self._database)
         for id, last in up_to.items():
             feed = feeds[id]
-            feed.settled = feed.settled.union(span(1, last))
+            feed.skipped_seq = max(feed.skipped_seq, last)
             self._database.execute(
                 "DELETE FROM waiting_news WHERE feed = ? AND seq <= ? AND kind = ?",
                 (feed.row, last, NewsKind.WITHHELD),
             )
         feeds.save()
+
+    def expire_elsewhere(
+        self, entries: Iterable[ExpiredEntries], joined_key: int, now_key: int
+    ) -> bool:
+        """
+        Stop waiting for entries that the neighbors have deleted.
+
+        Args:
+            entries: The entries.
+            joined_key: The order key for the time at which this node joined.
+            now_key: The order key for the current time.
+
+        Returns:
+            Whether the streams have missed any news that they have not been told of.
+        """
+        feeds = _FeedRows(self._database)
+        has_missed = False
+        for expired in entries:
+            feed = feeds[expired.feed]
+            if not feed.is_before_join(expired, joined_key):
+                has_missed |= feed.has_missed(expired.last)
+            feed.expired_seq = max(feed.expired_seq, expired.last)
+            feed.expired_key = max(feed.expired_key, min(expired.order_key, now_key))
+        feeds.save()
+        return has_missed
+
+    def expire_here(self, expired: ExpiredEntries, joined_key: int) -> bool:
+        """Like ``expire_elsewhere``, for entries that this node is about to delete."""
+        feeds = _FeedRows(self._database)
+        feed = feeds[expired.feed]
+        query = "SELECT 1 FROM waiting_news WHERE feed = ? AND seq BETWEEN 1 AND ?"
+        is_waiting = fetch_value(self._database, query, feed.row, expired.last)
+        has_missed = bool(is_waiting) or feed.has_missed(expired.last)
+        is_before_join = feed.is_before_join(expired, joined_key)
+        feed.settled = feed.settled.union(span(1, expired.last))
+        feeds.save()
+        return has_missed and not is_before_join
 
     def release(self) -> tuple[list[ReleasedItem], bool]:
         """Release the next few entries, and also return whether more may be ready."""
@@ -370,19 +426,31 @@ class _FeedRows(dict[FeedId, _Feed]):
         self._database = database
 
     def __missing__(self, id: FeedId) -> _Feed:
-        row, settled, history_seq, history_key, released_seq, released_key = (
-            self._database.execute(
-                "INSERT INTO news_feeds (author, epoch) VALUES (?, ?)"
-                " ON CONFLICT DO UPDATE SET history_seq = history_seq RETURNING"
-                " id, settled, history_seq, history_key, released_seq, released_key",
-                (id.author, to_signed(id.epoch)),
-            ).fetchone()
-        )
+        (
+            row,
+            settled,
+            skipped_seq,
+            expired_seq,
+            expired_key,
+            history_seq,
+            history_key,
+            released_seq,
+            released_key,
+        ) = self._database.execute(
+            "INSERT INTO news_feeds (author, epoch) VALUES (?, ?)"
+            " ON CONFLICT DO UPDATE SET history_seq = history_seq RETURNING"
+            " id, settled, skipped_seq, expired_seq, expired_key,"
+            " history_seq, history_key, released_seq, released_key",
+            (id.author, to_signed(id.epoch)),
+        ).fetchone()
         query = "SELECT max(released_key) FROM news_feeds WHERE author = ? AND id != ?"
         other_key = fetch_value(self._database, query, id.author, row)
         self[id] = _Feed(
             row=row,
             settled=_decode_ranges(settled),
+            skipped_seq=skipped_seq,
+            expired_seq=expired_seq,
+            expired_key=to_unsigned(expired_key),
             history_seq=history_seq,
             history_key=to_unsigned(history_key),
             released_seq=released_seq,
@@ -395,11 +463,15 @@ class _FeedRows(dict[FeedId, _Feed]):
         for feed in self.values():
             self._database.execute(
                 "UPDATE news_feeds SET settled = ?, complete_up_to = ?,"
+                " skipped_seq = ?, expired_seq = ?, expired_key = ?,"
                 " history_seq = ?, history_key = ?, released_seq = ?, released_key = ?"
                 " WHERE id = ?",
                 (
                     msgpack.encode(tuple(feed.settled)),
                     feed.complete_up_to,
+                    feed.skipped_seq,
+                    feed.expired_seq,
+                    to_signed(feed.expired_key),
                     feed.history_seq,
                     to_signed(feed.history_key),
                     feed.released_seq,
@@ -422,6 +494,9 @@ def _split_history(
             news.append(item)
             # History cannot extend past news, so later gaps are worth waiting for.
             feed.history_seq = min(feed.history_seq, item.seq - 1)
+            if item.order_key > feed.expired_key:
+                # The entry is newer than those that a neighbor claims to have deleted.
+                feed.expired_seq = min(feed.expired_seq, item.seq - 1)
     return history, news
 
 

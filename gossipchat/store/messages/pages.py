@@ -8,6 +8,7 @@ second brings them up to date (see ``amendments``).
 from __future__ import annotations
 
 import re
+import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from math import inf
@@ -18,7 +19,12 @@ from msgspec.structs import replace
 from gossipchat.base.errors import PositionError
 from gossipchat.base.types import EntryId, FeedId, PageBound, SortPosition
 from gossipchat.chat.model.bodies import MessageKind, Pin
-from gossipchat.chat.model.message import ChatMessage, StreamPosition
+from gossipchat.chat.model.message import (
+    ChatMessage,
+    Expiries,
+    ExpiryNotice,
+    StreamPosition,
+)
 from gossipchat.gossip.effects import Gap
 from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.store.engine.database import (
@@ -61,6 +67,9 @@ use before ``MAX_PAGE_BYTES`` is applied."""
 NEIGHBORS_OF_A_DATE = 16
 """Number of messages on each side of a date that decide where in a conversation that
 date lies. They outvote the few that have a wrong time."""
+
+MAX_EXPIRY_NOTICES = 128
+"""Number of expiry notices that are read at a time."""
 
 _INDEX_FOR_KIND = {IS_TOPIC: "topics", IS_PIN: "pins"}
 
@@ -133,11 +142,20 @@ def find_stream_position(reader: Reader, n: int) -> StreamPosition:
     """
     database = reader.database
     next_number = get_mark(database, "news") + 1
-    own = fetch_value(database, "SELECT news_number FROM entries WHERE n = ?", n)
-    if own:
-        return StreamPosition(own, n)
+    for table in ("entries", "expiry_notices"):
+        own = fetch_value(database, f"SELECT news_number FROM {table} WHERE n = ?", n)
+        if own:
+            return StreamPosition(own, n)
+    last_deleted = _last_deleted(database)
+    if n and n == last_deleted.n:
+        return last_deleted
     query = "SELECT min(news_number) FROM entries WHERE n > ? AND news_number != 0"
-    return StreamPosition(fetch_value(database, query, n) or next_number, 0)
+    next_number = fetch_value(database, query, n) or next_number
+    query = "SELECT min(news_number) FROM expiry_notices WHERE n > ?"
+    next_number = min(next_number, fetch_value(database, query, n) or next_number)
+    if 0 < n <= get_mark(database, "expired_n"):
+        next_number = min(next_number, last_deleted.news_number)
+    return StreamPosition(next_number, 0)
 
 
 def find_resume_position(reader: Reader, token: str) -> StreamPosition:
@@ -146,15 +164,42 @@ def find_resume_position(reader: Reader, token: str) -> StreamPosition:
     if match is None:
         raise PositionError("position must be the position field of a message")
     number, arrived_ms = map(int, match.groups())
-    query = "SELECT arrived FROM entries WHERE news_number = ? AND news_number != 0"
-    is_stored = fetch_value(reader.database, query, number) == arrived_ms
-    expired = get_mark(reader.database, "expired_news")
-    if number == expired or (number > expired and is_stored):
+    query = """
+        SELECT arrived FROM entries WHERE news_number = ?1 AND news_number != 0
+        UNION ALL SELECT arrived FROM expiry_notices WHERE news_number = ?1
+    """
+    stored_ms = fetch_value(reader.database, query, number)
+    last_deleted = _last_deleted(reader.database)
+    has_expired = stored_ms is None and number <= last_deleted.news_number
+    if has_expired or stored_ms == arrived_ms:
         return StreamPosition(news_number=number + 1, n=0)
     raise PositionError(
-        f"cannot resume after position {token}, because messages have been deleted"
-        " or this node's data was restored or replaced: start again without it"
+        f"cannot resume after position {token}, because its message was discarded, or"
+        " this node's data was restored or replaced: start again without it"
     )
+
+
+def read_expiries(reader: Reader, after: StreamPosition) -> Expiries:
+    """Return what retention means for a stream that is at a position."""
+    rows = reader.database.execute(
+        "SELECT news_number, n, arrived FROM expiry_notices"
+        " WHERE (news_number, n) > (?, ?) ORDER BY news_number LIMIT ?",
+        (*after, MAX_EXPIRY_NOTICES),
+    )
+    notices = tuple(
+        ExpiryNotice(stream_position=StreamPosition(number, n), arrived_ms=arrived_ms)
+        for number, n, arrived_ms in rows.fetchall()
+    )
+    # This is read last, because a notice that is deleted meanwhile raises it.
+    return Expiries(notices=notices, last_deleted=_last_deleted(reader.database))
+
+
+def _last_deleted(database: sqlite3.Connection) -> StreamPosition:
+    query = """
+        SELECT coalesce((SELECT value FROM marks WHERE what = 'expired_news'), 0),
+            coalesce((SELECT value FROM marks WHERE what = 'expired_news_n'), 0)
+    """
+    return StreamPosition._make(database.execute(query).fetchone())
 
 
 def read_history(

@@ -51,6 +51,12 @@ class WriteCounters:
         """The highest arrival number that has been assigned."""
         return self.next_n - 1
 
+    def take_n(self) -> int:
+        """Assign an arrival number to something that is not an entry."""
+        self.next_n += 1
+        self.save_last_n()
+        return self.last_n
+
     def save_last_n(self) -> None:
         """Keep the highest arrival number from being reused once its row is deleted."""
         set_mark(self._database, "n", self.last_n)

@@ -13,6 +13,7 @@ from math import inf
 from typing import Any
 
 from gossipchat.base.errors import StoreError
+from gossipchat.chat.core.events import NewsExpired
 from gossipchat.gossip.replication.events import BatchesErased, FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.engine import database
@@ -216,6 +217,7 @@ class Trimmer:
         counts: The entries that retention has deleted since startup, under the keys
             ``deleted.REASON``. The writer replaces the whole object, so any thread can
             read it.
+        on_news_expired: Called on the writer thread if a step affects live streams.
     """
 
     def __init__(
@@ -225,6 +227,7 @@ class Trimmer:
         queue_write: Callable[[Callable[[], Any], Callback[Any]], None],
     ) -> None:
         self.counts: Counter[str] = Counter()
+        self.on_news_expired: Callable[[NewsExpired], None] = ignore_result
         self._tables = tables
         self._connection = tables.database
         self._scrubber = scrubber
@@ -309,3 +312,5 @@ class Trimmer:
             self._scrubber.schedule()
         for floor in step.floors:
             self._on_floor(floor)
+        if step.news.notice_number or step.news.has_waiting:
+            self.on_news_expired(NewsExpired(step.news))

@@ -36,12 +36,12 @@ class LogTables:
         self.local_author = local_author
         self.counters = WriteCounters(database, next_n)
         self.row_ids = RowIds(database)
-        self.retention = Retention(database)
+        self.news = NewsTables(database, self.counters.take_n)
+        self.retention = Retention(database, self.news)
         self.eraser = Eraser(database)
         self.room_keys = RoomKeyTables(database)
         self.held = HeldReplies(database)
         self.shared = SharedItemTables(database)
-        self.news = NewsTables(database)
         self.actions = ActionTable(database)
         self.messages = MessageWriter(
             database,

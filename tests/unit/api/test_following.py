@@ -22,7 +22,7 @@ from gossipchat.base.types import AuthorKey, EntryId, Reference, RoomName
 from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import Edit, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
-from gossipchat.chat.model.message import ChatMessage, StreamPosition
+from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.team.person import PersonId
@@ -179,6 +179,9 @@ class SlowStore:
         since = None if after is None else max(after.n, after.news_number - 1)
         return self.messages(conversation, since, limit)
 
+    def expiries(self, after: StreamPosition) -> Deferred[Expiries]:
+        return succeed(Expiries(last_deleted=StreamPosition(0, 0)))
+
     def watch_news(self, watcher: Callable[[DeliverNews], None]) -> Unsubscribe:
         def notify(message: ChatMessage) -> None:
             has_waited = message.n % 700 == 0
@@ -200,6 +203,7 @@ class SlowStore:
             last,
             follow=True,
             render=lambda _: Done(),
+            render_notice=lambda _: Done(),
         )
 
     def complete_read(self) -> bool:

@@ -23,6 +23,7 @@ from gossipchat.store.messages.broadcasts import (
 from gossipchat.store.messages.pages import (
     find_resume_position,
     find_stream_position,
+    read_expiries,
     read_news,
 )
 from tests.multinode.room_nodes import Node, play
@@ -214,7 +215,7 @@ def test_malformed_position_is_rejected(token: str) -> None:
         find_resume_position(chat_node().reader, token)
 
 
-def test_bot_cannot_resume_from_another_database_or_before_expired_messages() -> None:
+def test_bot_can_resume_after_expired_messages_but_not_from_another_database() -> None:
     ann, bob, _ = acquaintances()
     bob.receive(write(ann, *"12"))
     behind, current = (
@@ -232,9 +233,10 @@ def test_bot_cannot_resume_from_another_database_or_before_expired_messages() ->
         bob.reader, None, find_resume_position(bob.reader, current), 10
     )
     assert third.text == "3"
-    for node in (ann, bob):
-        with pytest.raises(PositionError, match="start again"):
-            find_resume_position(node.reader, behind)
+    resumed = find_resume_position(bob.reader, behind)
+    assert resumed < read_expiries(bob.reader, resumed).last_deleted
+    with pytest.raises(PositionError, match="start again"):
+        find_resume_position(ann.reader, behind)
 
 
 # --- Broadcasts -----------------------------------------------------------------------
@@ -326,13 +328,13 @@ def test_reading_from_the_start_skips_only_broadcasts_that_were_already_deleted(
 
     assert payloads(bob) == "xyza"
     evict_until("xyz")
-    (first, *rest), known_expiry = read_broadcasts(bob.reader, after=0)
+    (first, *rest), known = read_broadcasts(bob.reader, after=0)
 
     evict_until("yz")
-    assert read_broadcasts(bob.reader, first.position, known_expiry).broadcasts == rest
+    assert read_broadcasts(bob.reader, first.position, known).broadcasts == rest
     evict_until("z")
     with pytest.raises(PositionError, match="retention"):
-        read_broadcasts(bob.reader, first.position, known_expiry)
+        read_broadcasts(bob.reader, first.position, known)
 
 
 def test_restored_snapshot_refuses_the_positions_that_were_given_out_after_it() -> None:

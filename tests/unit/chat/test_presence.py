@@ -73,6 +73,9 @@ class RegisterLog:
     def obtainable(self, signed: FeedId) -> Ranges:
         return NO_RANGES
 
+    def expired_elsewhere(self, signed: FeedId) -> None:
+        return None
+
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
         return False
 

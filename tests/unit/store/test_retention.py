@@ -15,8 +15,9 @@ from gossipchat.gossip.replication.allowance import batch_cost
 from gossipchat.gossip.replication.events import FloorRaised
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.engine.database import connect
-from gossipchat.store.retention import MAX_DELETIONS_PER_STEP, Retention
+from gossipchat.store.retention import MAX_DELETIONS_PER_STEP
 from gossipchat.store.startup import resume_arrival_numbers
+from gossipchat.store.writing.tables import LogTables
 from tests.unit.store.builders import (
     BOB,
     WALL,
@@ -206,7 +207,7 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
         instructions: list[None] = []
         with closing(connect(store.path)) as database:
             database.set_progress_handler(lambda: instructions.append(None), 1)
-            retention = Retention(database)
+            retention = LogTables(database, 1, None).retention
             retention.config = StoreConfig(max_age=DAY)
             step = retention.trim(WALL)
         assert step.deleted_entries == 1

@@ -235,6 +235,7 @@ class ChatStorage:
             member.driver, self._reactor, self.store, self.transfers
         )
         self.store.scrubber.on_erased = member.driver.feed_from_thread
+        self.store.trimmer.on_news_expired = member.driver.feed_from_thread
         member.memory_sources.append(self.transfers.buffers.usage)
         self.store.transactions.before_commit = self._write_other_files
         self._schedule_maintenance()

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.core.events import DeliverNews, PersonTyping, ReceiptChanged
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
-from gossipchat.chat.model.message import ChatMessage, StreamPosition
+from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import (
@@ -22,6 +22,7 @@ from gossipchat.node.services.people.preferences import Preferences
 from gossipchat.store.messages.pages import (
     find_resume_position,
     find_stream_position,
+    read_expiries,
     read_messages,
     read_news,
 )
@@ -77,6 +78,11 @@ class PersonStreams:
         """Like ``messages``, but in the order of streams: history, and then news."""
         position_of = attrgetter("stream_position")
         return await self._page(conversation, read_news, position_of, after, limit)
+
+    @deferred
+    async def expiries(self, after: StreamPosition) -> Expiries:
+        """Return where retention may have deleted messages after a position."""
+        return await self._source.read(lambda reader: read_expiries(reader, after))
 
     @deferred
     async def stream_position(self, n: int) -> StreamPosition:

@@ -7,6 +7,7 @@ The slash commands themselves run in the node, and are tested in ``tests/unit/ap
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.api.rendering import EXPIRY_NOTICE
 from gossipchat.apps.tui.plain_session import (
     BACKLOG_SIZE,
 )
@@ -53,6 +54,21 @@ def test_live_messages_are_shown_after_the_backlog_without_duplicates(
     assert chat.refresh() == ["-- You are now in #garden.", "<bob> one", "<bob> two"]
     assert chat.receive("garden", "three") == ["<bob> three"]
     assert chat.receive("lobby", "back") == ["#lobby <bob> back"]
+
+
+def test_notice_of_expired_messages_is_shown_once(chat: SessionDriver) -> None:
+    chat.receive("lobby", "seen")
+    chat.node.store.write(
+        lambda database: database.execute(
+            "INSERT INTO expiry_notices VALUES (100, 100, 100, 1)"
+        ),
+        lambda _: None,
+    )
+
+    first_output = SessionDriver(chat.node).first_output
+
+    assert first_output[:2] == ["<bob> seen", f"-- {EXPIRY_NOTICE}"]
+    assert str(first_output).count(EXPIRY_NOTICE) == 1
 
 
 def test_pending_backlog_is_discarded_after_switching_rooms(

@@ -177,6 +177,21 @@ def test_client_with_a_position_from_another_database_is_told_once_and_gets_the_
         assert ("repaired or replaced" in str(welcome)) == bool(expected)
 
 
+def test_client_is_told_once_that_messages_expired_while_it_was_away(
+    server: Server,
+) -> None:
+    password = server.new_password()
+    server.receive_remote("bert", "seen")
+    FakeClient(server).sign_in(password).drop()
+    server.receive_remote("bert", "expired")
+    server.node.expire_all()
+
+    for expected in (1, 0):
+        client = FakeClient(server).sign_in(password)
+        assert str(client.welcome).count("may be missing") == expected
+        client.drop()
+
+
 def test_each_password_gets_what_it_missed_once_and_in_order(server: Server) -> None:
     """The first missed message is written to a connection that is already dead."""
     server.receive_remote("bert", "before the first connection")

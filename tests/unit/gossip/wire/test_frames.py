@@ -65,12 +65,12 @@ def test_frames_round_trip_when_received_in_arbitrary_chunks(
 def test_frame_encodings_match_the_documented_format() -> None:
     feed = FeedId(KEY, epoch=7)
     feeds = (
-        FeedRanges.of(feed, ((2, 5), (9, 9)), floor=1),
+        FeedRanges.of(feed, ((2, 5), (9, 9)), floor=1, floor_order_key=4),
         FeedRanges.of(feed, (), tip=HASH[:8], signed=3, order_key=6),
     )
     raw_feeds = [
-        [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0, 0],
-        [KEY, 7, 0, [], HASH[:8], 3, 6, 0],
+        [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0, 0, 4],
+        [KEY, 7, 0, [], HASH[:8], 3, 6, 0, 0],
     ]
     wall_ms = 1_800_000_000_000
     cases: list[tuple[Frame, list[object]]] = [
@@ -107,7 +107,7 @@ def test_unknown_frame_types_and_extra_or_omitted_fields_are_tolerated() -> None
 
     longer_digest = raw_frame(DIGEST, HASH, False, b"", None, "new", {"x": 1})
     assert decode_frame(longer_digest) == frames.Digest(HASH)
-    longer_have = raw_frame(HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, 0, "new"]])
+    longer_have = raw_frame(HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, 0, 0, "new"]])
     assert decode_frame(longer_have) == have((1, 2))
 
     shorter_hello = raw_frame(HELLO, 1, HASH, ANN)

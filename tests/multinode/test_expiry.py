@@ -1,0 +1,309 @@
+"""Tests that streams tell their readers of entries that retention has deleted."""
+
+from collections.abc import Sequence
+
+import pytest
+
+from gossipchat.api.message_streams import MAX_QUEUED_BYTES
+from gossipchat.base.errors import PositionError
+from gossipchat.chat.core.events import BroadcastRequest
+from gossipchat.chat.delivery.news import WAIT
+from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
+from gossipchat.client.connection import JsonObject
+from gossipchat.store.config import StoreConfig
+from gossipchat.store.messages.broadcasts import KnownLosses, read_broadcasts
+from testbed.team_builder import TeamBuilder
+from tests.inline_team import InlineTeam, TeamNode
+from tests.unit.api.builders import items
+
+pytestmark = [pytest.mark.full, pytest.mark.promise("limits")]
+
+DAY_MS = 86_400_000
+MISSING = "!"
+"""Stands for a notice or a ``PositionError`` in what a reader has got."""
+
+
+@pytest.fixture
+def team() -> InlineTeam:
+    """Anna and Bert are linked. Cleo has yet to meet them."""
+    builder = TeamBuilder.of("anna", "bert")
+    team = InlineTeam(builder)
+    builder.invite("cleo")
+    team.announce("anna", "bert")
+    return team
+
+
+def send(team: InlineTeam, name: str, texts: str) -> None:
+    """Send each letter both as a message and as a broadcast."""
+    for text in texts:
+        team[name].say(text)
+        request = BroadcastRequest(request_id=object(), topic="", payload=text.encode())
+        team[name].driver.request(request)
+        team.run()
+
+
+def expire_all(team: InlineTeam, name: str) -> None:
+    """Let two days pass, after which a node deletes what is older than one."""
+    for node in team.nodes.values():
+        node.wall_ms += 2 * DAY_MS
+    node = team[name]
+    trimmer = node.store.trimmer
+    config = StoreConfig(max_age=86_400, trim_interval=10**6)
+    trimmer.enforce(config, on_floor=node.driver.feed_from_thread)
+    trimmer.on_news_expired = node.driver.feed_from_thread
+    trimmer.trim(node.wall_ms, lambda _: None)
+    team.run()
+
+
+def wait_out(team: InlineTeam) -> None:
+    team.run(WAIT + 1)
+
+
+def receive_b_without_a(team: InlineTeam) -> None:
+    """Cut Bert off, and give him only the second of two things that Anna sends."""
+    anna = team["anna"]
+    team.disconnect("bert")
+    team.run(BACKFILL_WAIT)
+    send(team, "anna", "a")
+    first = anna.author.next_seq
+    send(team, "anna", "b")
+    batches = anna.store.reader.batches(anna.author.feed, first, first + 1, 10_000)
+    team.inject("bert", *batches)
+
+
+def letters(messages: Sequence[JsonObject]) -> str:
+    return "".join(
+        MISSING if each.get("is_expiry_notice") else each["text"] for each in messages
+    )
+
+
+class Readers:
+    """A bot that follows a node's messages, and a program that reads its broadcasts."""
+
+    def __init__(self, node: TeamNode) -> None:
+        self.messages: list[JsonObject] = []
+        self._node = node
+        self._broadcasts = ""
+        self._position = 0
+        self._known: KnownLosses | None = None
+        self._follow(since=0)
+        self.read()
+
+    def resume(self, field: str) -> None:
+        """Start again from the last position, as after a restart."""
+        self._known = None
+        self._follow(**{field: self.messages[-1]["n" if field == "since" else field]})
+
+    def read(self) -> str:
+        """Return everything that the two have got, which must be the same."""
+        self.messages += items(self._client.receive())
+        while self._read_page():
+            pass
+        assert letters(self.messages) == self._broadcasts
+        return self._broadcasts
+
+    def _follow(self, **fields: object) -> None:
+        self._client = self._node.api
+        self.messages += items(self._client.request(1, "tail", follow=True, **fields))
+
+    def _read_page(self) -> bool:
+        try:
+            page = read_broadcasts(self._node.store.reader, self._position, self._known)
+        except PositionError as error:
+            assert "may be missing" in str(error)
+            self._broadcasts += MISSING
+            self._position = error.position
+            self._known = None
+            return True
+        self._known = page.known
+        for stored in page.broadcasts:
+            self._broadcasts += stored.broadcast.payload.decode()
+            self._position = stored.position
+        return bool(page.broadcasts)
+
+
+@pytest.mark.parametrize("later", ["", "d"])
+def test_live_readers_are_told_once_of_what_expired_during_a_partition(
+    team: InlineTeam, later: str
+) -> None:
+    readers = Readers(team["bert"])
+    send(team, "anna", "a")
+    team.disconnect("bert")
+    send(team, "anna", "bc")
+    expire_all(team, "anna")
+    send(team, "anna", later)
+
+    team.connect("anna", "bert")
+    wait_out(team)
+    assert readers.read() == f"a!{later}"
+
+    send(team, "anna", "e")
+    team.disconnect("bert")
+    team.connect("anna", "bert")
+    wait_out(team)
+    assert readers.read() == f"a!{later}e"
+
+
+@pytest.mark.parametrize("field", ["position", "since"])
+def test_resumed_readers_are_told_once_however_often_the_node_restarts(
+    team: InlineTeam, field: str
+) -> None:
+    readers = Readers(team["bert"])
+    send(team, "anna", "a")
+    readers.read()
+    team.disconnect("bert")
+    send(team, "anna", "bc")
+    expire_all(team, "anna")
+    team["anna"].restart()
+
+    for _ in range(2):
+        team["bert"].restart()
+        team.connect("anna", "bert")
+        wait_out(team)
+        readers.resume(field)
+        assert readers.read() == "a!"
+
+
+def test_readers_are_told_of_a_sender_that_came_and_expired_in_their_absence(
+    team: InlineTeam,
+) -> None:
+    readers = Readers(team["bert"])
+    team.disconnect("bert")
+    team.start("cleo").wall_ms = team["bert"].wall_ms + 60_000
+    team.connect("anna", "cleo")
+    send(team, "cleo", "a")
+    team.disconnect("cleo")
+    expire_all(team, "anna")
+
+    team.connect("anna", "bert")
+    wait_out(team)
+
+    assert readers.read() == "!"
+
+
+def test_readers_are_not_told_if_another_neighbor_still_has_the_entries(
+    team: InlineTeam,
+) -> None:
+    team.start("cleo")
+    team.connect("anna", "bert", "cleo")
+    readers = Readers(team["bert"])
+    team.disconnect("bert")
+    send(team, "anna", "ab")
+    expire_all(team, "anna")
+    send(team, "anna", "c")
+
+    team.connect("anna", "bert", "cleo")
+    wait_out(team)
+
+    assert readers.read() == "abc"
+
+
+@pytest.mark.parametrize("expires_on", ["anna", "bert"])
+def test_unavailable_entries_are_skipped_quietly_until_they_turn_out_to_be_lost(
+    team: InlineTeam, expires_on: str
+) -> None:
+    """Retention on Bert's own node means that it will never fetch them."""
+    readers = Readers(team["bert"])
+    receive_b_without_a(team)
+    wait_out(team)
+    assert readers.read() == "b"
+
+    expire_all(team, expires_on)
+    team.connect("anna", "bert")
+    wait_out(team)
+
+    assert readers.read() == "b!"
+
+
+@pytest.mark.parametrize("before_join", ["", "b"])
+def test_newcomer_that_reads_from_the_beginning_is_told_of_nothing(
+    team: InlineTeam, before_join: str
+) -> None:
+    send(team, "anna", "a")
+    expire_all(team, "anna")
+    send(team, "anna", before_join)
+    cleo = team.start("cleo")
+    cleo.wall_ms = team["anna"].wall_ms + 1000
+    tail = cleo.api
+    tail.request(1, "tail", since=0, follow=True)
+    known = read_broadcasts(cleo.store.reader, 0).known
+
+    team.connect("anna", "cleo")
+    team["anna"].wall_ms += 2000
+    send(team, "anna", "c")
+    wait_out(team)
+    wait_out(team)
+
+    assert letters(items(tail.receive())) == "c"
+    page = read_broadcasts(cleo.store.reader, 0, known)
+    payloads = b"".join(each.broadcast.payload for each in page.broadcasts)
+    assert payloads.decode() == f"{before_join}c"
+
+
+def test_readers_that_start_after_a_notice_do_not_get_it(team: InlineTeam) -> None:
+    send(team, "anna", "a")
+    team.disconnect("bert")
+    send(team, "anna", "b")
+    expire_all(team, "anna")
+    team.connect("anna", "bert")
+    wait_out(team)
+    api = team["bert"].api
+    latest = api.items_of("tail", last=1)
+    assert letters(latest) == "a!"
+    api.request(1, "tail", since=latest[-1]["n"], follow=True)
+
+    send(team, "anna", "c")
+
+    assert letters(items(api.receive())) == "c"
+    page = read_broadcasts(team["bert"].store.reader, 0)
+    assert [each.broadcast.payload for each in page.broadcasts] == [b"a", b"c"]
+
+
+@pytest.mark.parametrize("field", ["position", "since"])
+@pytest.mark.parametrize(("unread", "expected"), [("", "ad"), ("bc", "a!d")])
+def test_resumed_readers_are_told_if_their_own_node_has_deleted_unread_entries(
+    team: InlineTeam, field: str, unread: str, expected: str
+) -> None:
+    readers = Readers(team["bert"])
+    send(team, "anna", "a")
+    readers.read()
+    send(team, "anna", unread)
+    expire_all(team, "bert")
+    send(team, "anna", "d")
+
+    readers.resume(field)
+
+    assert readers.read() == expected
+
+
+def test_slow_bot_is_told_if_messages_expire_while_they_are_queued_for_it(
+    team: InlineTeam,
+) -> None:
+    api = team["bert"].api
+    api.request(1, "tail", follow=True)
+    api.pause_reading()
+    size = 20_000
+    count = MAX_QUEUED_BYTES // size + 5
+    for _ in range(count):
+        team["anna"].say("a" * size)
+    team.run()
+    expire_all(team, "bert")
+    send(team, "anna", "b")
+
+    received = letters(items(api.resume_reading()))
+
+    assert received.lstrip("a") == "!b"
+    assert len(received) < count * size
+
+
+def test_readers_are_told_if_their_node_deletes_entries_that_were_waiting_their_turn(
+    team: InlineTeam,
+) -> None:
+    readers = Readers(team["bert"])
+    receive_b_without_a(team)
+
+    expire_all(team, "bert")
+    team.connect("anna", "bert")
+    send(team, "anna", "c")
+
+    assert readers.read() == "!c"
