@@ -43,7 +43,7 @@ def convert_result(fields: object, result_type: type[ResultT]) -> ResultT:
         return result
 
 
-def is_other_kind_of_item(fields: object, item_type: type[Any]) -> bool:
+def is_other_kind_of_item(fields: object, item_type: Any) -> bool:
     """
     Return whether a stream item has unknown fields in place of most required ones.
 
@@ -57,12 +57,12 @@ def is_other_kind_of_item(fields: object, item_type: type[Any]) -> bool:
 
 
 @cache
-def _fields(struct: type[Any]) -> tuple[msgspec.structs.FieldInfo, ...]:
+def _fields(struct: Any) -> tuple[msgspec.structs.FieldInfo, ...]:
     return msgspec.structs.fields(struct)
 
 
 @cache
-def _field_names(item_type: type[Any]) -> tuple[frozenset[str], frozenset[str]]:
+def _field_names(item_type: Any) -> tuple[frozenset[str], frozenset[str]]:
     """Return the names of a struct's required fields, and those of all its fields."""
     fields = _fields(item_type)
     required = frozenset(field.encode_name for field in fields if field.required)
@@ -98,7 +98,7 @@ def _convert_union(value: object, options: tuple[Any, ...]) -> Any:
     return None
 
 
-def _convert_struct(value: dict[str, Any], struct: type[Struct]) -> Struct | None:
+def _convert_struct(value: dict[str, Any], struct: Any) -> Any:
     config = struct.__struct_config__
     if config.tag_field is not None and value.get(config.tag_field) != config.tag:
         return None

@@ -194,7 +194,8 @@ def restore_backup(
                     manifest = _read_manifest(archive, label)
                 root = allow_long_paths(staging)
                 skipped = _unpack(archive, label, manifest, root, report)
-            restored = _inspect(staging, manifest, skipped)
+            with _blaming_archive(label, staging):
+                restored = _inspect(staging, manifest, skipped)
         # If this is interrupted, the node finishes it when it starts.
         finish_switch(data_dir)
     return restored
@@ -498,6 +499,16 @@ def _reading_archive(label: str) -> Iterator[None]:
             f"{label} is damaged or is not a gossipchat backup ({exc}), so nothing was"
             " restored; try another backup"
         ) from None
+
+
+@contextmanager
+def _blaming_archive(label: str, staging: Path) -> Iterator[None]:
+    """Make errors name the archive, and not the copies that are about to be deleted."""
+    try:
+        yield
+    except StoreError as exc:
+        reason = str(exc).replace(f"{staging}{os.sep}", "")
+        raise StoreError(f"cannot restore {label}: {reason}") from None
 
 
 def _read_manifest(archive: ZipFile, label: str) -> _Manifest:

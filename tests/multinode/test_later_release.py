@@ -223,6 +223,23 @@ def test_node_warns_and_stops_encrypting_while_an_admins_statement_is_unreadable
     assert ann.texts(ROOM) == ["hello"]
 
 
+def test_statement_takes_effect_once_an_upgrade_makes_it_readable(
+    members: tuple[Node, Node, Node],
+) -> None:
+    ann, bob, cat = members
+    unreadable = unreadable_statement(bob, about=cat)
+    ann.receive([bob.forge(unreadable)])
+
+    ann.database.execute(
+        "UPDATE room_records SET body = ? WHERE body = ?",
+        (bob.change(cat, None).body, unreadable.body),
+    )
+    ann.start()
+
+    assert not list(ann.chat.private_rooms.warnings())
+    assert ann.members() == "ann bob"
+
+
 def test_unreadable_statement_of_an_ordinary_member_stops_nothing(
     members: tuple[Node, Node, Node],
 ) -> None:

@@ -454,6 +454,8 @@ class ChatSession(ABC):
             self.quit_requested = True
         elif result.action in _FILE_ACTIONS:
             self._run_file_command(outgoing)
+        elif result.action not in (None, *schema.ClientAction):
+            self.show(notice("That command needs a newer release of this client."))
         elif result.action is None or is_awaited or not self.draft.text:
             self._perform(result)
 

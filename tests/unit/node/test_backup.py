@@ -17,6 +17,9 @@ from tests.unit.store.builders import WALL, open_store
 
 ATTACHMENT = "files/ab/cd-4-ef.persistent"
 
+USER_VERSION_BYTES = slice(60, 64)
+"""Where the header of an SQLite file has ``PRAGMA user_version``."""
+
 
 def ignore_progress(stage: str, done: int, total: int) -> None:
     pass
@@ -128,6 +131,19 @@ def test_backup_from_a_newer_release_is_not_called_damaged(
         restore_backup(tmp_path / "backup", tmp_path / "restored", ignore_progress)
 
     assert os.listdir(tmp_path) == ["backup"]
+
+
+def test_backup_with_a_newer_database_is_refused_by_its_own_name(archive: Path) -> None:
+    with ZipFile(archive) as original:
+        files = {name: original.read(name) for name in original.namelist()}
+    database = bytearray(files["gossipchat.db"])
+    database[USER_VERSION_BYTES] = (SCHEMA_VERSION + 1).to_bytes(4)
+    with ZipFile(archive, "w") as later:
+        for name, content in (files | {"gossipchat.db": bytes(database)}).items():
+            later.writestr(name, content)
+
+    with pytest.raises(StoreError, match=r"backup: gossipchat\.db has .* from a newer"):
+        restore_backup(archive, archive.with_name("restored"), ignore_progress)
 
 
 def test_newer_release_is_left_to_back_up_its_own_directory(archive: Path) -> None:
