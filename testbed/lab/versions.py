@@ -1,6 +1,5 @@
 """Build other versions of the package, and run nodes on them."""
 
-import re
 import shutil
 import subprocess
 from pathlib import Path
@@ -12,17 +11,76 @@ PACKAGE = Path(gossipchat.__file__).parent
 
 LATER_VERSION = "99.0.0"
 
+_WITH_NEW_KEYS = "msgpack = later.msgpack_with(later.extend_maps)"
+
 _ADDITIONS = {
     "node/net/links/handshake.py": "LINK_VERSION += 1",
     "gossip/wire/frames.py": "encode_frame = later.extend_frames(encode_frame)",
     "gossip/wire/datagrams.py": (
-        "encode_datagram = later.extend_arrays(encode_datagram, 3)"
+        "encode_datagram = later.extend_datagrams(encode_datagram)"
     ),
     "chat/files/messages.py": "encode_message = later.extend_arrays(encode_message)",
     "chat/core/encryption.py": "_padded = later.extend_plaintexts(_padded)",
     "gossip/log/feed.py": "Author.compose = later.extend_entries(Author.compose)",
+    "team/joining/join_messages.py": (
+        "msgpack = later.msgpack_with(later.extend_arrays)"
+    ),
+    "node/services/team/host_requests.py": _WITH_NEW_KEYS,
+    "chat/private_rooms/room_actions.py": _WITH_NEW_KEYS,
+    "chat/private_rooms/room_signer.py": _WITH_NEW_KEYS,
+    "store/people.py": _WITH_NEW_KEYS,
+    "store/messages/actions.py": _WITH_NEW_KEYS,
+    "store/private_rooms/room_keys.py": _WITH_NEW_KEYS,
+    "node/datadir/team_files.py": _WITH_NEW_KEYS,
+    "node/datadir/state_files.py": "write_file = later.extend_files(write_file)",
+    "api/handlers/messages.py": "from gossipchat.chat.model.bodies import Poll",
+    "node/services/messaging/sending.py": (
+        "from gossipchat.chat.model.bodies import Vote"
+    ),
+    "api/connection.py": (
+        "from gossipchat.base.status import StatusWarning\n"
+        "_send = later.extend_responses(ApiConnection._send, StatusWarning)\n"
+        "ApiConnection._send = _send"
+    ),
 }
-"""The statement that the later version has at the end of each of these modules."""
+"""The statements that the later version has at the end of each of these modules."""
+
+_NEW_KINDS = """
+    POLL = "poll", Trait.IN_HISTORY | _REMOVABLE
+    VOTE = "vote", Trait.DELETABLE
+    VOID = """
+
+_NEW_BODIES = """
+class Poll(_Written, frozen=True, kw_only=True, omit_defaults=False, tag="poll"):
+    options: tuple[str, ...] = ("yes", "no")
+
+class Vote(Reaction, frozen=True, kw_only=True, tag="vote"):
+    pass
+
+Written = Poll | """
+
+_EDITS = (
+    ("chat/model/bodies.py", "\n    VOID = ", _NEW_KINDS),
+    ("chat/model/bodies.py", "\nWritten = ", _NEW_BODIES),
+    ("chat/model/bodies.py", "\nAmendment = ", "\nAmendment = Vote | "),
+    ("api/handlers/messages.py", "Emote(", "Poll("),
+    (
+        "node/services/messaging/sending.py",
+        "return Reaction(",
+        "return (Vote if emoji == later.VOTE else Reaction)(",
+    ),
+    ("api/requests/commands.py", 'PINS = "pins"', 'PINS = "gallery"'),
+    ("chat/model/spans.py", 'tag="strikethrough"', 'tag="spoiler"'),
+    ("chat/model/alerts.py", 'BOLD = "bold"', 'BOLD = "loud"'),
+    ("gossip/routing/directory.py", '{self.site:x}"', '{self.site:x} later"'),
+    ("node/net/discovery.py", "encrypt(plaintext,", 'encrypt(plaintext + b"later",'),
+    (
+        "team/roster/statements.py",
+        'MAX_EXTENSION_BYTES)] = b""',
+        'MAX_EXTENSION_BYTES)] = b"later"',
+    ),
+)
+"""The modules that the later version changes, with the old and the new text."""
 
 
 def build_later_version(directory: Path) -> Path:
@@ -31,15 +89,13 @@ def build_later_version(directory: Path) -> Path:
     shutil.copytree(PACKAGE, package)
     shutil.copy(Path(__file__).with_name("later_features.py"), package)
     (package / "VERSION").write_text(LATER_VERSION, encoding="ascii")
+    for module, old, new in _EDITS:
+        text = (package / module).read_text(encoding="utf-8")
+        assert text.count(old) == 1, f"{module} must contain {old!r} exactly once"
+        (package / module).write_text(text.replace(old, new), encoding="utf-8")
     for module, statement in _ADDITIONS.items():
         with (package / module).open("a", encoding="utf-8") as source:
             source.write(f"import gossipchat.later_features as later\n{statement}\n")
-
-    path = package / "team" / "roster" / "statements.py"
-    text = path.read_text(encoding="utf-8")
-    text, count = re.subn(r'(\n    extension: .* = )b""', r'\1b"later"', text)
-    assert count == 1
-    path.write_text(text, encoding="utf-8")
     return directory
 
 
@@ -54,4 +110,6 @@ def export_revision(revision: str, directory: Path) -> Path:
 
 def use_version(lab: Lab, name: str, directory: Path) -> None:
     """Make the named node run the package in ``directory`` from its next start on."""
-    lab.command_prefixes[name] = ("env", f"PYTHONPATH={directory}")
+    # The last ``env`` wins, and any earlier prefix stays in effect.
+    prefix = lab.command_prefixes.get(name, ())
+    lab.command_prefixes[name] = (*prefix, "env", f"PYTHONPATH={directory}")

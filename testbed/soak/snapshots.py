@@ -85,7 +85,7 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
         _with_files(snapshot, device, outbox, messages, seed),
         members=members,
         refusals=tuple(
-            each.text for each in status.warnings if KINDS[each.code] in REFUSALS
+            each.text for each in status.warnings if KINDS.get(each.code) in REFUSALS
         ),
         version=version,
         stored_markers=_markers_in(device.node.data_dir.rglob("*")),

@@ -15,7 +15,7 @@ import pytest
 
 from testbed.lab import NodeProcess
 from testbed.lab.invites import found_team, invite
-from testbed.lab.later_features import POLL_ROOM
+from testbed.lab.later_features import SKETCH_ROOM
 from testbed.lab.nat import CLUSTER_KEY, NatLab
 from testbed.lab.teams import key_of, wait_for_common_key
 from testbed.lab.versions import (
@@ -164,14 +164,14 @@ def test_cluster_keeps_working_at_every_step_of_a_rolling_upgrade(
     # An old relay connects a new node to an old one.
     use_version(lab, "anna", new)
     cluster.restart(anna)
-    anna.say("tea or coffee?", POLL_ROOM)
+    anna.say("a circle", SKETCH_ROOM)
     cluster.check_messages_and_files()
     assert hub.counter("transfers.forwarded")
     if not OLD_REVISION:
         assert anna.request("version")["gossipchat"] == LATER_VERSION
         assert hub.counter("dropped.transfer_unreadable")
-        # Bert has stored the poll, because he shows the messages that came after it.
-        assert bert.texts(POLL_ROOM) == []
+        # Bert has stored the new kind of entry, because he shows the later messages.
+        assert bert.texts(SKETCH_ROOM) == []
 
     # A new relay does the same. It also admits an old node, and later replaces the key
     # that this node has.
