@@ -538,9 +538,6 @@ SCHEMA = f"""
         newest INTEGER NOT NULL,  -- the highest order_key of its indexed entries
         stale_bytes INTEGER NOT NULL DEFAULT 0  -- estimated size of its deleted words
     ) STRICT;
-    CREATE VIEW searched (n, text, filters) AS
-        SELECT n, coalesce(search_text, text), 'in' || conversation || ' from' || sender
-        FROM entries WHERE {_is_one_of(kinds_of(WithText))} AND NOT erased;
     CREATE TRIGGER entry_deleted AFTER DELETE ON entries
         WHEN {_OLD_WORDS} != '' BEGIN {_MARK_SHARD_STALE} END;
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries

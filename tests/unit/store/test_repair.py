@@ -152,7 +152,9 @@ def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
 
 
 def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> None:
-    store.restart("DROP VIEW searched")
+    store.restart(
+        "CREATE TRIGGER broken BEFORE INSERT ON shards BEGIN SELECT * FROM missing; END"
+    )
     first = store.write(*["1"] * (MAX_IDLE_BACKLOG + 1), is_local=True)
     wait_until(lambda: get_mark(store.reader.database, "damaged"))
     assert store.raw.ok
