@@ -14,6 +14,7 @@ it imports anything else.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from gossipchat.base.errors import (
+        ConfirmationNeededError,
         ForkedError,
         GossipChatError,
         JoinTimeoutError,
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
         RefusedError,
         SlowConsumerError,
         StoreError,
+        UnsupportedError,
         UsageError,
     )
     from gossipchat.library import (
@@ -63,6 +65,7 @@ __all__ = [
     "ChangeKind",
     "Cluster",
     "ClusterService",
+    "ConfirmationNeededError",
     "EntryId",
     "ForkedError",
     "GossipChatError",
@@ -88,6 +91,7 @@ __all__ = [
     "Subscription",
     "TwistedCluster",
     "TwistedSubscription",
+    "UnsupportedError",
     "UsageError",
     "UserEvent",
     "WarningSeverity",

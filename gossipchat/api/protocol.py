@@ -24,6 +24,9 @@ API_VERSION = 1
 ENVELOPE_FIELDS = frozenset({"v", "id", "do", "chain", "window", "written_ms"})
 """The fields that any request can have in addition to its own."""
 
+INTERNAL_ENVELOPE_FIELDS = ("written_ms",)
+"""The fields that only the web UI sends. The others are stable."""
+
 JsonObject = dict[str, Any]
 """A decoded JSON object, such as a request or a response."""
 
@@ -40,3 +43,6 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
 }
 """The exception class for each ``kind`` of error response. The node uses the first
 class that matches an exception, so subclasses must come before their base classes."""
+
+INTERNAL_ERROR_KINDS = ("no_reachable_member", "no_team")
+"""The kinds that only internal requests cause. The others are stable."""

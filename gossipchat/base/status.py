@@ -6,6 +6,7 @@ from msgspec import field
 from msgspec.structs import replace
 
 from gossipchat.base.memory import MemoryUsage
+from gossipchat.base.stability import Stable
 from gossipchat.base.types import NodeName, Result
 from gossipchat.base.warnings import WENT_OFFLINE
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
@@ -53,21 +54,21 @@ class MemoryStatus(Result, frozen=True, kw_only=True):
 class StatusWarning(Result, frozen=True, kw_only=True):
     """Something that is wrong. docs/reference/warnings.md explains each ``code``."""
 
-    code: str
-    severity: WarningSeverity
-    since_ms: int
+    code: Stable[str]
+    severity: Stable[WarningSeverity]
+    since_ms: Stable[int]
     """When the problem began, or was first noticed, in Unix milliseconds."""
-    member: NodeName | None = None
+    member: Stable[NodeName | None] = None
     """The member concerned, or None if the warning is not about a single member."""
-    members: tuple[NodeName, ...] = ()
+    members: Stable[tuple[NodeName, ...]] = ()
     """The members concerned, if there are several."""
-    id: str
+    id: Stable[str]
     """Identifies the warning for as long as it lasts, even if its text changes."""
     summary: str
     """What is wrong, without final punctuation. ``text`` starts with it."""
-    text: str
+    text: Stable[str]
     """What is wrong and what has stopped. It is not escaped."""
-    advice: str
+    advice: Stable[str]
     """What to do."""
     rooms: tuple[str, ...] = ()
     """The names of the rooms whose alerts cannot arrive."""
@@ -131,17 +132,17 @@ class BackfillProgress(Result, frozen=True, kw_only=True):
 class NodeStatus(Result, frozen=True, kw_only=True):
     """The node's health and its view of the cluster."""
 
-    name: str
+    name: Stable[str]
     refused_name: str | None = None
     """The name that the node asked for, if another member already has it."""
-    id: str
-    members: dict[str, int]
+    id: Stable[str]
+    members: Stable[dict[str, int]]
     """The number of members with each status, including this node."""
     is_leaving: bool = False
     """Whether the node is leaving the cluster."""
-    healthy: bool = False
+    healthy: Stable[bool] = False
     """Whether none of the ``warnings`` is critical."""
-    unreachable: tuple[str, ...] = ()
+    unreachable: Stable[tuple[str, ...]] = ()
     """The members that this node considers dead."""
     relayed: bool = False
     """Whether this node cannot accept connections, and therefore uses relays."""
@@ -163,10 +164,11 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     store: StoreStatus = StoreStatus()
     files: FilesUsage = FilesUsage()
     memory: dict[str, MemoryStatus] = field(default_factory=dict)
-    warnings: tuple[StatusWarning, ...] = ()
+    warnings: Stable[tuple[StatusWarning, ...]] = ()
     """Everything that is wrong, the most important first."""
-    frontends: dict[str, str] = field(default_factory=dict)
-    """The addresses of ``socket``, ``irc``, ``web`` and ``metrics``, where enabled."""
+    frontends: Stable[dict[str, str]] = field(default_factory=dict)
+    """The addresses of ``socket``, ``irc``, ``web`` and ``metrics``, where enabled. A
+    1.x release may add others."""
     started_ms: int = 0
     """When the node started, in Unix milliseconds."""
     uptime_s: float

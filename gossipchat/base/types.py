@@ -18,6 +18,7 @@ from typing import NamedTuple, NewType, TypeVar
 from msgspec import Struct
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.stability import Stable, stable
 
 Key = TypeVar("Key", bound=Hashable)
 Value = TypeVar("Value")
@@ -94,7 +95,7 @@ class Result(Struct, frozen=True, kw_only=True):
     """
     The result of an API request, or one item of a stream.
 
-    Clients receive it as JSON, so the names of its fields are part of the API.
+    Clients receive it as JSON. Only the fields that are marked ``Stable`` are promised.
     """
 
 
@@ -104,8 +105,8 @@ class Result(Struct, frozen=True, kw_only=True):
 class Address(NamedTuple):
     """An IP address and port. ``host`` is in canonical form and is never a DNS name."""
 
-    host: str
-    port: int
+    host: Stable[str]
+    port: Stable[int]
 
     @property
     def packed(self) -> bytes:
@@ -113,6 +114,7 @@ class Address(NamedTuple):
         return _pack_host(self.host)
 
     @property
+    @stable
     def is_relayed(self) -> bool:
         """Whether the address stands for a member that cannot accept connections."""
         return self.host.startswith(RELAYED_PREFIX)
@@ -254,6 +256,7 @@ class EntryId(NamedTuple):
         return f"{MESSAGE_LINK_PREFIX}{self}"
 
     @classmethod
+    @stable
     def parse(cls, text: str) -> "EntryId":
         """
         Parse an ID of the form ``AUTHOR/EPOCH/SEQ``, or a link to a message.

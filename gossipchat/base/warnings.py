@@ -13,6 +13,7 @@ from enum import StrEnum
 
 from msgspec import Struct
 
+from gossipchat.base.stability import stable_enum
 from gossipchat.base.types import AuthorKey, NodeName
 
 REFERENCE_PAGE = "docs/reference/warnings.md"
@@ -26,6 +27,7 @@ SYMPTOM_SECONDS = 2 * RESTART_SECONDS
 returned, or it has been declared dead and reported."""
 
 
+@stable_enum(may_grow=False)
 class WarningSeverity(StrEnum):
     """How much a warning matters."""
 

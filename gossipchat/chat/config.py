@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from gossipchat.base.errors import ConfigError
+from gossipchat.base.stability import Stable
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.gossip.log.feed import REGISTER_ENTRIES, REGISTERS
 
@@ -11,7 +12,7 @@ from gossipchat.gossip.log.feed import REGISTER_ENTRIES, REGISTERS
 class ChatConfig:
     """Chat settings. Sizes are in bytes and durations are in seconds."""
 
-    max_text_bytes: int = field(default=MAX_TEXT_BYTES, metadata={"least": 1})
+    max_text_bytes: Stable[int] = field(default=MAX_TEXT_BYTES, metadata={"least": 1})
     """Maximum size of a message's text, at most 30000. Every node stores every message,
     so this affects the disk usage of the whole cluster."""
 
@@ -23,11 +24,11 @@ class ChatConfig:
     """Seconds for which a reply is held back if the message that it answers is missing.
     The wait is longer during backfill. Set to 0 to show replies as they arrive."""
 
-    say_rate: float = field(default=5.0, metadata={"least": 0})
+    say_rate: Stable[float] = field(default=5.0, metadata={"least": 0})
     """Sustained number of messages per second that each local person can send. Set to
     0 for no limit."""
 
-    say_burst: int = field(default=20, metadata={"least": 1})
+    say_burst: Stable[int] = field(default=20, metadata={"least": 1})
     """Number of messages that a person can send in a burst after an idle period."""
 
     alert_interval: float = 5.0

@@ -42,6 +42,7 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.base.stability import Stable, stable
 from gossipchat.base.system.interrupts import defer_interrupts
 from gossipchat.base.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.base.system.platforms import (
@@ -102,7 +103,7 @@ def connect(
     Args:
         data_dir: The node's data directory. A leading ``~`` is expanded.
         startup_wait: Seconds to wait if the node is still starting.
-        is_expected: Whether to wait even if no node has locked the directory yet.
+        is_expected: Internal. Whether to wait even if no node has locked the directory.
 
     Raises:
         NodeNotRunningError: No node is running there.
@@ -133,15 +134,16 @@ def connect(
 class ApiResponse(msgspec.Struct, frozen=True, kw_only=True):
     """One response to a request that was sent with ``Client.send``."""
 
-    request_id: int | None
+    request_id: Stable[int | None]
     """The ID that ``send`` returned, or None for an error of the whole connection."""
-    result: Any = None
+    result: Stable[Any] = None
     """The request's result or an item of its stream, with the type that the request
     table gives. It is None for an error and for the end of a stream."""
-    error: GossipChatError | None = None
-    is_last: bool = True
+    error: Stable[GossipChatError | None] = None
+    is_last: Stable[bool] = True
     """False if this is an item of a stream."""
 
+    @stable
     def unwrap(self) -> Any:
         """Return the result, or raise the error."""
         if self.error is not None:
@@ -169,7 +171,7 @@ class Client:
         hello: The node's greeting, with its name and the person that we act as.
     """
 
-    hello: schema.Greeting
+    hello: Stable[schema.Greeting]
 
     def __init__(self, sock: socket.socket, data_dir: Path) -> None:
         self.output_fd: int | None = None
@@ -200,6 +202,7 @@ class Client:
         """Close the connection."""
         self.close()
 
+    @stable
     def close(self) -> None:
         """Close the connection."""
         self._socket.close()
@@ -215,6 +218,7 @@ class Client:
 
     # --- Requests and streams ---------------------------------------------------------
 
+    @stable
     def request(
         self,
         request: schema.SingleRequest[ResultT],
@@ -245,6 +249,7 @@ class Client:
                 raise error
             time.sleep(error.retry_after)
 
+    @stable
     def stream(
         self,
         request: schema.StreamRequest[ResultT],
@@ -349,6 +354,7 @@ class Client:
             with contextlib.suppress(GossipChatError, BrokenPipeError):
                 self._send(request, inbox=None)
 
+    @stable
     def latest_message_number(self, *, unordered: bool = False) -> int:
         """Return the ``since`` with which a ``TailRequest`` starts from now on."""
         latest = self.stream(schema.TailRequest(last=1, unordered=unordered))
@@ -356,6 +362,7 @@ class Client:
 
     # --- Pipelining -------------------------------------------------------------------
 
+    @stable
     def send(self, request: schema.Request, chain: int | None = None) -> int:
         """
         Send a request without waiting, and return its ID.
@@ -386,6 +393,7 @@ class Client:
         self.send_bytes(json.dumps(fields).encode("ascii") + b"\n")
         return request_id
 
+    @stable
     def send_bytes(self, data: bytes) -> None:
         """Send raw bytes to the node, such as the file content of an upload."""
         unsent = memoryview(data)
@@ -399,6 +407,7 @@ class Client:
                 sent_bytes = self._write(unsent)
                 unsent = unsent[sent_bytes:]
 
+    @stable
     def next_response(self) -> ApiResponse:
         """Wait for the next response to any ``send``, however long that takes."""
         return self._take(self._inbox, timeout=None)
@@ -450,14 +459,15 @@ class Client:
 
     # --- Connecting -------------------------------------------------------------------
 
+    @stable
     def reconnect(self, *, allow_new_identity: bool = False) -> None:
         """
         Connect again after the node has restarted. Pending requests are abandoned.
 
         Args:
-            allow_new_identity: Whether to accept a node that has joined or left a team.
-                A caller that would resend messages must not, because they were written
-                for other people.
+            allow_new_identity: Internal. Whether to accept a node that has joined or
+                left a team. A caller that would resend messages must not, because they
+                were written for other people.
 
         Raises:
             NodeNotRunningError: The node has not restarted yet.

@@ -17,6 +17,7 @@ from typing import Annotated, Any, TypeVar, Union, get_args, get_origin
 import msgspec
 from msgspec import Struct, ValidationError
 
+from gossipchat.base.stability import stable_fields
 from gossipchat.chat.model.spans import ListItem, Span, Text
 
 ResultT = TypeVar("ResultT")
@@ -29,7 +30,9 @@ def convert_result(fields: object, result_type: type[ResultT]) -> ResultT:
     Convert decoded JSON to a result.
 
     An unknown value of an enumeration becomes an instance that equals its string, and
-    none of the members. An unknown span is replaced by its children or its text.
+    none of the members. An unknown span is replaced by its children or its text. An
+    internal field of a stable result gets its default, or else None, if it is missing
+    or has changed.
 
     Raises:
         ValidationError: The JSON does not have the result's form.
@@ -62,10 +65,23 @@ def _fields(struct: Any) -> tuple[msgspec.structs.FieldInfo, ...]:
 
 
 @cache
+def _internal_fields(struct: Any) -> frozenset[str]:
+    """Return the fields of a stable result that a later release may change or drop."""
+    stable = stable_fields(struct)
+    if not stable:
+        return frozenset()
+    return frozenset(field.name for field in _fields(struct)).difference(stable)
+
+
+@cache
 def _field_names(item_type: Any) -> tuple[frozenset[str], frozenset[str]]:
     """Return the names of a struct's required fields, and those of all its fields."""
     fields = _fields(item_type)
-    required = frozenset(field.encode_name for field in fields if field.required)
+    required = frozenset(
+        field.encode_name
+        for field in fields
+        if field.required and field.name not in _internal_fields(item_type)
+    )
     return required, frozenset(field.encode_name for field in fields)
 
 
@@ -105,13 +121,18 @@ def _convert_struct(value: dict[str, Any], struct: Any) -> Any:
     required, _ = _field_names(struct)
     if not required.issubset(value):
         return None
-    return struct(
-        **{
-            field.name: convert_result(value[field.encode_name], field.type)
-            for field in _fields(struct)
-            if field.encode_name in value
-        }
-    )
+    arguments: dict[str, Any] = {}
+    for field in _fields(struct):
+        if field.required:
+            arguments[field.name] = None
+        if field.encode_name not in value:
+            continue
+        try:
+            arguments[field.name] = convert_result(value[field.encode_name], field.type)
+        except ValidationError:
+            if field.name not in _internal_fields(struct):
+                raise
+    return struct(**arguments)
 
 
 def _later_value(value: str, enumeration: type[StrEnum]) -> StrEnum:

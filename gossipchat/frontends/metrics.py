@@ -39,6 +39,9 @@ CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
 
 METRICS_LIMITS = SlotLimits(anonymous=32, deadline=30.0)
 
+PATHS = (b"/metrics", b"/livez", b"/readyz")
+"""The paths that are served, which are stable."""
+
 
 class MetricsFrontend(Service):
     """
@@ -92,7 +95,7 @@ class MetricsFrontend(Service):
 
     async def respond(self, method: bytes, path: bytes) -> tuple[HTTPStatus, str]:
         """Return the status and body of the response to a request."""
-        if path not in (b"/metrics", b"/livez", b"/readyz"):
+        if path not in PATHS:
             return HTTPStatus.NOT_FOUND, "not found; try /metrics, /livez or /readyz\n"
         if method not in (b"GET", b"HEAD"):
             return HTTPStatus.METHOD_NOT_ALLOWED, "only GET and HEAD are supported\n"

@@ -2,31 +2,33 @@
 
 from msgspec import Struct
 
+from gossipchat.base.stability import Stable, stable
 from gossipchat.base.types import AuthorKey, EntryId, NodeName
 
 
 class BroadcastMessage(Struct, frozen=True):
     """A message that a member sent with ``Cluster.broadcast``."""
 
-    id: EntryId
-    topic: str
-    payload: bytes
-    sender: NodeName | None
+    id: Stable[EntryId]
+    topic: Stable[str]
+    payload: Stable[bytes]
+    sender: Stable[NodeName | None]
     """The sender's name, or None if this member does not know it."""
-    sent_ms: int
+    sent_ms: Stable[int]
     """The time of sending by the sender's clock, in milliseconds since the Unix
     epoch."""
-    sort_key: str
+    sort_key: Stable[str]
     """A string that sorts broadcasts into the order that all members share. A broadcast
     sorts after those that its sender had already sent or received."""
-    position: int
+    position: Stable[int]
     """The value to pass as ``since``, to resume after this broadcast. Positions
     increase but are not consecutive, and are valid only for this data directory."""
-    late: bool = False
+    late: Stable[bool] = False
     """Whether this member's streams delivered the broadcast out of order, because they
     had stopped waiting for it. It came after a later broadcast from the same sender."""
 
     @property
+    @stable
     def key(self) -> AuthorKey:
         """The sender's public key, which has been verified against its signature."""
         return self.id.author

@@ -9,6 +9,7 @@ from msgspec import Struct
 from twisted.logger import Logger
 
 from gossipchat.base.errors import UsageError, short_repr
+from gossipchat.base.stability import Stable
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.core.serf_state import MAX_INCOMING_QUERIES
 from gossipchat.library.subscriptions import CallbackQueue
@@ -24,9 +25,9 @@ get no response. The limit is not shared, so a stuck handler cannot starve other
 class IncomingQuery(Struct, frozen=True):
     """A query that this member has received."""
 
-    name: str
-    payload: bytes
-    source: NodeName
+    name: Stable[str]
+    payload: Stable[bytes]
+    source: Stable[NodeName]
     """The name of the member that sent the query."""
 
 

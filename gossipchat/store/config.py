@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from gossipchat.base.errors import ConfigError
+from gossipchat.base.stability import Stable
 
 MIN_MAX_BYTES = 4_000_000
 """The lowest size limit. A single batch can take up more than 1 MB of the database."""
@@ -12,11 +13,11 @@ MIN_MAX_BYTES = 4_000_000
 class StoreConfig:
     """Settings for the store. Durations are in seconds and sizes in bytes."""
 
-    max_age: float = field(default=0, metadata={"least": 0})
+    max_age: Stable[float] = field(default=0, metadata={"least": 0})
     """Seconds after its arrival at which this node deletes a message. Other nodes keep
     their copies. 0 keeps messages forever."""
 
-    max_bytes: int = field(default=0, metadata={"least": 0})
+    max_bytes: Stable[int] = field(default=0, metadata={"least": 0})
     """Target size of the database in bytes, which does not include attachments. It must
     be at least 4000000, or 0 for no limit. If the database is larger at a check, the
     node deletes the oldest messages."""

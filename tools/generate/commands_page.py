@@ -30,10 +30,10 @@ command starts a node, or controls a running one through its [API socket](api.md
   if that is set, then `$XDG_DATA_HOME/gossipchat`, then `~/.local/share/gossipchat`.
   macOS and Windows use [their own locations][locations] instead of the last two.
   The option can come before or after the command's name.
-- `--json` prints one JSON object per line, as soon as it is available. Unless a command
-  says otherwise, these are the results of its [API request](requests.md), such as
-  [Sent], [Message], [PersonInfo], [MemberInfo] and [NodeStatus]. Ignore any fields that
-  you don't recognize. Without `--json`, only the first 20 lines of a message are shown.
+- `--json` prints one JSON object per line, as soon as it is available. If a command
+  below names a result, the fields that its description lists are
+  [stable](stability.md). Ignore all other fields, which any release may change.
+  Without `--json`, only the first 20 lines of a message are shown.
 - With `--follow`, a command waits up to five minutes for a stopped node to restart, and
   then continues.
 - `ROOM` is a room's name. `lobby`, `#lobby` and `#Lobby` are the same room. The name of
@@ -49,11 +49,6 @@ command starts a node, or controls a running one through its [API socket](api.md
 | 130 | The command was interrupted with Ctrl-C. |
 
 [locations]: ../how-to/install.md#uninstall
-[Sent]: requests.md#sent
-[Message]: requests.md#message
-[PersonInfo]: requests.md#personinfo
-[MemberInfo]: requests.md#memberinfo
-[NodeStatus]: requests.md#nodestatus
 """
 
 GUIDES = {
@@ -95,6 +90,11 @@ def _command(entry: CatalogEntry) -> Iterator[str]:
     yield _markdown(cleandoc(command.help or ""))
     for alias in entry.aliases:
         yield f"`gossipchat {alias}` is an alias."
+    if not entry.is_stable:
+        yield "This command is not [stable](stability.md)."
+    if entry.prints is not None:
+        name = entry.prints.__name__
+        yield f"The result for `--json` is [{name}](requests.md#{name.lower()})."
     yield f"    {entry.example}"
     options = [each for each in command.params if isinstance(each, click.Option)]
     records = filter(None, (option.get_help_record(context) for option in options))

@@ -14,6 +14,7 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
+from gossipchat.base.stability import Stable, stable
 from gossipchat.base.status import NodeStatus
 from gossipchat.team.person import PersonId
 
@@ -27,23 +28,23 @@ MemberName = Annotated[str, Meta(min_length=1)]
 class Greeting(Result, frozen=True, kw_only=True):
     """The first line that a node sends."""
 
-    gossipchat: str
+    gossipchat: Stable[str]
     """The node's version."""
-    v: int
+    v: Stable[int]
     """The API version."""
-    name: str
+    name: Stable[str]
     """The node's member name."""
-    id: str
+    id: Stable[str]
     """The node's ID."""
-    person: PersonId | None = None
+    person: Stable[PersonId | None] = None
     """The person that the connection acts as, or None if the node has no chat."""
-    nick: str | None = None
+    nick: Stable[str | None] = None
     is_owner: bool = True
     start_command: str | None = None
     """For the owner's browser on the node's own computer, how to start the node."""
     description: str = "This device"
     """What the client calls the node, such as "The server hub" on a phone."""
-    first_n: int = 0
+    first_n: Stable[int] = 0
     """Lower arrival numbers are from a database that has been repaired or replaced."""
 
     def resume_warning(self, since: int | None) -> str | None:
@@ -60,8 +61,8 @@ class Greeting(Result, frozen=True, kw_only=True):
 class VersionInfo(Result, frozen=True, kw_only=True):
     """The version numbers of gossipchat and of the client API."""
 
-    gossipchat: str
-    v: int
+    gossipchat: Stable[str]
+    v: Stable[int]
     time_ms: int
     """The node's clock in Unix milliseconds, to which ``written_ms`` refers."""
 
@@ -69,18 +70,18 @@ class VersionInfo(Result, frozen=True, kw_only=True):
 class StreamStopped(Result, frozen=True, kw_only=True):
     """The result of a ``stop`` request, which says whether the stream existed."""
 
-    stopped: bool
+    stopped: Stable[bool]
     """False if there was no such stream."""
 
 
 class MemberInfo(Result, frozen=True, kw_only=True):
     """A member of the cluster."""
 
-    name: str
-    id: str | None
+    name: Stable[str]
+    id: Stable[str | None]
     """The node's ID, or None for a Serf agent."""
-    address: str
-    relayed: bool
+    address: Stable[str]
+    relayed: Stable[bool]
     """Whether the member cannot accept connections. Its ``address`` then only
     identifies it, and cannot be dialed."""
     route: str
@@ -88,13 +89,13 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     relayed member on the same LAN), ``relay`` or ``none``."""
     via: tuple[str, ...]
     """The relays on that route. For this node itself, its own relays."""
-    status: str
-    """``alive``, ``suspect``, ``dead`` or ``left``."""
+    status: Stable[str]
+    """``alive``, ``suspect``, ``dead`` or ``left``. A 1.x release never adds values."""
     incarnation: int
-    rtt_ms: float | None
+    rtt_ms: Stable[float | None]
     """The round-trip time, or None until it has been measured."""
-    tags: dict[str, str]
-    since: IsoTime
+    tags: Stable[dict[str, str]]
+    since: Stable[IsoTime]
     """When the status last changed."""
     cause: str | None
     """For a dead member, ``crashed`` if its host confirmed that the process is gone,
@@ -128,25 +129,25 @@ class LogRecord(Result, frozen=True, kw_only=True):
 class SeedsJoined(Result, frozen=True, kw_only=True):
     """The number of seeds that responded."""
 
-    joined: int
+    joined: Stable[int]
 
 
 class EventInfo(Result, frozen=True, kw_only=True):
     """A Serf user event."""
 
-    name: str
-    payload: bytes
-    ltime: int
+    name: Stable[str]
+    payload: Stable[bytes]
+    ltime: Stable[int]
     """Serf's Lamport time."""
-    time: IsoTime
+    time: Stable[IsoTime]
 
 
 class QueryReplyInfo(Result, frozen=True, kw_only=True):
     """An ack or a response to a Serf query."""
 
-    sender: str = field(name="from")
-    payload: bytes | None
-    ack: bool
+    sender: Stable[str] = field(name="from")
+    payload: Stable[bytes | None]
+    ack: Stable[bool]
 
 
 class KeyOperation(StrEnum):
@@ -161,35 +162,36 @@ class KeyOperation(StrEnum):
 class KeysInfo(Result, frozen=True, kw_only=True):
     """The result of a keyring operation."""
 
-    primary: str
-    keys: dict[str, int]
+    primary: Stable[str]
+    keys: Stable[dict[str, int]]
     """The number of members that have each key."""
-    members: int
-    responded: int
-    errors: dict[str, str]
+    members: Stable[int]
+    responded: Stable[int]
+    errors: Stable[dict[str, str]]
 
 
 class TagsInfo(Result, frozen=True, kw_only=True):
     """The node's tags."""
 
-    tags: dict[str, str]
+    tags: Stable[dict[str, str]]
 
 
 class ReachabilityInfo(Result, frozen=True, kw_only=True):
     """The members that did and did not respond to a reachability test."""
 
-    acked: tuple[str, ...]
-    unresponsive: tuple[str, ...]
+    acked: Stable[tuple[str, ...]]
+    unresponsive: Stable[tuple[str, ...]]
 
 
 class RoundTripTime(Result, frozen=True, kw_only=True):
     """The estimated round-trip time between two members."""
 
-    source: str = field(name="from")
-    to: str
-    ms: float
+    source: Stable[str] = field(name="from")
+    to: Stable[str]
+    ms: Stable[float]
 
 
+@stable
 class VersionRequest(
     SingleRequest[VersionInfo], frozen=True, kw_only=True, tag="version"
 ):
@@ -198,6 +200,7 @@ class VersionRequest(
     access = Access.SIGNED_IN
 
 
+@stable
 class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="stop"):
     """
     Stop the stream with the given request ID.
@@ -207,9 +210,10 @@ class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="
 
     access = Access.SIGNED_IN
 
-    stream: Number
+    stream: Stable[Number]
 
 
+@stable
 class ResumeRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="resume"):
     """
     Let a stream that has filled its ``window`` send as much again.
@@ -219,16 +223,18 @@ class ResumeRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="resume"
 
     access = Access.SIGNED_IN
 
-    stream: Number
+    stream: Stable[Number]
     """The stream's request ID."""
 
 
+@stable
 class StatusRequest(SingleRequest[NodeStatus], frozen=True, kw_only=True, tag="status"):
     """Return the node's status."""
 
     access = Access.SIGNED_IN
 
 
+@stable
 class WatchStatusRequest(
     StreamRequest[NodeStatus], frozen=True, kw_only=True, tag="watch_status"
 ):
@@ -241,6 +247,7 @@ class WatchStatusRequest(
     access = Access.SIGNED_IN
 
 
+@stable
 class MembersRequest(
     StreamRequest[MemberInfo], frozen=True, kw_only=True, tag="members"
 ):
@@ -248,7 +255,7 @@ class MembersRequest(
 
     access = Access.SIGNED_IN
 
-    follow: bool = False
+    follow: Stable[bool] = False
 
 
 class InfoRequest(SingleRequest[NodeInfo], frozen=True, kw_only=True, tag="info"):
@@ -311,15 +318,17 @@ class ForgetRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="forget"
     name: MemberName
 
 
+@stable
 class EventRequest(SingleRequest[EventInfo], frozen=True, kw_only=True, tag="event"):
     """Broadcast a Serf user event."""
 
     access = Access.LOCAL
 
-    name: str
-    payload: bytes = b""
+    name: Stable[str]
+    payload: Stable[bytes] = b""
 
 
+@stable
 class EventsRequest(StreamRequest[EventInfo], frozen=True, kw_only=True, tag="events"):
     """
     List recent Serf user events. If ``follow`` is set, stream new ones instead.
@@ -330,9 +339,10 @@ class EventsRequest(StreamRequest[EventInfo], frozen=True, kw_only=True, tag="ev
 
     access = Access.LOCAL
 
-    follow: bool = False
+    follow: Stable[bool] = False
 
 
+@stable
 class QueryRequest(
     StreamRequest[QueryReplyInfo], frozen=True, kw_only=True, tag="query"
 ):
@@ -341,13 +351,13 @@ class QueryRequest(
     access = Access.LOCAL
     member_name_fields = ("nodes",)
 
-    name: str
-    payload: bytes = b""
-    timeout: Annotated[float, Meta(gt=0, le=MAX_SECONDS)] | None = None
+    name: Stable[str]
+    payload: Stable[bytes] = b""
+    timeout: Stable[Annotated[float, Meta(gt=0, le=MAX_SECONDS)] | None] = None
     """Seconds to wait for responses. The default depends on the cluster's size."""
-    nodes: tuple[MemberName, ...] = ()
+    nodes: Stable[tuple[MemberName, ...]] = ()
     """If not empty, only these members are asked."""
-    tags: dict[str, str] = field(default_factory=dict)
+    tags: Stable[dict[str, str]] = field(default_factory=dict)
     """Regular expressions by tag name. Only the members that match all are asked."""
 
 
@@ -361,13 +371,14 @@ class KeysRequest(SingleRequest[KeysInfo], frozen=True, kw_only=True, tag="keys"
     """The key in base64."""
 
 
+@stable
 class TagsRequest(SingleRequest[TagsInfo], frozen=True, kw_only=True, tag="tags"):
     """Set or remove tags on this node."""
 
     access = Access.LOCAL
 
-    set: dict[str, str] = field(default_factory=dict)
-    remove: tuple[str, ...] = ()
+    set: Stable[dict[str, str]] = field(default_factory=dict)
+    remove: Stable[tuple[str, ...]] = ()
 
 
 class ReachabilityRequest(

@@ -13,6 +13,7 @@ from gossipchat.api.requests.base import (
     StreamRequest,
 )
 from gossipchat.api.requests.messages import WriteRequest
+from gossipchat.base.stability import Stable, stable
 from gossipchat.chat.model.conversation import NotifyLevel
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.team.person import PersonId
@@ -21,15 +22,15 @@ from gossipchat.team.person import PersonId
 class RoomInfo(Result, frozen=True, kw_only=True):
     """A room in the directory of rooms."""
 
-    room: str
+    room: Stable[str]
     """The room's name, which is also its conversation ID."""
-    kind: ConversationKind
+    kind: Stable[ConversationKind]
     users: int
     """The number of members."""
-    topic: str
+    topic: Stable[str]
     last: IsoTime | None
     """The time of the room's latest message, if it has any."""
-    is_archived: bool = False
+    is_archived: Stable[bool] = False
 
 
 class Rank(StrEnum):
@@ -96,9 +97,9 @@ class PrivateRoomInfo(Result, frozen=True, kw_only=True):
 class RoomDetails(Result, frozen=True, kw_only=True):
     """One room with its complete topic."""
 
-    room: str
-    topic: str
-    is_archived: bool = False
+    room: Stable[str]
+    topic: Stable[str]
+    is_archived: Stable[bool] = False
     is_restricted: bool = False
     """Whether only the team's admins may post."""
     has_left: bool = False
@@ -137,6 +138,7 @@ class ConversationsRequest(
     follow: bool = False
 
 
+@stable
 class JoinRequest(
     SingleRequest[ConversationInfo], frozen=True, kw_only=True, tag="join"
 ):
@@ -148,7 +150,7 @@ class JoinRequest(
 
     access = Access.SIGNED_IN
 
-    room: ConversationRef
+    room: Stable[ConversationRef]
     accept: bool = True
     """If false, a room is only opened for reading, and you do not become a member."""
 
@@ -192,12 +194,13 @@ class UnmuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="unm
     room: ConversationRef
 
 
+@stable
 class RoomsRequest(StreamRequest[RoomInfo], frozen=True, kw_only=True, tag="rooms"):
     """List the public rooms and your private rooms."""
 
     access = Access.SIGNED_IN
 
-    archived: bool = False
+    archived: Stable[bool] = False
     """Whether to include archived rooms."""
 
 
@@ -209,6 +212,7 @@ class RoomRequest(SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="ro
     room: ConversationRef
 
 
+@stable
 class CreateRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="create_room"
 ):
@@ -216,9 +220,10 @@ class CreateRoomRequest(
 
     access = Access.SIGNED_IN
 
-    room: str
-    private: bool = False
-    topic: str | None = None
+    room: Stable[str]
+    private: Stable[bool] = False
+    """Whether only the people who are invited can read the room."""
+    topic: Stable[str | None] = None
 
 
 class ContinueRoomRequest(
@@ -235,6 +240,7 @@ class ContinueRoomRequest(
     room: ConversationRef
 
 
+@stable
 class LeaveRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="leave_room"
 ):
@@ -242,9 +248,10 @@ class LeaveRoomRequest(
 
     access = Access.SIGNED_IN
 
-    room: ConversationRef
-    out_of_date: bool = False
-    """As for ``kick``, if this node may lack messages from your other devices."""
+    room: Stable[ConversationRef]
+    out_of_date: Stable[bool] = False
+    """Whether to leave although this node may lack messages from your other devices,
+    which are then discarded. Without it, the error is ``confirmation_needed``."""
 
 
 class PrivateRoomsRequest(

@@ -12,6 +12,7 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
+from gossipchat.base.stability import Stable, stable
 from gossipchat.chat.model.file_status import FileStatusInfo
 
 UploadId = str
@@ -21,10 +22,10 @@ UploadId = str
 class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):
     """The file that is attached to a message."""
 
-    name: str
+    name: Stable[str]
     """The sender's name for the file. Never use it as a path without checking it."""
-    size: int
-    media_type: str
+    size: Stable[int]
+    media_type: Stable[str]
     """The type that the sender claims."""
     status: FileStatusInfo
     width: int = 0
@@ -40,7 +41,7 @@ class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):
 class UploadStarted(Result, frozen=True, kw_only=True):
     """An upload that is ready for its content."""
 
-    upload: UploadId
+    upload: Stable[UploadId]
 
 
 class FileSent(Result, frozen=True, kw_only=True):
@@ -48,8 +49,8 @@ class FileSent(Result, frozen=True, kw_only=True):
     The result of sending a file. The file and its message are on this node's disk.
     """
 
-    id: MessageId
-    warning: str = ""
+    id: Stable[MessageId]
+    warning: Stable[str] = ""
     """A warning for the sender, for example that a video's metadata has its
     location."""
 
@@ -57,9 +58,10 @@ class FileSent(Result, frozen=True, kw_only=True):
 class FileData(Result, frozen=True, kw_only=True):
     """A piece of a file. On the wire, its raw bytes follow a line of JSON."""
 
-    data: bytes
+    data: Stable[bytes]
 
 
+@stable
 class UploadRequest(
     SingleRequest[UploadStarted], frozen=True, kw_only=True, tag="upload"
 ):
@@ -67,8 +69,8 @@ class UploadRequest(
     Check that a file can be sent, before any of its content is transferred.
 
     Sending a file takes three steps, because the node never opens a path on behalf of a
-    client: this request, ``upload_data`` (or ``PUT /uploads/ID`` in a browser), and
-    ``send_file``. The command ``gossipchat upload`` does all of this.
+    client: this request, ``upload_data`` and ``send_file``. The command
+    ``gossipchat upload`` does all of this.
 
     An upload is discarded when its connection closes. A person can have 8 unfinished
     uploads at a time.
@@ -76,13 +78,14 @@ class UploadRequest(
 
     access = Access.SIGNED_IN
 
-    room: ConversationRef
-    name: str
-    size: Number
-    original: bool = False
+    room: Stable[ConversationRef]
+    name: Stable[str]
+    size: Stable[Number]
+    original: Stable[bool] = False
     """Whether to send an image unchanged, including metadata such as its location."""
 
 
+@stable
 class UploadDataRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="upload_data"
 ):
@@ -94,12 +97,13 @@ class UploadDataRequest(
     sends an error with a null ``id`` and closes the connection.
     """
 
-    # The content is raw bytes, for which browsers use HTTP.
+    # The content is raw bytes, for which browsers use ``PUT /uploads/ID``.
     access = Access.LOCAL
 
-    upload: UploadId
+    upload: Stable[UploadId]
 
 
+@stable
 class SendFileRequest(
     SingleRequest[FileSent], frozen=True, kw_only=True, tag="send_file"
 ):
@@ -107,18 +111,18 @@ class SendFileRequest(
     Post a completely uploaded file as a message.
 
     If the upload has failed, the error response gives the reason. After an error such
-    as ``rate_limited``, repeat this request or send ``cancel_upload``.
+    as ``rate_limited``, you can repeat this request.
     """
 
     access = Access.SIGNED_IN
 
-    upload: UploadId
-    text: str = ""
+    upload: Stable[UploadId]
+    text: Stable[str] = ""
     """The caption."""
-    reply_to: MessageId | None = None
-    thread: MessageId | None = None
+    reply_to: Stable[MessageId | None] = None
+    thread: Stable[MessageId | None] = None
     """The thread to send the file to."""
-    token: str | None = None
+    token: Stable[str | None] = None
     """An idempotency token. A retry with the same token returns the first message."""
 
 
@@ -132,6 +136,7 @@ class CancelUploadRequest(
     upload: UploadId
 
 
+@stable
 class DownloadRequest(
     StreamRequest[FileData], frozen=True, kw_only=True, tag="download"
 ):
@@ -139,14 +144,13 @@ class DownloadRequest(
     Stream the content of a message's file, once the node has fetched all of it.
 
     Instead of an ``item``, each response has a length in ``bytes``, and is followed by
-    that many raw bytes. Follow ``watch_files`` for the progress of the fetch. Closing
-    either half of the connection cancels the download.
+    that many raw bytes. Closing either half of the connection cancels the download.
     """
 
     # The content is raw bytes, for which browsers use HTTP.
     access = Access.LOCAL
 
-    target: MessageId
+    target: Stable[MessageId]
 
 
 class FetchFileRequest(

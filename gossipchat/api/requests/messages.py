@@ -21,6 +21,7 @@ from gossipchat.api.requests.base import (
     TimeZone,
 )
 from gossipchat.api.requests.files import AttachmentInfo
+from gossipchat.base.stability import Stable, stable, stable_enum
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.replies import ParentState
@@ -37,22 +38,22 @@ TailLength = Annotated[int, Meta(ge=0, le=MAX_PAGE_LENGTH)]
 class Sent(Result, omit_defaults=True, frozen=True, kw_only=True):
     """A message that has been written to this node's disk."""
 
-    id: MessageId
+    id: Stable[MessageId]
     author: str
     """The ID of the node that signed the message."""
     epoch: str
     """A decimal number. It is a string because a JSON number cannot hold 64 bits."""
     seq: int
-    warning: str = ""
+    warning: Stable[str] = ""
     """A clause that can follow "Sent, but", such as that a mention notified nobody."""
 
 
 class ReactionInfo(Result, frozen=True, kw_only=True):
     """The people who have reacted to a message with one emoji."""
 
-    emoji: str
-    people: tuple[PersonId, ...]
-    nicks: tuple[str, ...]
+    emoji: Stable[str]
+    people: Stable[tuple[PersonId, ...]]
+    nicks: Stable[tuple[str, ...]]
     is_own: bool
     """Whether the reader is one of the people who reacted with this emoji."""
 
@@ -97,53 +98,53 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """
     A chat message, as one person sees it. JSON omits fields that have their default.
 
-    A client keeps its timeline current with three rules. A message without a ``target``
+    A client keeps its timeline current with two rules. A message without a ``target``
     is inserted at its ``sort_key``, and replaces any message with the same ``id``. A
     message with a ``target`` is not shown; its ``updated`` message replaces the one
-    with the same ``id``, if the client has that one. If the inserted or updated message
-    has an ``as_quote``, that value becomes the ``quote`` of all replies to the message.
-
-    A message with a ``thread`` is shown in that thread instead of the timeline. Its
-    ``thread_replies`` become the ``replies`` of the thread's first message.
+    with the same ``id``, if the client has that one. A message with a ``thread`` is
+    shown in that thread instead of the timeline.
     """
 
-    id: MessageId
-    n: int
-    """The arrival number on this node, which ``tail`` and ``read`` refer to."""
-    conversation: ConversationId
-    room: str
+    id: Stable[MessageId]
+    n: Stable[int]
+    """The arrival number on this node, which the ``since`` of ``tail`` refers to."""
+    conversation: Stable[ConversationId]
+    room: Stable[str]
     """The reader's name for the conversation, such as ``#lobby`` or ``@bert``."""
-    sender: PersonId
-    nick: str
+    sender: Stable[PersonId]
+    """The sender's permanent ID."""
+    nick: Stable[str]
     """The sender's current nick."""
-    kind: MessageKind
-    text: str
+    kind: Stable[MessageKind]
+    text: Stable[str]
     """The latest text as it was typed. It is empty if the message has been deleted."""
-    time: IsoTime
+    time: Stable[IsoTime]
     """The time at which the message was sent, according to its sender's clock."""
-    arrived: IsoTime
-    sort_key: str
+    arrived: Stable[IsoTime]
+    """The time at which this node received the message."""
+    sort_key: Stable[str]
     """Comparing these strings gives the order that all nodes agree on."""
     spans: Spans = ()
     """The parsed text, which is what a client displays."""
-    attachment: AttachmentInfo | None = None
+    attachment: Stable[AttachmentInfo | None] = None
     """The message's file. The text is then its caption, and may be empty."""
-    name: str = ""
+    name: Stable[str] = ""
     """The sender's display name."""
     summary: str = ""
     """For a change to a room's topic or rules, a sentence to show instead of the sender
     and the text, such as "anna invited bert". In ``export`` and ``partition_messages``,
     an edit, a reaction or a deletion has one too."""
-    is_alert: bool = False
+    is_alert: Stable[bool] = False
     """Whether the message came in through a webhook."""
-    is_delayed: bool = False
+    is_delayed: Stable[bool] = False
     """Whether the message was held up, as by a partition or on its sender's phone. An
     alert under a day old counts if it took more than ten seconds."""
     written: IsoTime | None = None
     """The time at which the message was written, if its sender's phone or browser could
     not send it for over ten seconds."""
-    is_own: bool = False
-    is_mention: bool = False
+    is_own: Stable[bool] = False
+    """Whether the sender is the person or bot that the connection acts as."""
+    is_mention: Stable[bool] = False
     """Whether the message mentions or answers the reader, or is direct."""
     is_unread: bool = False
     """Whether the reader has yet to read it. Only ``mentions``, ``unread`` and
@@ -156,19 +157,19 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     is_new_holder: bool = False
     """Whether the sender's nick used to be someone else's, and the reader has not yet
     confirmed that with ``verify``."""
-    edited: bool = False
-    redacted: bool = False
+    edited: Stable[bool] = False
+    redacted: Stable[bool] = False
     """Whether the message was deleted by its sender, hidden by an admin, or
     invalidated by its sender's removal."""
     hidden_by: str = ""
     """The current nick of the admin who hid the message, if it is hidden."""
     pinned_by: str = ""
     """The current nick of the person who pinned the message, if it is pinned."""
-    reactions: tuple[ReactionInfo, ...] = ()
+    reactions: Stable[tuple[ReactionInfo, ...]] = ()
     changes: tuple[ChangeInfo, ...] = ()
     """The latest edit or the deletion, and the pin and reactions that were delayed. The
     message's own times do not apply to them."""
-    reply_to: MessageId | None = None
+    reply_to: Stable[MessageId | None] = None
     """The message that this one answers."""
     quote: QuoteInfo | None = None
     """The current state of the message that this one answers, for display as a quote.
@@ -177,28 +178,29 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """In ``tail``, the value that replies to this message should now show as their
     ``quote``. It is set if the message has changed. With ``follow``, it is also set if
     a reply may have arrived before the message."""
-    thread: MessageId | None = None
+    thread: Stable[MessageId | None] = None
     """The first message of the thread that this one is in. That message itself has no
     ``thread``."""
     replies: RepliesInfo | None = None
     """The thread that this message starts, if it has replies."""
     thread_replies: RepliesInfo | None = None
-    """In ``tail`` with ``follow``, the current state of this message's thread."""
-    target: MessageId | None = None
+    """In ``tail`` with ``follow``, the current state of this message's thread, which
+    becomes the ``replies`` of its first message."""
+    target: Stable[MessageId | None] = None
     """The message that an edit, a reaction, a pin or a deletion applies to."""
-    updated: Message | None = None
+    updated: Stable[Message | None] = None
     """In ``tail``, the current state of the message that an edit, a reaction or a
     deletion has changed. It is None if that message has not arrived."""
     claimed_time: str | None = None
     """The time on the sender's clock, if that is implausible. ``time`` is then the time
     of arrival."""
-    position: str = ""
+    position: Stable[str] = ""
     """In ``tail`` with ``follow``, the value to save in order to resume after this
     message. It is valid only on this node."""
-    is_expiry_notice: bool = False
+    is_expiry_notice: Stable[bool] = False
     """Whether this is no message, but ``tail``'s notice that retention may have deleted
     some at this point. It has a ``text``, but no ID, room or sender."""
-    late: bool = False
+    late: Stable[bool] = False
     """Whether this node's live streams delivered the message out of order, because they
     had stopped waiting for a message that was unavailable. It came after a later
     message from the same device, or before the message that it answers."""
@@ -222,6 +224,7 @@ class ThreadInfo(Result, frozen=True, kw_only=True):
     """Whether the person gets an unread count for the thread."""
 
 
+@stable_enum(may_grow=True)
 class DeliveryState(StrEnum):
     """How far a message has got."""
 
@@ -241,19 +244,21 @@ class ReceiptInfo(Result, frozen=True, kw_only=True):
     """
     A delivery receipt, which lists the members that have stored a message.
 
-    Those members have also stored the earlier messages in the same conversation whose
-    IDs differ only in the last number. A client shows the receipt for such a message
-    too, if it is complete or lists more members than the message's own.
+    Receipts are cumulative: those members have also stored the messages that the same
+    device sent to the conversation before.
     """
 
-    id: MessageId
+    # Such messages have IDs that differ only in the last number. Our clients show this
+    # receipt for one of them too, if it is complete or lists more members than its own.
+
+    id: Stable[MessageId]
     conversation: ConversationId
-    state: DeliveryState
-    is_complete: bool
+    state: Stable[DeliveryState]
+    is_complete: Stable[bool]
     """Whether there is nothing left to wait for."""
     text: str
     """The state in words, such as "Delivered to 7 of 9 devices"."""
-    have: tuple[str, ...]
+    have: Stable[tuple[str, ...]]
     """The names of the members that have stored the message."""
     waiting: tuple[str, ...] = ()
     """The IDs of the other counted nodes."""
@@ -281,70 +286,79 @@ class WriteRequest(SingleRequest[Sent], frozen=True, kw_only=True):
 
     access = Access.SIGNED_IN
 
-    nick: str | None = None
+    nick: Stable[str | None] = None
     """The handle of a bot to send as. Only the local socket accepts this."""
-    token: str | None = None
+    token: Stable[str | None] = None
     """An idempotency token. A retry with the same token returns the first message."""
 
 
 class TextRequest(WriteRequest, frozen=True, kw_only=True):
     """The fields of every request that sends text to a conversation."""
 
-    room: ConversationRef
-    text: str
+    room: Stable[ConversationRef]
+    text: Stable[str]
 
 
+@stable
 class SayRequest(TextRequest, frozen=True, kw_only=True, tag="say"):
     """Send a message. The text is never interpreted as a slash command."""
 
 
+@stable
 class MeRequest(TextRequest, frozen=True, kw_only=True, tag="me"):
     """Send an action, like IRC's ``/me``."""
 
 
+@stable
 class NoticeRequest(TextRequest, frozen=True, kw_only=True, tag="notice"):
     """Send an automated message that expects no answer."""
 
 
+@stable
 class TopicRequest(TextRequest, frozen=True, kw_only=True, tag="topic"):
     """Set a room's topic, or remove it if the text is empty."""
 
 
+@stable
 class ReplyRequest(WriteRequest, frozen=True, kw_only=True, tag="reply"):
     """Reply to a message, in that message's conversation."""
 
-    target: MessageId
-    text: str
-    thread: bool = False
+    target: Stable[MessageId]
+    text: Stable[str]
+    thread: Stable[bool] = False
     """Whether to reply in the message's thread instead of the timeline. A reply to a
     message in a thread is always in that thread."""
 
 
+@stable
 class EditRequest(WriteRequest, frozen=True, kw_only=True, tag="edit"):
     """Replace the text of one of your messages."""
 
-    target: MessageId
-    text: str
+    target: Stable[MessageId]
+    text: Stable[str]
 
 
+@stable
 class ReactRequest(WriteRequest, frozen=True, kw_only=True, tag="react"):
     """React to a message with the emoji in ``text``."""
 
-    target: MessageId
-    text: str
+    target: Stable[MessageId]
+    text: Stable[str]
 
 
+@stable
 class UnreactRequest(WriteRequest, frozen=True, kw_only=True, tag="unreact"):
     """Withdraw your reaction to a message. ``text`` is the emoji."""
 
-    target: MessageId
-    text: str
+    target: Stable[MessageId]
+    text: Stable[str]
 
 
+@stable
 class RedactRequest(WriteRequest, frozen=True, kw_only=True, tag="redact"):
     """Delete one of your messages, which erases it on every node."""
 
-    target: MessageId
+    target: Stable[MessageId]
 
 
 class HideRequest(WriteRequest, frozen=True, kw_only=True, tag="hide"):
@@ -409,6 +423,7 @@ class PinsRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="pins")
     room: ConversationRef
 
 
+@stable
 class MessageRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="message"):
     """
     Return one message, such as the one that a link leads to.
@@ -418,9 +433,10 @@ class MessageRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="mes
 
     access = Access.SIGNED_IN
 
-    target: MessageId
+    target: Stable[MessageId]
 
 
+@stable
 class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail"):
     """
     Stream messages in each sender's order, with replies after what they answer.
@@ -437,23 +453,26 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
 
     access = Access.SIGNED_IN
 
-    room: ConversationRef | None = None
-    since: Number | None = None
+    room: Stable[ConversationRef | None] = None
+    """The default is every conversation that you can read."""
+    since: Stable[Number | None] = None
     """Start after the message with this arrival number. To resume, pass the ``n`` of
     the last message received, which need not be the highest. If it is below the
     greeting's ``first_n``, the messages that you missed may now be history."""
-    position: str | None = None
+    position: Stable[str | None] = None
     """Resume after the message that had this ``position``. Unlike ``since``, this fails
     if the node's data was restored or replaced since."""
     unordered: bool = False
     """Send every message as soon as it arrives, including history. This is for clients
     that sort messages by ``sort_key``."""
-    last: TailLength | None = None
+    last: Stable[TailLength | None] = None
     """The number of recent messages to start with if ``since`` is not set. The default
     is 20, or 0 with ``follow``."""
-    follow: bool = False
+    follow: Stable[bool] = False
+    """Whether to continue with new messages until the stream is stopped."""
 
 
+@stable
 class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="history"):
     """
     Stream a page of messages, oldest first, in the order that all nodes agree on.
@@ -465,35 +484,38 @@ class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="his
 
     access = Access.SIGNED_IN
 
-    room: ConversationRef | None = None
+    room: Stable[ConversationRef | None] = None
     """The conversation. It is required unless ``thread`` is set."""
-    thread: MessageId | None = None
+    thread: Stable[MessageId | None] = None
     """Read the thread that this message starts or is in, instead of the timeline. The
     thread begins with its first message, if that is available."""
-    before: str | None = None
-    after: str | None = None
-    oldest: bool = False
-    limit: PageLimit = 50
-    all: bool = False
+    before: Stable[str | None] = None
+    after: Stable[str | None] = None
+    oldest: Stable[bool] = False
+    limit: Stable[PageLimit] = 50
+    all: Stable[bool] = False
     """Whether to add thread replies, rule changes, edits, reactions and deletions."""
 
 
+@stable
 class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="search"):
     """
     Search for messages, and stream the most recent matches, oldest first.
 
-    The matching words in each message are marked with ``Match`` spans.
+    The search sees only the messages that this node has.
     """
+
+    # The matching words in each message are marked with ``Match`` spans.
 
     access = Access.SIGNED_IN
 
-    time_zone: TimeZone | None = None
-    """The zone of the dates in the search. The default is the one from ``login``."""
-    words: str
+    time_zone: Stable[TimeZone | None] = None
+    """The zone of the dates in the search. The default is the reader's."""
+    words: Stable[str]
     """Prefixes of words, and optionally ``from:NICK``, ``in:ROOM``, ``after:DATE``,
     ``before:DATE`` and ``on:DATE``. A link to a message finds that message."""
-    room: ConversationRef | None = None
-    limit: PageLimit = 50
+    room: Stable[ConversationRef | None] = None
+    limit: Stable[PageLimit] = 50
 
 
 class MentionsRequest(
@@ -597,6 +619,7 @@ class WatchTypingRequest(
     access = Access.SIGNED_IN
 
 
+@stable
 class ReceiptRequest(
     SingleRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipt"
 ):
@@ -604,7 +627,7 @@ class ReceiptRequest(
 
     access = Access.SIGNED_IN
 
-    target: MessageId
+    target: Stable[MessageId]
 
 
 class ReceiptsRequest(

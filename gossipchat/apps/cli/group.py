@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from gossipchat import __version__
 from gossipchat.apps.cli.arguments import split_data_option
+from gossipchat.base.types import Result
 
 _Decorator = Callable[[Callable[..., None]], click.Command]
 
@@ -38,6 +39,10 @@ class CatalogEntry(Struct, frozen=True, kw_only=True):
     example: str
     aliases: tuple[str, ...]
     """Other names that work directly after ``gossipchat``, but are not in its help."""
+    prints: type[Result] | None
+    """The result whose stable fields ``--json`` promises, if it promises any."""
+    is_stable: bool
+    """Whether 1.x keeps the command, with its arguments and visible options."""
 
 
 CATALOG: list[CatalogEntry] = []
@@ -139,6 +144,8 @@ def command(
     *,
     example: str,
     aliases: Sequence[str] = (),
+    prints: type[Result] | None = None,
+    is_stable: bool = True,
     **settings: Any,
 ) -> _Decorator:
     """
@@ -149,6 +156,8 @@ def command(
         name: The command's name, if it differs from the function's.
         example: A complete command line. A test checks that it parses.
         aliases: Other names that work directly after ``gossipchat``.
+        prints: The result whose stable fields ``--json`` promises.
+        is_stable: Whether 1.x keeps the command.
         settings: Further arguments for ``click.command``.
     """
 
@@ -170,6 +179,8 @@ def command(
             section=parent if isinstance(parent, Section) else parent.section,
             example=example,
             aliases=tuple(aliases),
+            prints=prints,
+            is_stable=is_stable,
         )
         CATALOG.append(entry)
         return created

@@ -1,7 +1,7 @@
 """
 The terminal UI's copy of the node's people and private rooms.
 
-Each view consumes one of the API's streams (see docs/reference/requests.md). It updates
+Each view consumes one of the API's streams (see ``api.requests``). It updates
 its state from each item and returns the notices to display for that item.
 """
 

@@ -16,6 +16,7 @@ from typing import Annotated, Self, get_args
 
 from msgspec import Meta, Struct, field
 
+from gossipchat.base.stability import stable_enum
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.attachments import Attachment
@@ -63,20 +64,28 @@ _REMOVABLE = Trait.DELETABLE | Trait.HIDEABLE
 _MODERATION = Trait.ROOM_ONLY | Trait.FOR_ADMINS
 
 
+@stable_enum(may_grow=True)
 class MessageKind(StrEnum):
     """The kind of a chat message."""
 
     SAY = "say", Trait.IN_HISTORY | _REMOVABLE
+    """An ordinary message, a reply or a file."""
     EMOTE = "emote", Trait.IN_HISTORY | _REMOVABLE
+    """An action, which ``me`` sends."""
     NOTICE = "notice", Trait.IN_HISTORY | _REMOVABLE
+    """An automated message, which a bot should not answer."""
     TOPIC = "topic", Trait.IN_HISTORY | Trait.ROOM_ONLY
     EDIT = "edit", Trait.NONE
+    """A new text for the ``target``."""
     REACT = "react", Trait.DELETABLE
+    """A reaction to the ``target``. The text is the emoji."""
     REDACT = "redact", Trait.CLEANUP
+    """The deletion of the ``target``, which is a message or a reaction."""
     HIDE = "hide", _MODERATION | Trait.CLEANUP
     UNHIDE = "unhide", _MODERATION | Trait.CLEANUP
     PIN = "pin", Trait.CLEANUP
     JOIN = "join", Trait.ROOM_ONLY
+    """This kind and the next six change a room's members or rules."""
     ADD = "add", Trait.IN_HISTORY | Trait.ROOM_ONLY
     INVITE = "invite", Trait.ROOM_ONLY
     KICK = "kick", _MODERATION | Trait.CLEANUP
@@ -84,6 +93,7 @@ class MessageKind(StrEnum):
     ARCHIVE = "archive", _MODERATION | Trait.CLEANUP
     RESTRICT = "restrict", _MODERATION
     VOID = "void", Trait.NONE
+    """A message that turned out to be invalid, and must no longer be shown."""
 
     _traits: Trait
 

@@ -4,6 +4,7 @@ from enum import StrEnum
 
 from msgspec import field
 
+from gossipchat.base.stability import Stable, stable_enum
 from gossipchat.base.types import Result, RoomName
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -17,6 +18,7 @@ from gossipchat.chat.model.spans import Spans
 from gossipchat.team.person import PersonId
 
 
+@stable_enum(may_grow=True)
 class ConversationKind(StrEnum):
     """The type of a conversation."""
 
@@ -37,10 +39,10 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     An item in a person's list of conversations, which is the same on all their clients.
     """
 
-    id: ConversationId
-    name: str
+    id: Stable[ConversationId]
+    name: Stable[str]
     """The name to show, such as ``#lobby``, ``&family`` or ``@bert``."""
-    kind: ConversationKind
+    kind: Stable[ConversationKind]
     person: PersonId | None = None
     """The other person in a direct conversation."""
     is_group: bool = False

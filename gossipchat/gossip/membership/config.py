@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from gossipchat.base.errors import ConfigError
+from gossipchat.base.stability import Stable
 
 DAY = 86_400.0
 
@@ -17,7 +18,7 @@ class MembershipConfig:
     profiles.
     """
 
-    probe_interval: float = field(default=1.0, metadata={"least": 0.01})
+    probe_interval: Stable[float] = field(default=1.0, metadata={"least": 0.01})
     """Seconds between probes. Each probe costs one ping and one ack."""
 
     probe_timeout: float = field(default=0.5, metadata={"least": 0.001})
@@ -74,17 +75,17 @@ class MembershipConfig:
     """Seconds between full state exchanges with a random member. The interval is scaled
     up in clusters of more than 32 members."""
 
-    reconnect_interval: float = field(default=30.0, metadata={"least": 0.1})
+    reconnect_interval: Stable[float] = field(default=30.0, metadata={"least": 0.1})
     """Seconds between attempts to reconnect to a dead member over TCP, as in Serf."""
 
     reap_interval: float = 15.0
     """Seconds between checks for dead or departed members that are due to be removed
     from the member list."""
 
-    dead_timeout: float = field(default=DAY, metadata={"least": 1})
+    dead_timeout: Stable[float] = field(default=DAY, metadata={"least": 1})
     """Seconds for which a dead member stays in the member list."""
 
-    left_timeout: float = field(default=DAY, metadata={"least": 1})
+    left_timeout: Stable[float] = field(default=DAY, metadata={"least": 1})
     """Seconds for which a member that has left stays in the member list."""
 
     persist_interval: float = DAY / 4
@@ -94,7 +95,7 @@ class MembershipConfig:
     """Seconds for which this node keeps acking pings after it announces that it has
     left, so that it is not suspected while the announcement spreads."""
 
-    max_members: int = field(default=10_000, metadata={"least": 2})
+    max_members: Stable[int] = field(default=10_000, metadata={"least": 2})
     """Maximum size of the member list. When the list is full, a new member replaces the
     one that has been dead the longest. The list's memory is also limited, to 3.3 kB
     times this setting or to 32 MiB, whichever is larger."""

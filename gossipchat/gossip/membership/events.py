@@ -11,6 +11,7 @@ from enum import Enum
 
 from msgspec import Struct, field
 
+from gossipchat.base.stability import Stable, stable_enum
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import DevicesChanged
@@ -28,6 +29,7 @@ from gossipchat.gossip.wire.memberlist import (
 # --- Members --------------------------------------------------------------------------
 
 
+@stable_enum(may_grow=False)
 class Status(Enum):
     """A member's status, as shown to users."""
 
@@ -40,14 +42,14 @@ class Status(Enum):
 class Member(Struct, frozen=True):
     """A snapshot of what this node knows about one member."""
 
-    name: NodeName
-    address: Address
-    status: Status
-    incarnation: int
-    key: AuthorKey | None = None
+    name: Stable[NodeName]
+    address: Stable[Address]
+    status: Stable[Status]
+    incarnation: Stable[int]
+    key: Stable[AuthorKey | None] = None
     """The member's identity key, or None if it is not a gossipchat node."""
-    tags: dict[str, str] = field(default_factory=dict)
-    rtt: float | None = None
+    tags: Stable[dict[str, str]] = field(default_factory=dict)
+    rtt: Stable[float | None] = None
     """The most recent round-trip time in seconds, or None if none was measured."""
     changed_at: float = 0.0
     """When the status last changed, on the clock that drives the state machine."""
@@ -362,9 +364,9 @@ class CheckIdentity(Struct, frozen=True):
 class QueryReply(Struct, frozen=True):
     """One member's reply to a query: either a response or an ack with no payload."""
 
-    sender: NodeName
-    payload: bytes | None
-    ack: bool
+    sender: Stable[NodeName]
+    payload: Stable[bytes | None]
+    ack: Stable[bool]
 
 
 class QueryReplyReceived(Struct, frozen=True):
@@ -404,24 +406,24 @@ class QueryResult(Struct, frozen=True):
 class KeysResult(Struct, frozen=True):
     """A summary of the members' responses to a ``KeysRequest``."""
 
-    primary: str
+    primary: Stable[str]
     """The primary key of most members, base64-encoded, or empty if none reported
     one."""
-    keys: dict[str, int]
+    keys: Stable[dict[str, int]]
     """The number of members that have each key. The keys are base64-encoded."""
-    members: int
+    members: Stable[int]
     """The number of live members when the query was sent."""
-    answered: int
+    answered: Stable[int]
     """The number of members that responded."""
-    problems: dict[NodeName, str]
+    problems: Stable[dict[NodeName, str]]
     """Errors and warnings, by member. Members that did not respond are not included."""
 
 
 class Reachability(Struct, frozen=True):
     """The members that acknowledged a test query, and the live members that did not."""
 
-    acked: tuple[NodeName, ...]
-    unresponsive: tuple[NodeName, ...]
+    acked: Stable[tuple[NodeName, ...]]
+    unresponsive: Stable[tuple[NodeName, ...]]
 
 
 # --- Notifications, wrapped in Notify -------------------------------------------------

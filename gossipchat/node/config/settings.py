@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from importlib import import_module
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, get_type_hints
 
 from gossipchat.base.errors import ConfigError, RefusedError, UsageError
 from gossipchat.base.system.data_files import KEYRING_FILE, TEAM_DIRECTORY
@@ -777,7 +777,7 @@ def _check_override(config_class: Any, table: str, name: str, value: Any) -> Non
         raise UsageError(
             f"unknown setting {full_name}; expected one of {', '.join(minimums)}"
         )
-    expected_type = config_class.__annotations__[name]
+    expected_type = get_type_hints(config_class)[name]
     accepted_types = (int, float) if expected_type is float else (expected_type,)
     if type(value) not in accepted_types:
         description = _TYPE_DESCRIPTIONS[expected_type]

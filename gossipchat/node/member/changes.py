@@ -8,6 +8,7 @@ from enum import Enum
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.base.stability import Stable, stable_enum
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.events import Member, Status
 
@@ -17,17 +18,18 @@ LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
 class UserEvent(Struct, frozen=True):
     """A Serf user event from any member, including this one."""
 
-    ltime: int
+    ltime: Stable[int]
     """The event's Lamport time. It is higher than that of every event that the sender
     had seen."""
-    name: str
-    payload: bytes
-    received_ms: int
+    name: Stable[str]
+    payload: Stable[bytes]
+    received_ms: Stable[int]
     """The time at which this member received the event, in Unix milliseconds."""
     coalesce: bool = True
     """Whether a Serf agent may skip the event for a newer one with the same name."""
 
 
+@stable_enum(may_grow=True)
 class ChangeKind(Enum):
     """The kinds of member event that Serf reports. Suspicions are not reported."""
 
@@ -59,8 +61,8 @@ MEMBER_EVENTS = {
 class Change(Struct, frozen=True):
     """A change to the member list."""
 
-    kind: ChangeKind
-    member: Member
+    kind: Stable[ChangeKind]
+    member: Stable[Member]
     """The member as it is after the change."""
 
 

@@ -24,6 +24,10 @@ from gossipchat.base.warnings import KINDS
 
 PREFIX = "gossipchat_"
 
+STABLE_LABELS = ("code", "direction", "severity", "status")
+"""The labels whose values are stable. The others name our mechanisms. The names of all
+metrics and labels are stable."""
+
 
 class NodeMetrics(Struct, frozen=True, kw_only=True):
     """A snapshot of a node's measurements, usable as a Prometheus collector."""

@@ -92,6 +92,18 @@ def test_message_that_cannot_be_read_is_an_error_rather_than_silence() -> None:
         tail({"item": changed})
 
 
+def test_internal_fields_may_be_dropped_or_changed() -> None:
+    later = {"id": "1", "epoch": 7, "seq": {"feed": 1}, "warning": "kept"}
+
+    sent = convert_result(later, schema.Sent)
+    (received,) = tail({"item": message("one", quote="changed", late=True)})
+
+    assert (sent.id, sent.warning) == ("1", "kept")
+    assert (received.text, received.late, received.quote) == ("one", True, None)
+    with pytest.raises(msgspec.ValidationError):
+        convert_result(later | {"warning": 7}, schema.Sent)
+
+
 def enumerations_in(info: inspect.Type, seen: set[type]) -> Iterator[type]:
     if isinstance(info, inspect.EnumType):
         yield info.cls

@@ -14,7 +14,12 @@ from gossipchat.base.wording import pluralize
 from gossipchat.client.formatting import escape_controls, format_tags
 
 
-@command(CLUSTER, example="gossipchat cluster join 10.0.0.1:7946", aliases=["join"])
+@command(
+    CLUSTER,
+    example="gossipchat cluster join 10.0.0.1:7946",
+    aliases=["join"],
+    prints=schema.SeedsJoined,
+)
 @click.argument("seeds", metavar="HOST[:PORT]...", nargs=-1, required=True)
 @pass_session
 def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
@@ -41,7 +46,12 @@ def forget(session: NodeSession, name: str) -> None:
         print_line(f"Removed {escape_controls(name)} from the member list.")
 
 
-@command(CLUSTER, example="gossipchat cluster tags set role=web", aliases=["tags"])
+@command(
+    CLUSTER,
+    example="gossipchat cluster tags set role=web",
+    aliases=["tags"],
+    prints=schema.TagsInfo,
+)
 @click.argument("action", type=click.Choice(["set", "remove"]))
 @click.argument("tags", nargs=-1, required=True)
 @pass_session

@@ -19,7 +19,9 @@ from gossipchat.client.formatting import (
 )
 
 
-@command(Section.CLUSTER, example="gossipchat event deploy v1.2")
+@command(
+    Section.CLUSTER, example="gossipchat event deploy v1.2", prints=schema.EventInfo
+)
 @click.argument("name")
 @click.argument("payload", required=False)
 @pass_session
@@ -37,7 +39,11 @@ def event(session: NodeSession, name: str, payload: str | None) -> None:
     session.print_result(result, f"Sent event {escape_controls(name)}.")
 
 
-@command(Section.CLUSTER, example="gossipchat events --follow --json")
+@command(
+    Section.CLUSTER,
+    example="gossipchat events --follow --json",
+    prints=schema.EventInfo,
+)
 @follow_option
 @pass_session
 def events(session: NodeSession, follow: bool) -> None:
@@ -46,7 +52,9 @@ def events(session: NodeSession, follow: bool) -> None:
 
 
 @command(
-    Section.CLUSTER, example="gossipchat query uptime --tag role='^web$' --timeout 1"
+    Section.CLUSTER,
+    example="gossipchat query uptime --tag role='^web$' --timeout 1",
+    prints=schema.QueryReplyInfo,
 )
 @click.argument("name")
 @click.argument("payload", required=False)

@@ -20,6 +20,7 @@ from gossipchat.apps.cli.parameters import (
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.stability import Stable
 from gossipchat.base.system.interrupts import exit_on_termination
 from gossipchat.client.connection import Client
 from gossipchat.client.files import (
@@ -40,9 +41,20 @@ TOO_LARGE_TO_COPY = (
 )
 
 
+class SavedFile(schema.Result, frozen=True, kw_only=True):
+    """A file that has been downloaded."""
+
+    id: Stable[str]
+    """The ID of its message."""
+    path: Stable[str]
+    size: Stable[int]
+    """The size in bytes."""
+
+
 @command(
     Section.MESSAGES,
     example='gossipchat upload ops graph.png --caption "last night" --wait',
+    prints=schema.FileSent,
 )
 @room_argument
 @click.argument("path", metavar="FILE", type=click.Path(path_type=Path))
@@ -101,7 +113,11 @@ def upload(
         _wait_until_safe(client, sent.id)
 
 
-@command(Section.MESSAGES, example='gossipchat download "$ID" -o report.pdf')
+@command(
+    Section.MESSAGES,
+    example='gossipchat download "$ID" -o report.pdf',
+    prints=SavedFile,
+)
 @click.argument("target", metavar="ID", callback=clean_text)
 @click.option(
     "--output",
@@ -138,12 +154,12 @@ def download(session: NodeSession, target: str, path: Path) -> None:
             return
         saved = save_file(session.client, message, path, report)
     session.print_result(
-        {"id": message.id, "path": str(saved), "size": attachment_of(message).size},
+        SavedFile(id=message.id, path=str(saved), size=attachment_of(message).size),
         f"Saved {escape_controls(str(saved))}",
     )
 
 
-@command(Section.MESSAGES, example="gossipchat files ops")
+@command(Section.MESSAGES, example="gossipchat files ops", prints=schema.Message)
 @optional_room_argument
 @limit_option
 @pass_session

@@ -40,7 +40,10 @@ def _parse_lifetime(context: object, parameter: object, text: str) -> int:
 
 
 @command(
-    Section.START, example="gossipchat invite --expires 1h", cls=NodeOptionsCommand
+    Section.START,
+    example="gossipchat invite --expires 1h",
+    cls=NodeOptionsCommand,
+    prints=schema.InviteCode,
 )
 @data_option
 @json_option

@@ -16,6 +16,7 @@ from gossipchat.apps.cli.output import print_json, print_line, print_note
 from gossipchat.apps.cli.parameters import data_option, json_option
 from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
+from gossipchat.base.stability import Stable
 from gossipchat.base.system.data_files import KEYRING_FILE
 from gossipchat.base.system.platforms import (
     create_private_directory,
@@ -33,7 +34,16 @@ INSTALL_WARNING = (
 )
 
 
-@command(Section.CLUSTER, example="gossipchat keygen --write")
+class NewKey(schema.Result, omit_defaults=True, frozen=True, kw_only=True):
+    """A cluster key that has just been generated."""
+
+    key: Stable[str | None] = None
+    """The key in base64, unless it was written to a file."""
+    keyring: Stable[str | None] = None
+    """The path of that file."""
+
+
+@command(Section.CLUSTER, example="gossipchat keygen --write", prints=NewKey)
 @click.option(
     "--write",
     is_flag=True,
@@ -52,10 +62,10 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
     if write:
         path = data_dir / KEYRING_FILE
         _create_keyring(path, key)
-        result = {"keyring": str(path)}
+        result = NewKey(keyring=str(path))
         text = f"Created {path}. Copy it to every node in the cluster."
     else:
-        result = {"key": key}
+        result = NewKey(key=key)
         text = key
     if as_json:
         print_json(result)
@@ -63,7 +73,11 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
         print_line(text)
 
 
-@command(Section.CLUSTER, example="gossipchat keys install - < new.key")
+@command(
+    Section.CLUSTER,
+    example="gossipchat keys install - < new.key",
+    prints=schema.KeysInfo,
+)
 @click.argument("operation", type=click.Choice(["list", "install", "use", "remove"]))
 @click.argument("key", required=False)
 @pass_session

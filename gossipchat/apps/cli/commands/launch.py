@@ -85,7 +85,7 @@ def web(
         open_web_ui(data_dir, node_options)
 
 
-@command(Section.START, example="gossipchat demo --nodes 5")
+@command(Section.START, example="gossipchat demo --nodes 5", is_stable=False)
 @click.option(
     "--nodes",
     type=click.IntRange(3, 9),

@@ -11,6 +11,14 @@ from gossipchat.apps.cli.completion import SHELLS, completion_script
 from gossipchat.apps.cli.group import Section, command, write_section
 from gossipchat.apps.cli.output import print_json, print_line
 from gossipchat.apps.cli.parameters import data_option, json_option
+from gossipchat.base.stability import Stable
+from gossipchat.base.types import Result
+
+
+class InstalledVersion(Result, frozen=True, kw_only=True):
+    """The version of the command, which may differ from that of a running node."""
+
+    gossipchat: Stable[str]
 
 
 @command(Section.HELP, "help", example="gossipchat help say")
@@ -36,13 +44,13 @@ def show_help(
         root.command.invoke(help_context)
 
 
-@command(Section.HELP, example="gossipchat version")
+@command(Section.HELP, example="gossipchat version", prints=InstalledVersion)
 @data_option
 @json_option
 def version(data_dir: Path, as_json: bool) -> None:
     """Print the version."""
     if as_json:
-        print_json({"gossipchat": __version__})
+        print_json(InstalledVersion(gossipchat=__version__))
     else:
         print_line(f"gossipchat {__version__}")
 

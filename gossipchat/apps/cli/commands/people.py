@@ -19,7 +19,7 @@ from gossipchat.client.formatting import (
 )
 
 
-@command(Section.PEOPLE, example="gossipchat people")
+@command(Section.PEOPLE, example="gossipchat people", prints=schema.PersonInfo)
 @click.option(
     "--online", is_flag=True, help="List only those who are online, with their rooms."
 )

@@ -50,7 +50,9 @@ conversation_argument = click.argument(
 )
 
 
-@command(Section.MESSAGES, example="gossipchat tail lobby --follow")
+@command(
+    Section.MESSAGES, example="gossipchat tail lobby --follow", prints=schema.Message
+)
 @optional_room_argument
 @click.option(
     "--since",
@@ -114,7 +116,11 @@ def _require_room_or_thread(
     return clean_text(context, parameter, room)
 
 
-@command(Section.MESSAGES, example="gossipchat history lobby --limit 100")
+@command(
+    Section.MESSAGES,
+    example="gossipchat history lobby --limit 100",
+    prints=schema.Message,
+)
 @click.argument(
     "room",
     required=False,
@@ -194,7 +200,7 @@ def threads(session: NodeSession) -> None:
     )
 
 
-@command(Section.MESSAGES, example="gossipchat pins lobby")
+@command(Section.MESSAGES, example="gossipchat pins lobby", prints=schema.Message)
 @room_argument
 @pass_session
 def pins(session: NodeSession, room: str) -> None:
@@ -223,7 +229,11 @@ def show(session: NodeSession, target: str, link: bool) -> None:
         print(EntryId.parse(message.id).link)
 
 
-@command(Section.MESSAGES, example="gossipchat search disk full from:bert in:ops")
+@command(
+    Section.MESSAGES,
+    example="gossipchat search disk full from:bert in:ops",
+    prints=schema.Message,
+)
 @click.argument("words", nargs=-1, required=True, callback=clean_text)
 @click.option(
     "--room",

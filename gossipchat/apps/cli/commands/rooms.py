@@ -48,7 +48,7 @@ user_argument = click.argument(
 )
 
 
-@command(ROOMS, "list", example="gossipchat rooms list")
+@command(ROOMS, "list", example="gossipchat rooms list", prints=schema.RoomInfo)
 @click.option("--all", "include_archived", is_flag=True, help="Include archived rooms.")
 @pass_session
 def list_rooms(session: NodeSession, include_archived: bool) -> None:
@@ -56,7 +56,11 @@ def list_rooms(session: NodeSession, include_archived: bool) -> None:
     session.print_table(schema.RoomsRequest(archived=include_archived), rooms_table)
 
 
-@command(Section.ROOMS, example='gossipchat room family --private --topic "Sunday"')
+@command(
+    Section.ROOMS,
+    example='gossipchat room family --private --topic "Sunday"',
+    prints=schema.RoomDetails,
+)
 @room_argument
 @click.option(
     "--private", is_flag=True, help="Create a room that only its members can read."
@@ -125,7 +129,11 @@ def room(
     session.print_result(result, "\n".join(lines))
 
 
-@command(ROOMS, example='gossipchat rooms topic lobby "release on Friday"')
+@command(
+    ROOMS,
+    example='gossipchat rooms topic lobby "release on Friday"',
+    prints=schema.Sent,
+)
 @room_argument
 @text_argument
 @nick_option

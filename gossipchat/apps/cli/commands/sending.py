@@ -40,6 +40,7 @@ verbatim_option = click.option(
     Section.MESSAGES,
     example='gossipchat say @bert "ready for lunch?"',
     aliases=["send"],
+    prints=schema.Sent,
 )
 @room_argument
 @text_argument
@@ -92,7 +93,11 @@ def say(
         _send_standard_input(session, request, verbatim=verbatim)
 
 
-@command(Section.MESSAGES, example='gossipchat reply "$ID" "Yes, at noon"')
+@command(
+    Section.MESSAGES,
+    example='gossipchat reply "$ID" "Yes, at noon"',
+    prints=schema.Sent,
+)
 @id_argument
 @text_argument
 @click.option("--thread", is_flag=True, help="Reply in the message's thread.")
@@ -127,7 +132,11 @@ def reply(
     _report(session, session.client.request(request), "Reply sent.")
 
 
-@command(Section.MESSAGES, example='gossipchat edit "$ID" "the build is green"')
+@command(
+    Section.MESSAGES,
+    example='gossipchat edit "$ID" "the build is green"',
+    prints=schema.Sent,
+)
 @id_argument
 @text_argument
 @nick_option
@@ -145,7 +154,7 @@ def edit(
     _report(session, session.client.request(request), "Message edited.")
 
 
-@command(Section.MESSAGES, example='gossipchat redact "$ID"')
+@command(Section.MESSAGES, example='gossipchat redact "$ID"', prints=schema.Sent)
 @id_argument
 @nick_option
 @token_option
@@ -302,7 +311,7 @@ def unpin(
     session.print_result(session.client.request(request), "Unpinned.")
 
 
-@command(Section.MESSAGES, example='gossipchat react "$ID" 👍')
+@command(Section.MESSAGES, example='gossipchat react "$ID" 👍', prints=schema.Sent)
 @id_argument
 @click.argument("text", metavar="EMOJI", callback=clean_text)
 @nick_option
@@ -320,7 +329,9 @@ def react(
     session.print_result(session.client.request(request), "Reaction added.")
 
 
-@command(Section.MESSAGES, example='gossipchat receipt "$ID"')
+@command(
+    Section.MESSAGES, example='gossipchat receipt "$ID"', prints=schema.ReceiptInfo
+)
 @id_argument
 @pass_session
 def receipt(session: NodeSession, target: str) -> None:

@@ -31,7 +31,7 @@ SERF_STATUS_NAMES = {"dead": "failed"}
 """Serf's names for our statuses, so that filters written for Serf keep working."""
 
 
-@command(Section.START, example="gossipchat status --json")
+@command(Section.START, example="gossipchat status --json", prints=schema.NodeStatus)
 @click.option(
     "--check", is_flag=True, help="Also exit with status 1 if the node is unhealthy."
 )
@@ -70,7 +70,9 @@ def stop(session: NodeSession) -> None:
         print_line(f"Stopped {name}. It will rejoin when you start it again.")
 
 
-@command(Section.CLUSTER, example="gossipchat members --follow")
+@command(
+    Section.CLUSTER, example="gossipchat members --follow", prints=schema.MemberInfo
+)
 @follow_option
 @click.option(
     "--status",
@@ -138,7 +140,12 @@ def monitor(session: NodeSession, level: str) -> None:
     session.print_stream(request, format_log_record)
 
 
-@command(CLUSTER, example="gossipchat cluster reachability", aliases=["reachability"])
+@command(
+    CLUSTER,
+    example="gossipchat cluster reachability",
+    aliases=["reachability"],
+    prints=schema.ReachabilityInfo,
+)
 @pass_session
 def reachability(session: NodeSession) -> None:
     """
@@ -161,7 +168,12 @@ def reachability(session: NodeSession) -> None:
         )
 
 
-@command(CLUSTER, example="gossipchat cluster rtt anna bert", aliases=["rtt"])
+@command(
+    CLUSTER,
+    example="gossipchat cluster rtt anna bert",
+    aliases=["rtt"],
+    prints=schema.RoundTripTime,
+)
 @click.argument("a", shell_complete=complete_members)
 @click.argument("b", required=False, shell_complete=complete_members)
 @pass_session

@@ -22,7 +22,12 @@ WEBHOOK = CommandGroup(
 )
 
 
-@command(WEBHOOK, "add", example="gossipchat webhook add '#alerts' --nick alerts")
+@command(
+    WEBHOOK,
+    "add",
+    example="gossipchat webhook add '#alerts' --nick alerts",
+    prints=schema.NewWebhook,
+)
 @room_argument
 @click.option("--nick", required=True, callback=clean_text, help="The bot to post as.")
 @server_option("Receive the requests on this server instead of this node.")
@@ -56,7 +61,7 @@ def add_webhook(
         print(escape_controls(added.url))  # A URL must not be wrapped.
 
 
-@command(WEBHOOK, "list", example="gossipchat webhook list")
+@command(WEBHOOK, "list", example="gossipchat webhook list", prints=schema.WebhookInfo)
 @pass_session
 def list_webhooks(session: NodeSession) -> None:
     """List the webhooks of this node and of the team's servers."""

@@ -1,5 +1,5 @@
 /**
- * Render the spans into which the node has parsed a message (docs/reference/requests.md).
+ * Render the spans into which the node has parsed a message (docs/reference/formatting.md).
  *
  * The text in a span is never interpreted. It becomes a text node.
  */

@@ -165,7 +165,7 @@ export class Timeline {
   }
 
   /**
-   * Apply an item of the `tail` stream, by the rules in docs/reference/requests.md.
+   * Apply an item of the `tail` stream, by the rules in api/requests/messages.py.
    *
    * @param {Message} event
    */
