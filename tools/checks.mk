@@ -88,7 +88,7 @@ coverage: .venv/covered
 	$(BIN)/python tools/coverage-by-package $(COVERAGE)/report.json
 
 # Run the long versions of the fault tests.
-soak: .venv/with-dask
+soak: .venv/with-dask .venv/benched
 	@$(PYTEST) -m soak $(PYTEST_ARGS)
 
 # Fuzz each parser that strangers can reach.
