@@ -14,6 +14,7 @@ it imports anything else.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from gossipchat.base.errors import (
+        BroadcastLostError,
         ConfirmationNeededError,
         ForkedError,
         GossipChatError,
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
         StoreError,
         UnsupportedError,
         UsageError,
+        WaitTimeoutError,
     )
     from gossipchat.library import (
         Address,
@@ -60,6 +62,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Address",
     "AuthorKey",
+    "BroadcastLostError",
     "BroadcastMessage",
     "Change",
     "ChangeKind",
@@ -94,6 +97,7 @@ __all__ = [
     "UnsupportedError",
     "UsageError",
     "UserEvent",
+    "WaitTimeoutError",
     "WarningSeverity",
     "leave_on_sigterm",
     "owner_of",

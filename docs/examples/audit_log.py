@@ -19,6 +19,7 @@ def send(cluster: Cluster) -> None:
     for line in sys.stdin:
         # This returns once the line is on this member's disk.
         cluster.broadcast(line.rstrip("\n").encode(), topic="audit")
+    cluster.flush()  # This raises unless another member has stored every line.
 
 
 def record(cluster: Cluster, path: Path) -> None:

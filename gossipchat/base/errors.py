@@ -126,6 +126,14 @@ class JoinTimeoutError(RefusedError, TimeoutError):
     """A member has not joined in time. It is still running, and keeps trying."""
 
 
+class WaitTimeoutError(RefusedError, TimeoutError):
+    """``caught_up`` or ``flush`` has timed out. The member keeps replicating."""
+
+
+class BroadcastLostError(GossipChatError):
+    """Retention has deleted a broadcast before any other member had confirmed it."""
+
+
 class ForkedError(UsageError):
     """A member was used in a child of the process that started it."""
 

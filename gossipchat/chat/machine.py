@@ -28,6 +28,7 @@ from gossipchat.chat.core.local_devices import LocalDevice
 from gossipchat.chat.core.shared_items import read_room_keys
 from gossipchat.chat.core.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.delivery import incoming
+from gossipchat.chat.delivery.copies import Copies
 from gossipchat.chat.delivery.judging import Judging
 from gossipchat.chat.delivery.moderation import Moderation
 from gossipchat.chat.delivery.news import NewsDelivery
@@ -193,6 +194,7 @@ class Chat:
             self._persisted_range,
             self.room_access.member_nodes,
             self._reply_wait,
+            Copies(state, stored.counters),
         )
         self._typing = TypingHints(
             state,
@@ -260,6 +262,8 @@ class Chat:
             **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
+            events.AskForReceipts: lambda _: self.receipts.ask_for_copies(),
+            events.AcceptLoss: lambda _: [*self.receipts.copies.accept_loss()],
             events.SharePreferences: self.linked.set_preferences,
             events.LocalTyping: self._typing.handle_local,
             # From the node
@@ -340,8 +344,8 @@ class Chat:
         self, member: effects.MemberIdentified
     ) -> list[Effect]:
         self.people.devices.set_name(member.key, member.name)
-        self.receipts.handle_member(member)
-        return self.presence.handle_member(member)
+        follow_up = self.receipts.handle_member(member)
+        return follow_up + self.presence.handle_member(member)
 
     def _handle_member_forgotten(self, member: effects.MemberForgotten) -> list[Effect]:
         self.receipts.forget(member.name)
@@ -454,6 +458,8 @@ class Chat:
         last_entries = list(_last_entry_by_audience(stored).items())
         for room, id in last_entries[-MAX_TALLIES:]:
             result += self.receipts.track(id, room)
+        if stored.messages or stored.broadcasts:
+            result += self.receipts.expect_copies()
         return result
 
     # --- Remote messages --------------------------------------------------------------

@@ -10,6 +10,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from msgspec.structs import replace
 from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
@@ -24,14 +25,19 @@ from gossipchat.base.errors import (
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.base.warnings import NOT_JOINED, Problem
+from gossipchat.gossip.effects import MemberForgotten
 from gossipchat.gossip.membership.events import (
+    AnnounceLeaveRequest,
     DeclaredDead,
     KeysResult,
+    LeaveIntentChanged,
     Member,
+    MemberChanged,
     NameChanged,
     QueryReceived,
     QueryReply,
     Reachability,
+    Status,
 )
 from gossipchat.gossip.wire.keyring import KeyRing, parse_key
 from gossipchat.library.argument_checks import public_api
@@ -42,7 +48,14 @@ from gossipchat.library.queries import IncomingQuery, QueryDispatcher, QueryHand
 from gossipchat.library.subscriptions import PagedSource, StopNotice
 from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred
 from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.member.changes import LIVE_STATUSES, Change, ChangeKind, UserEvent
+from gossipchat.node.member.changes import (
+    LIVE_STATUSES,
+    Change,
+    ChangeKind,
+    ChangeTracker,
+    MemberReaped,
+    UserEvent,
+)
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.member.saved_state import MemberFileStorage
 from gossipchat.node.net.addresses import resolve
@@ -55,8 +68,8 @@ log = Logger()
 
 T = TypeVar("T")
 
-JOIN_TIMEOUT = 30.0
-"""Default number of seconds that ``joined`` waits."""
+WAIT_TIMEOUT = 30.0
+"""Default number of seconds that ``joined``, ``caught_up`` and ``flush`` wait."""
 
 SEND_GRACE = 5.0
 """Seconds after the start for which events and queries wait for the member to join.
@@ -170,6 +183,7 @@ class BaseCluster(ABC):
         self._live_tags: dict[NodeName, Mapping[str, str]] = {}
         """The tags of each alive or suspect member. ``Cluster`` reads this from other
         threads."""
+        self._tracker = ChangeTracker(self._handle_change)
         self._held_changes: list[Change] = []
         """Changes to other members that are reported once this member has joined."""
         self._gone: Signal[str | None] = Signal()
@@ -189,7 +203,7 @@ class BaseCluster(ABC):
     @deferred
     async def joined(
         self,
-        timeout: float | None = JOIN_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
+        timeout: float | None = WAIT_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
     ) -> None:
         """
         Wait until this member has joined, so that ``members`` lists the other members.
@@ -206,10 +220,7 @@ class BaseCluster(ABC):
                 trying.
             RefusedError: The member stopped before it had joined.
         """
-        self._check_may_wait()
-        if timeout is not None and timeout < 0:
-            raise UsageError(f"joined: timeout is {timeout}, but must not be negative")
-        await self._started.wait()
+        await self._begin_wait("joined", timeout)
         joined = self._joined.wait()
         if timeout is not None and not self._joined.has_fired:
             joined.addTimeout(timeout, self._reactor)
@@ -256,6 +267,9 @@ class BaseCluster(ABC):
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
 
+        The others take over this member's keys at once. It then waits briefly for them
+        to store its broadcasts; call ``flush`` first to be sure that they have.
+
         This takes at most five seconds, after up to four for broadcasts that are not on
         disk yet. It continues if the caller is canceled, and calling it again waits for
         the same shutdown.
@@ -266,6 +280,14 @@ class BaseCluster(ABC):
     def abort(self) -> Deferred[None]:
         """Shut down without telling the cluster, so other members detect a failure."""
         return self._shut_down(graceful=False)
+
+    async def _begin_wait(self, method: str, seconds: float | None) -> None:
+        self._check_may_wait()
+        if seconds is not None and seconds < 0:
+            raise UsageError(
+                f"{method}: timeout is {seconds}, but must not be negative"
+            )
+        await self._started.wait()
 
     # --- Membership -------------------------------------------------------------------
 
@@ -288,7 +310,7 @@ class BaseCluster(ABC):
         """
         Return all known members, including this one and dead ones, sorted by name.
         """
-        return self._read(lambda: self._running().members())
+        return self._read(lambda: list(map(self._as_seen, self._running().members())))
 
     @public_api
     def owner(
@@ -431,7 +453,10 @@ class BaseCluster(ABC):
     @operation
     @deferred
     async def event(
-        self, name: str, payload: bytes = b"", coalesce: bool = True
+        self,
+        name: str,
+        payload: bytes | bytearray | memoryview = b"",
+        coalesce: bool = True,
     ) -> UserEvent:
         """
         Gossip a Serf user event to the members that are online, including Serf agents.
@@ -448,6 +473,7 @@ class BaseCluster(ABC):
         Raises:
             RefusedError: This member cannot join, or too many events are waiting.
         """
+        payload = bytes(payload)
         await self._wait_to_send("event")
         return await self._running().event(name, payload, coalesce)
 
@@ -471,7 +497,7 @@ class BaseCluster(ABC):
     async def query(
         self,
         name: str,
-        payload: bytes = b"",
+        payload: bytes | bytearray | memoryview = b"",
         timeout: float | None = None,  # noqa: ASYNC109 (this is not asyncio)
         *,
         names: Sequence[str] = (),
@@ -492,6 +518,7 @@ class BaseCluster(ABC):
         Raises:
             RefusedError: This member cannot join, or has too many queries in progress.
         """
+        payload = bytes(payload)
         await self._wait_to_send("query")
         replies: list[QueryReply] = []
         await self._running().query(name, payload, timeout, replies.append, names, tags)
@@ -536,7 +563,9 @@ class BaseCluster(ABC):
     # --- Broadcasts -------------------------------------------------------------------
 
     @operation
-    def broadcast(self, payload: bytes, *, topic: str = "") -> Deferred[EntryId]:
+    def broadcast(
+        self, payload: bytes | bytearray | memoryview, *, topic: str = ""
+    ) -> Deferred[EntryId]:
         """
         Send a message through the replicated log to every member that has chat enabled.
 
@@ -548,7 +577,60 @@ class BaseCluster(ABC):
         """
         broadcast_log = self._require_log()
         self._running()
-        return broadcast_log.send(payload, topic)
+        return broadcast_log.send(bytes(payload), topic)
+
+    @operation
+    @deferred
+    async def flush(
+        self,
+        timeout: float | None = WAIT_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
+    ) -> None:
+        """
+        Wait until another member has stored every broadcast made before this call.
+
+        That includes the broadcasts of earlier runs with the same data directory.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Raises:
+            WaitTimeoutError: No member has confirmed them in time. They stay on disk,
+                and are delivered while this member runs.
+            BroadcastLostError: Retention has deleted one that no member had confirmed.
+                Every call raises this until the program broadcasts again.
+        """
+        broadcast_log = self._require_log()
+        await self._begin_wait("flush", timeout)
+        self._running()
+        await broadcast_log.flush(timeout)
+
+    @operation
+    @deferred
+    async def caught_up(
+        self,
+        timeout: float | None = WAIT_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
+    ) -> int:
+        """
+        Compare logs with the neighbors, and wait until this member has what they had.
+
+        A neighbor that is still fetching proves nothing. A member is caught up alone
+        only if it has no seed but itself, and knows no other member with chat that is
+        alive or dead.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+
+        Returns:
+            The position of the last readable broadcast, or 0 if there is none. A reader
+            at or past that position has nothing to wait for.
+
+        Raises:
+            WaitTimeoutError: This member has not caught up in time. The error says why.
+        """
+        broadcast_log = self._require_log()
+        await self._begin_wait("caught_up", timeout)
+        self._running()
+        return await broadcast_log.caught_up(timeout)
 
     @public_api
     def subscribe_broadcasts(
@@ -715,6 +797,8 @@ class BaseCluster(ABC):
         member = self._member
         if member is not None:
             if graceful:
+                # ``owns`` is false from now on, so the others must take over at once.
+                member.driver.feed(AnnounceLeaveRequest())
                 if self._log is not None:
                     await self._log.settled()
                 await member.leave()
@@ -754,8 +838,12 @@ class BaseCluster(ABC):
         if local is None:
             return
         match event:
-            case Change():
-                self._handle_change(event)
+            case MemberChanged(member):
+                self._tracker.member_updated(self._as_seen(member))
+            case LeaveIntentChanged(name) if listed := local.member_named(name):
+                self._tracker.member_updated(self._as_seen(listed))
+            case MemberForgotten(name):
+                self._tracker.member_forgotten(name)
             case DeclaredDead():
                 self._report_own_change(local, ChangeKind.DECLARED_DEAD)
             case NameChanged(previous_name=previous_name):
@@ -773,7 +861,20 @@ class BaseCluster(ABC):
                     respond=partial(local.respond, event),
                 )
 
-    def _handle_change(self, change: Change) -> None:
+    def _as_seen(self, member: Member) -> Member:
+        """
+        Count another member as having left once it has announced that it will.
+
+        It does no more work, and stays in the cluster only to deliver its broadcasts.
+        """
+        local = self._running()
+        if member.name != local.name and local.peer.membership.is_leaving(member.name):
+            return replace(member, status=Status.LEFT)
+        return member
+
+    def _handle_change(self, change: Change | MemberReaped) -> None:
+        if isinstance(change, MemberReaped):
+            return
         if self._is_stopping:
             # A subscriber would react by using a member that is about to disappear.
             return

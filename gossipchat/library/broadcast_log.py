@@ -8,13 +8,15 @@ from contextlib import closing, suppress
 from functools import partial
 
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
-from gossipchat.base.errors import GossipChatError, UsageError
+from gossipchat.base.errors import BroadcastLostError, GossipChatError, UsageError
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
-from gossipchat.chat.core.events import BroadcastRequest, DeliverBroadcasts
+from gossipchat.chat.core.events import AcceptLoss, BroadcastRequest, DeliverBroadcasts
 from gossipchat.gossip.replication.events import JoinReported
 from gossipchat.library.broadcast_message import BroadcastMessage
+from gossipchat.library.waits import Wait
 from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred
 from gossipchat.node.config.settings import NodeSettings, is_valid_unicode
 from gossipchat.node.member.running import RunningMember
@@ -51,6 +53,8 @@ class BroadcastLog:
         self._unchecked_positions: list[int] = []
         self._subscription_errors: deque[Exception] = deque()
         self._may_send: Signal[None] = Signal()
+        self._unwritten: set[object] = set()
+        self._has_reported_loss = False
 
     def connect(self, member: RunningMember) -> None:
         """Start serving an open member's subscribers, or raise ``PositionError``."""
@@ -98,11 +102,33 @@ class BroadcastLog:
             raise UsageError("a broadcast needs a payload or a topic")
         if not is_valid_unicode(topic):
             raise UsageError("the topic must be valid Unicode")
-        request = BroadcastRequest(
-            request_id=object(), topic=topic, payload=bytes(payload)
-        )
+        request = BroadcastRequest(request_id=object(), topic=topic, payload=payload)
         driver = self._member.driver
-        return self._may_send.wait().addCallback(lambda _: driver.request(request))
+        if self._has_reported_loss:
+            # Merely repeating ``flush`` must not turn the loss into a success, but a
+            # program that knows of it and carries on must be able to flush again.
+            self._has_reported_loss = False
+            driver.feed(AcceptLoss())
+
+        def finish(result: EntryId | Failure) -> EntryId | Failure:
+            self._unwritten.remove(request.request_id)
+            return result
+
+        self._unwritten.add(request.request_id)
+        sending = self._may_send.wait().addCallback(lambda _: driver.request(request))
+        return sending.addBoth(finish)
+
+    async def caught_up(self, seconds: float | None) -> int:
+        """Wait for what the neighbors have, and return the last position, or 0."""
+        return await self._wait(seconds).caught_up()
+
+    async def flush(self, seconds: float | None) -> None:
+        """Wait until other members have stored the broadcasts sent so far."""
+        try:
+            await self._wait(seconds).flush(self._unwritten)
+        except BroadcastLostError:
+            self._has_reported_loss = True
+            raise
 
     async def read(self, after: int, known: KnownLosses | None) -> BroadcastPage:
         """Return the next few broadcasts after a position. See ``read_broadcasts``."""
@@ -123,6 +149,12 @@ class BroadcastLog:
             position=stored.position,
             late=stored.is_late,
         )
+
+    def _wait(self, seconds: float | None) -> Wait:
+        def is_open() -> bool:
+            return self.last_position is not None
+
+        return Wait(self._member, self.storage, seconds, is_open)
 
     async def _wait_for_seeds(self) -> None:
         try:

@@ -31,7 +31,8 @@ class IncomingQuery(Struct, frozen=True):
     """The name of the member that sent the query."""
 
 
-QueryHandler = Callable[[IncomingQuery], bytes | Awaitable[bytes | None] | None]
+_Response = bytes | bytearray | memoryview | None
+QueryHandler = Callable[[IncomingQuery], _Response | Awaitable[_Response]]
 
 
 class QueryDispatcher:
@@ -83,8 +84,8 @@ class QueryDispatcher:
             response = registration.handler(query)
             if isinstance(response, Awaitable):
                 response = await response
-            if isinstance(response, bytes):
-                respond(response)
+            if isinstance(response, bytes | bytearray | memoryview):
+                respond(bytes(response))
             elif response is not None:
                 raise UsageError(
                     f"the handler must return bytes or None, not {short_repr(response)}"
@@ -114,9 +115,9 @@ class HandlerRunner:
         self._loop = loop
         self._queue = CallbackQueue(self._run_in_thread, loop=None)
 
-    def submit(self, query: IncomingQuery) -> Future[bytes | None]:
+    def submit(self, query: IncomingQuery) -> Future[_Response]:
         """Start handling a query, and return a future for the handler's response."""
-        response: Future[bytes | None] = Future()
+        response: Future[_Response] = Future()
         if self._loop is None:
             self._queue.put((query, response))
         elif self._loop.is_closed():
@@ -125,10 +126,10 @@ class HandlerRunner:
             response = asyncio.run_coroutine_threadsafe(self._run(query), self._loop)
         return response
 
-    async def _run(self, query: IncomingQuery) -> bytes | None:
+    async def _run(self, query: IncomingQuery) -> _Response:
         return await _resolve(self._handler(query))
 
-    def _run_in_thread(self, job: tuple[IncomingQuery, Future[bytes | None]]) -> None:
+    def _run_in_thread(self, job: tuple[IncomingQuery, Future[_Response]]) -> None:
         query, future = job
         try:
             response = self._handler(query)
@@ -153,5 +154,5 @@ class _Registration:
     query is logged."""
 
 
-async def _resolve(response: bytes | Awaitable[bytes | None] | None) -> bytes | None:
+async def _resolve(response: _Response | Awaitable[_Response]) -> _Response:
     return await response if isinstance(response, Awaitable) else response

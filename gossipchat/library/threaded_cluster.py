@@ -179,6 +179,8 @@ class Cluster(BaseCluster):
 def _copy(value: object) -> object:
     if isinstance(value, Mapping):
         return dict(value)
+    if isinstance(value, bytearray | memoryview):
+        return bytes(value)
     if isinstance(value, Sequence) and not isinstance(value, str | bytes):
         return tuple(value)
     return value

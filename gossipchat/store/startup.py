@@ -48,8 +48,6 @@ class StoredState(StoredChat, frozen=True):
     therefore the newest that this node knows of."""
     members: tuple[PersistMember, ...]
     """The known members, starting with those most useful for rejoining."""
-    counters: dict[str, int]
-    """The most recent value of each ``PersistCounter``."""
     last_n: int
     """The highest arrival number that may have been used."""
     first_n: int = 0

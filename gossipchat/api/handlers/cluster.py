@@ -117,9 +117,11 @@ def _monitor(caller: ClusterCaller, request: schema.MonitorRequest) -> ItemStrea
 
 
 @HANDLERS.register
-async def _leave(caller: ClusterCaller, request: schema.LeaveRequest) -> Done:
+async def _leave(
+    caller: ClusterCaller, request: schema.LeaveRequest
+) -> schema.NodeLeft:
     await caller.member.leave()
-    return Done()
+    return schema.NodeLeft(has_only_copy=caller.member.has_only_copy)
 
 
 @HANDLERS.register

@@ -132,6 +132,13 @@ class SeedsJoined(Result, frozen=True, kw_only=True):
     joined: Stable[int]
 
 
+class NodeLeft(Result, frozen=True, kw_only=True):
+    """The node has left the cluster, and is about to exit."""
+
+    has_only_copy: bool = False
+    """Whether no other member has confirmed the node's latest messages."""
+
+
 class EventInfo(Result, frozen=True, kw_only=True):
     """A Serf user event."""
 
@@ -289,7 +296,7 @@ class MonitorRequest(
     follow: bool = False
 
 
-class LeaveRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="leave"):
+class LeaveRequest(SingleRequest[NodeLeft], frozen=True, kw_only=True, tag="leave"):
     """
     Leave the cluster gracefully and stop the node.
 

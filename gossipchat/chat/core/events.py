@@ -33,6 +33,7 @@ from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import ValidRanges
 from gossipchat.gossip.log.ranges import Ranges
+from gossipchat.gossip.membership.events import PersistCounter
 from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.team.identity.hosted import HostedKeys
 from gossipchat.team.identity.statements import (
@@ -358,6 +359,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     history: Mapping[FeedId, int] = field(default_factory=dict)
     """The last sequence number of each feed's history."""
     is_fetching_history: bool = False
+    counters: dict[str, int] = field(default_factory=dict)
+    """The most recent value of each ``PersistCounter``."""
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -468,6 +471,14 @@ RoomRequest = CreateRoomRequest | JoinRoomRequest | LeaveRoomRequest
 
 WriteRequest = SendRequest | BroadcastRequest | RevokeRequest | RoomRequest
 """The requests that append entries to the local feed."""
+
+
+class AskForReceipts(Struct, frozen=True):
+    """Ask another member now whether it has the local entries that need a receipt."""
+
+
+class AcceptLoss(Struct, frozen=True):
+    """Stop expecting receipts for the local entries that retention has deleted."""
 
 
 class ReceiptRequest(Struct, frozen=True):
@@ -714,6 +725,8 @@ _FromPeers = effects.MemberIdentified | effects.MemberForgotten
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = (
     _FromUsers
+    | AskForReceipts
+    | AcceptLoss
     | SharePreferences
     | AddHostedDevice
     | effects.ValidEntriesChanged
@@ -1016,7 +1029,7 @@ _ToUsers = (
     | DeliverBroadcasts
 )
 _ToNode = effects.StartTimer | effects.Notify
-_ToStore = Persist | StoreRequest | RememberRoom | PersistPeople
+_ToStore = Persist | StoreRequest | RememberRoom | PersistPeople | PersistCounter
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = (
     effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest

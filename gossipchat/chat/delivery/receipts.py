@@ -7,7 +7,7 @@ own messages, and any node can ask which members have a given entry. A report co
 only if its hash matches ours, because a fork gives two entries the same ID.
 
 The sender of a datagram is not authenticated (see ``wire.datagrams``), so receipts are
-only shown to users. No protocol decision depends on them.
+only reported to users and programs. No protocol decision depends on them.
 """
 
 from collections.abc import Callable, Hashable, Iterable
@@ -24,6 +24,7 @@ from gossipchat.base.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeN
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Effect, Receipt
 from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.delivery.copies import Copies
 from gossipchat.chat.delivery.reply_wait import ReplyWait
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.gossip.effects import (
@@ -50,6 +51,13 @@ FOLLOW_UP_INTERVAL = 2.0
 FOLLOW_UP_TIMEOUT = 30.0
 """Seconds after which this node stops querying the members that have not confirmed a
 local message."""
+
+COPY_QUERY_INTERVAL = 5.0
+"""Seconds between queries while no member has confirmed some local entries. Members
+send no receipts of their own for old entries, such as those written while offline."""
+
+MAX_COPY_QUERIES = 12
+"""Number of those queries that follow a local write, or a member's return."""
 
 MAX_TALLIES = 64
 """Maximum number of tracked local batches, and also of pending receipt requests."""
@@ -110,6 +118,7 @@ class Receipts:
         reply_wait: Says whether any stored reply is not shown yet. Receipts are
             cumulative, and only the store knows which replies those are, so this node
             sends no receipts in the meantime.
+        copies: Records how much of each local feed has been confirmed.
     """
 
     def __init__(
@@ -118,7 +127,9 @@ class Receipts:
         persisted_range: Callable[[EntryId], Segment | None],
         room_nodes: Callable[[PrivateRoom], frozenset[AuthorKey]],
         reply_wait: ReplyWait,
+        copies: Copies,
     ) -> None:
+        self.copies = copies
         self._state = state
         self._local_key = state.local_key
         self._node_of = state.people.devices.node_of
@@ -134,9 +145,10 @@ class Receipts:
         self._absent = lru_cache(maxsize=1)(self._list_absent)
         self._reports = BoundedDict[tuple[AuthorKey, FeedId], _Report](MAX_REMEMBERED)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
-        self._unconfirmed: EntryId | None = None
-        """The latest local entry, until any member confirms it. Unlike a tally, this
-        is also kept while no member is reachable."""
+        self._needs_copies = bool(copies.unconfirmed())
+        """Whether local messages may be waiting for their first receipt."""
+        self._copy_queries_left = 0
+        self._copy_queries_sent = 0
         self.pending_requests: dict[Hashable, Tally] = {}
         self._unreported: dict[AuthorKey, FeedId] = {}
         """The feed for which each author is owed a receipt."""
@@ -144,7 +156,7 @@ class Receipts:
         """The authors that were sent a receipt in the current ``REPORT_INTERVAL``."""
         self._interval_ends_at = -inf
 
-    def handle_member(self, member: MemberIdentified) -> None:
+    def handle_member(self, member: MemberIdentified) -> list[Effect]:
         """Record that a member has joined, left or changed."""
         is_gone = member.left or not self._state.people.devices.is_admitted(member.key)
         if is_gone or member.key not in self._members:
@@ -152,7 +164,7 @@ class Receipts:
         self._unindex(member.key)
         if is_gone and member.key != self._local_key:
             self._members.pop(member.key, None)
-            return
+            return []
         self._members[member.key] = _Member(
             name=member.name,
             is_reachable=member.reachable,
@@ -160,6 +172,9 @@ class Receipts:
         )
         if member.key != self._local_key:
             self._keys_by_name.setdefault(member.name, set()).add(member.key)
+        if member.reachable and self._needs_copies:
+            return self.expect_copies()
+        return []
 
     def forget(self, name: NodeName) -> None:
         """
@@ -203,6 +218,7 @@ class Receipts:
         if isinstance(datagram, ReceiptDatagram):
             self._remember(sender, datagram)
             return [
+                *self.copies.handle_receipt(datagram),
                 *self._update_tallies(sender, datagram),
                 *self._update_requests(sender, datagram),
             ]
@@ -311,7 +327,6 @@ class Receipts:
             id: The last entry of a batch that concerns ``room``.
             room: The private room whose nodes are counted, or None for all members.
         """
-        self._unconfirmed = id
         if len(self._members) == 1:
             return []
         tally = Tally(
@@ -324,23 +339,13 @@ class Receipts:
     @property
     def is_awaiting_receipts(self) -> bool:
         """Whether a reachable member has yet to confirm a recent local entry."""
-        if self.may_have_only_copy and any(
-            member.is_reachable and key != self._local_key
-            for key, member in self._members.items()
-        ):
+        if self.copies.unconfirmed() and self._reachable():
             return True
         return any(map(self._unresponsive, self.tallies.values()))
-
-    @property
-    def may_have_only_copy(self) -> bool:
-        """Whether no member has confirmed the latest local entry of this run."""
-        return self._unconfirmed is not None
 
     def _update_tallies(
         self, sender: AuthorKey, receipt: ReceiptDatagram
     ) -> list[Effect]:
-        if self._unconfirmed is not None and self._confirms(receipt, self._unconfirmed):
-            self._unconfirmed = None
         effects: list[Effect] = []
         for id, tally in self.tallies.items():
             if sender not in tally.has and self._confirms(receipt, id):
@@ -378,6 +383,43 @@ class Receipts:
 
     def _notify(self, tally: Tally) -> Notify:
         return Notify(events.ReceiptChanged(id=tally.id, receipt=self._receipt(tally)))
+
+    # --- Finding a copy of every local entry ------------------------------------------
+
+    def ask_for_copies(self) -> list[Effect]:
+        """Query the next reachable member about the feeds that need a receipt."""
+        unconfirmed = self.copies.unconfirmed()
+        members = self._reachable() if unconfirmed else []
+        if not members:
+            return []
+        member = members[self._copy_queries_sent % len(members)]
+        self._copy_queries_sent += 1
+        return [self._query(member, id) for id in unconfirmed]
+
+    def expect_copies(self) -> list[Effect]:
+        """Query members for a while, unless the local entries are confirmed first."""
+        self._needs_copies = True
+        if len(self._members) == 1:
+            return []
+        self._copy_queries_left = MAX_COPY_QUERIES
+        return self._state.call_later(COPY_QUERY_INTERVAL, self._repeat_copy_query)
+
+    def _repeat_copy_query(self) -> list[Effect]:
+        self._needs_copies = bool(self.copies.unconfirmed())
+        if not self._needs_copies or not self._copy_queries_left:
+            return []
+        timer = self._state.call_later(COPY_QUERY_INTERVAL, self._repeat_copy_query)
+        if self.tallies:
+            return timer  # Their queries serve the same purpose.
+        self._copy_queries_left -= 1
+        return self.ask_for_copies() + timer
+
+    def _reachable(self) -> list[AuthorKey]:
+        return [
+            key
+            for key, member in self._members.items()
+            if member.is_reachable and key != self._local_key
+        ]
 
     # --- Receipt requests -------------------------------------------------------------
 

@@ -124,6 +124,10 @@ class ForgetMemberRequest(Struct, frozen=True):
     name: NodeName
 
 
+class AnnounceLeaveRequest(Struct, frozen=True):
+    """Send a leave intent, but remain a full member until a ``LeaveRequest``."""
+
+
 class ForceLeaveRequest(Struct, frozen=True):
     """Announce that a member has left, as ``serf force-leave`` does."""
 
@@ -468,6 +472,12 @@ class DeclaredDead(Struct, frozen=True):
     """This node learned that others had declared it dead, and has refuted that."""
 
 
+class LeaveIntentChanged(Struct, frozen=True):
+    """A live member has announced that it is leaving, or that it is staying."""
+
+    name: NodeName
+
+
 class LeaveDone(Struct, frozen=True):
     """This node has finished announcing its departure and can shut down."""
 
@@ -606,6 +616,7 @@ Event = (
     | SyncRequest
     | RelayCongested
     | ForgetMemberRequest
+    | AnnounceLeaveRequest
     | ForceLeaveRequest
     | DevicesChanged
     | SerfRequest

@@ -194,6 +194,11 @@ class Membership:
             for member in self.state.members
         )
 
+    def is_leaving(self, name: NodeName) -> bool:
+        """Return whether a member has sent a leave intent, but has not left yet."""
+        member = self.state.members.get(name)
+        return member is not None and member.serf_status is SerfStatus.LEAVING
+
     def is_our_turn_to_retry(self, seed: Address) -> bool:
         """Decide whether to retry a seed now, or to leave that to other members."""
         return heal.is_our_turn_to_retry(self.state, seed)
@@ -494,6 +499,8 @@ class Membership:
 
     def _handle_departure(self, event: Event, now: float) -> list[Effect]:
         match event:
+            case events.AnnounceLeaveRequest():
+                return intents.announce_intent_to_leave(self.state)
             case shared.LeaveRequest():
                 return intents.start_leave(self.state, now)
             case events.ForgetMemberRequest(name):

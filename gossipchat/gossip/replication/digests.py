@@ -180,7 +180,9 @@ class DigestExchange:
         is_due: Whether the next flush should include a digest.
         force_next: Whether the next tick sends a digest even if nothing has changed.
         asked_at: When ``ask`` was last called.
-        is_answered: Whether the neighbor has since advertised whatever we lack.
+        is_peer_fetching: Whether the neighbor's latest answer said ``is_fetching``.
+        has_dropped_offers: Whether we have had to forget, since ``asked_at``, some of
+            what the neighbor has advertised.
     """
 
     def __init__(self, buckets: Buckets) -> None:
@@ -189,7 +191,13 @@ class DigestExchange:
         self.is_due = True
         self.force_next = False
         self.asked_at = LONG_AGO
-        self.is_answered = False
+        self.is_peer_fetching = False
+        self.has_dropped_offers = False
+        self._question = 0
+        self._sent_question = 0
+        self._last_answer = 0
+        self._owed_answer = 0
+        self._is_answer_partial = False
         self._is_first = True
         self._wants_reply = False
         self._is_unanswered = True
@@ -213,9 +221,24 @@ class DigestExchange:
     def ask(self, now: float) -> None:
         """Schedule a digest that the neighbor must answer."""
         self.asked_at = now
-        self.is_answered = False
+        self.has_dropped_offers = False
+        self._question += 1
         self.force_next = True
         self.tick()
+
+    def has_answered(self, since: float) -> bool:
+        """Return whether the neighbor has advertised all that it had at some time."""
+        return self.asked_at >= since and self._last_answer == self._question
+
+    @property
+    def has_ever_answered(self) -> bool:
+        """Whether the neighbor has answered any question on this link."""
+        return self._last_answer > 0
+
+    @property
+    def owes_answer(self) -> bool:
+        """Whether the next digest answers a question."""
+        return self._owed_answer > 0
 
     def is_ready(self, *, is_advertising: bool) -> bool:
         """
@@ -226,14 +249,25 @@ class DigestExchange:
         """
         return self.is_due and (self._is_first or not is_advertising)
 
-    def take_digest(self) -> Digest:
-        """Build the digest that is due, and mark it as sent."""
+    def take_digest(self, *, is_fetching: bool = False) -> Digest:
+        """
+        Build the digest that is due, and mark it as sent.
+
+        Args:
+            is_fetching: What to say about this node if the digest answers a question.
+        """
         count = min(1 + self._buckets.size // FEEDS_PER_HASH, MAX_BUCKETS)
         digest = Digest(
             hashes=self._buckets.by_id.hashes(count),
             wants_reply=self._wants_reply,
             day_hashes=self._buckets.by_day.hashes(count) if self._is_first else b"",
+            question=self._question if self._question > self._sent_question else 0,
+            answer=self._owed_answer,
+            is_fetching=is_fetching or self._is_answer_partial,
         )
+        self._sent_question = self._question
+        self._owed_answer = 0
+        self._is_answer_partial = False
         self._is_first = False
         self.is_due = False
         self._wants_reply = False
@@ -241,6 +275,12 @@ class DigestExchange:
             self._retries_left = MISMATCH_RETRIES
         self._version_at_last_digest = self._buckets.version
         return digest
+
+    def skip(self, theirs: Digest) -> None:
+        """Handle the neighbor's digest without comparing it, because we are busy."""
+        self._note_requests(theirs)
+        self._is_answer_partial |= bool(theirs.question)
+        self.force_next = True
 
     def compare(self, theirs: Digest) -> list[FeedId]:
         """
@@ -251,20 +291,17 @@ class DigestExchange:
         compares again, in case an older feed also differs.
         """
         self._is_unanswered = False
-        if theirs.wants_reply:
-            self.is_due = True
-        elif not theirs.day_hashes:  # Only a link's first digest comes unasked.
-            self.is_answered = True
+        self._note_requests(theirs)
 
         version = self._buckets.version
         is_full_report = (
-            self._version_at_last_report == version
+            bool(theirs.question)
+            or self._version_at_last_report == version
             or self._consecutive_mismatches % FULL_REPORT_INTERVAL == 0
         )
         since = 0 if is_full_report else self._version_at_last_report
         feeds = self._buckets.differing(theirs, since)
         if feeds is None:
-            self.is_answered = True
             self._retries_left = MISMATCH_RETRIES
             self._consecutive_mismatches = 0
             return []
@@ -274,3 +311,10 @@ class DigestExchange:
         if not is_full_report:
             self.force_next = True
         return feeds
+
+    def _note_requests(self, theirs: Digest) -> None:
+        self.is_due |= theirs.wants_reply or bool(theirs.question)
+        self._owed_answer = theirs.question or self._owed_answer
+        if 0 < theirs.answer <= self._sent_question:
+            self._last_answer = theirs.answer
+            self.is_peer_fetching = theirs.is_fetching

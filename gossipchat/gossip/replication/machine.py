@@ -10,6 +10,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``push`` broadcasts live batches, and ``push_rate`` limits how often we push our own.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
+- ``catch_up`` finds out whether this node has what its neighbors have.
 - ``health`` finds the members with which messages are stuck.
 - ``removals`` replicates the valid history of a team's former devices.
 
@@ -45,6 +46,7 @@ from gossipchat.gossip.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication import events, intake, pull, push
 from gossipchat.gossip.replication.allowance import RefusedAuthor
+from gossipchat.gossip.replication.catch_up import CatchUp
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.gossip.replication.health import CHECK_INTERVAL, DeliveryHealth
@@ -108,6 +110,7 @@ class Replication:
         local_key: This node's identity.
         state: The protocol state. Other components must treat it as read-only.
         health: Whether messages get through. It is read-only too.
+        catch_up: Whether this node has what its neighbors have.
     """
 
     def __init__(
@@ -166,6 +169,7 @@ class Replication:
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
+        self.catch_up = CatchUp(self.state, self._overlay)
         self.health = DeliveryHealth(self.state, self._overlay)
         if roster is not None:
             self.health.servers = frozenset(roster.servers)
@@ -324,8 +328,7 @@ class Replication:
         return {
             each.peer
             for each in self.state.neighbors
-            if each.digests.is_answered and each.digests.asked_at >= since
-            if not each.is_paused
+            if each.digests.has_answered(since) and not each.is_paused
         }
 
     def with_current_feed(self, batch: Batch) -> Batch:
@@ -660,7 +663,7 @@ class Replication:
             case frames.Prune() as prune:
                 push.receive_prune(self.state, sender, prune)
             case frames.Digest() as digest:
-                self._receive_digest(sender, digest)
+                self._receive_digest(sender, digest, now)
             case frames.UnknownFrame():
                 pass  # The sender runs a newer version.
             case _:
@@ -717,10 +720,13 @@ class Replication:
                 sender.offer(item.feed)
         return effects
 
-    def _receive_digest(self, sender: Neighbor, digest: frames.Digest) -> None:
+    def _receive_digest(
+        self, sender: Neighbor, digest: frames.Digest, now: float
+    ) -> None:
+        if digest.question:
+            self.catch_up.handle_question(sender, now)
         if len(sender.haves) >= MAX_UNSENT_HAVES:
-            sender.digests.force_next = True
-            sender.digests.is_due |= digest.wants_reply
+            sender.digests.skip(digest)
             return
         differing = sender.digests.compare(digest)
         for feed in differing:
@@ -892,7 +898,9 @@ class Replication:
             *pull.next_haves(self.state, neighbor),
         ]
         if neighbor.digests.is_ready(is_advertising=bool(neighbor.haves)):
-            digest = neighbor.digests.take_digest()
+            is_answer = neighbor.digests.owes_answer
+            is_fetching = is_answer and self.catch_up.is_fetching(neighbor, now)
+            digest = neighbor.digests.take_digest(is_fetching=is_fetching)
             if self.state.history.is_wanted(now) and not neighbor.was_asked_for_history:
                 neighbor.was_asked_for_history = True
                 ms_since_join = self.state.history.ms_since_join(neighbor.opened_at)

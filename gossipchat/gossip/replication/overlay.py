@@ -143,6 +143,34 @@ class Overlay:
         # How many members have joined or returned since the dial timer last fired.
         self._arrivals = 0
         self._is_leaving = False
+        self._had_enough_links = False
+
+    # --- How well this node is connected ----------------------------------------------
+
+    @property
+    def is_linking(self) -> bool:
+        """Whether this node wants more links, and has yet to try opening them."""
+        if self._is_full_mesh():
+            return any(
+                not (member.failures or member.is_suspect or self._link_to(peer))
+                for peer, member in self.members.items()
+            )
+        is_dialing = bool(self._dialing) or TimerKey.DIAL in self._state.timers
+        return is_dialing and len(self._linked) < self._target_link_count()
+
+    @property
+    def has_had_enough_links(self) -> bool:
+        """Whether this node has had the links that it needs at some time."""
+        if self._had_enough_links:
+            return True
+        if self._is_full_mesh():
+            return self.members.keys() <= self._linked.keys()
+        return len(self._linked) >= min(self._config.min_links, len(self.members))
+
+    def is_down(self, neighbor: Neighbor) -> bool:
+        """Return whether a neighbor was a live member, and has died or left."""
+        was_live = neighbor.last_address is not None or neighbor.peer in self._relayed
+        return was_live and not self.is_live(neighbor.peer)
 
     # --- Choosing members to dial -----------------------------------------------------
 
@@ -499,6 +527,8 @@ class Overlay:
             if member is not None and member.on_request:
                 member.on_request = False
                 self._linked[peer] = False
+            # A link can open before this node has learned of any member.
+            self._had_enough_links |= bool(self.members) and self.has_had_enough_links
 
     # --- Closing links ----------------------------------------------------------------
 
@@ -512,6 +542,7 @@ class Overlay:
         """Clean up after a link has closed, and decide when to dial the peer again."""
         peer = neighbor.peer
         self._remove_link(neighbor)
+        self._state.remember_offers(neighbor, now)
         self._linked.pop(peer, None)
         effects: list[Effect] = [Notify(LinkLost(peer=peer, reason=reason))]
         if reason in (None, "silent") and not self._is_full_mesh():

@@ -69,7 +69,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
 
     The frames omit entries that are about to be pushed to the neighbor, whether by this
     node or by another. Otherwise the neighbor would request those entries and receive
-    them twice.
+    them twice. Only the answer to a question has to be complete.
     """
     inventory = state.inventory
     items_by_freshness: dict[bool, list[FeedRanges]] = {}
@@ -81,10 +81,12 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
         if neighbor.shares_our_history:
             # This node may be new too, and have learned of the feed only since.
             history_end = max(history_end, state.history.end_of(feed_id))
-        ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
-        for waiting in (state.pacer.held, neighbor.unannounced, neighbor.deferred):
-            if feed_id in waiting:
-                ranges = ranges.minus(waiting[feed_id])
+        ranges = inventory.sendable(feed_id)
+        if not neighbor.digests.owes_answer:
+            ranges = ranges.minus(neighbor.outbox.queued(feed_id))
+            for waiting in (state.pacer.held, neighbor.unannounced, neighbor.deferred):
+                if feed_id in waiting:
+                    ranges = ranges.minus(waiting[feed_id])
         has_floor = inventory[feed_id].floor and not inventory.is_restricted(
             feed_id.author
         )

@@ -48,6 +48,13 @@ MAX_EXAMINED_FEEDS = 128
 """Maximum number of feeds per neighbor for which we remember entries that are not worth
 requesting (``Neighbor.examined``)."""
 
+MAX_INTERRUPTED_FEEDS = 256
+"""Maximum number of feeds for which we remember what closed links had offered."""
+
+INTERRUPTED_OFFER_LIFETIME = 300.0
+"""Seconds for which a node counts as behind after losing the neighbor that it was
+fetching from. Without a limit, a member that never returns would block it forever."""
+
 
 class TimerKey(Enum):
     """The keys of replication's timers. At most one timer runs for each key."""
@@ -80,6 +87,13 @@ class Parent(NamedTuple):
     neighbor: Neighbor
     updated_at: float
     """When the neighbor last delivered a new batch or was grafted."""
+
+
+class InterruptedOffer(NamedTuple):
+    """Entries that a neighbor was offering when its link closed."""
+
+    ranges: Ranges
+    expires_at: float
 
 
 class Arrival(NamedTuple):
@@ -151,6 +165,20 @@ class ReplicationState(Struct):
     doubles with each failure."""
     backfill: Backfill = field(default_factory=Backfill)
     recent_joins: RecentJoins = field(default_factory=RecentJoins)
+    interrupted: BoundedDict[FeedId, InterruptedOffer] = field(
+        default_factory=lambda: BoundedDict(MAX_INTERRUPTED_FEEDS)
+    )
+
+    def remember_offers(self, lost: Neighbor, now: float) -> None:
+        """Record what we had yet to fetch from a neighbor whose link has closed."""
+        expires_at = now + INTERRUPTED_OFFER_LIFETIME
+        for feed in islice(lost.offers, MAX_INTERRUPTED_FEEDS):
+            ranges = lost.offered_ranges(feed)
+            earlier = self.interrupted.get(feed)
+            if earlier is not None and now < earlier.expires_at:
+                ranges = ranges.union(earlier.ranges)
+            newest = Ranges(ranges[-MAX_RANGES_PER_FEED:])
+            self.interrupted.put(feed, InterruptedOffer(newest, expires_at))
 
     def advertise_to_all(self, feed: FeedId) -> None:
         """Schedule a ``Have`` frame about a feed for every neighbor."""
@@ -446,7 +474,8 @@ class Neighbor(Struct, eq=False):
             if self.known_range_count <= target:
                 break
             self.known_range_count -= len(self.known.pop(feed)) or 1
-            self.offer_table(feed).pop(feed, None)
+            if self.offer_table(feed).pop(feed, None) is not None:
+                self.digests.has_dropped_offers = True
             self.last_order_keys.pop(feed, None)
             self.floors.pop(feed, None)
             self.floor_order_keys.pop(feed, None)

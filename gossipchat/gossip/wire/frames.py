@@ -330,6 +330,14 @@ class Digest(ArrayMessage, frozen=True, tag=7):
     ms_since_join: Seq | None = None
     """If the sender's database is new, the milliseconds from its join until the link
     opened. See ``FeedRanges.history``."""
+    question: Seq = 0
+    """If not 0, a serial number that asks the receiver to advertise all that differs,
+    including the entries that it is about to push."""
+    answer: Seq = 0
+    """If not 0, the ``question`` for which the sender has finished advertising."""
+    is_fetching: bool = False
+    """In an answer, whether the sender may soon have more to advertise, because it is
+    catching up itself."""
 
     def is_valid(self) -> bool:
         """Check that there are between 1 and ``MAX_BUCKETS`` complete hashes."""

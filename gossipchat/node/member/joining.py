@@ -258,6 +258,11 @@ class Joining:
         # A member is remembered for longer than it is listed.
         return event.address in self._departed
 
+    @property
+    def has_other_seeds(self) -> bool:
+        """Whether this node has a seed that is not known to be its own address."""
+        return bool(self._other_seeds)
+
     def has_live_peers(self) -> bool:
         """Return whether any other member is alive or suspect."""
         return self._peer.membership.state.members.live_count > 1

@@ -104,6 +104,7 @@ class RunningMember:
             It also fires if the member is a seed, and the other seeds are down.
         left: Fires when the leave has been announced, or the member has stopped.
         is_leaving: Whether ``leave`` has been called.
+        has_only_copy: Whether it has left with messages that no member had confirmed.
         observers: Called with every event, after it has been logged. This includes each
             ``Change``, ``UserEvent`` and query.
         resources: The background jobs, and what ``close`` releases.
@@ -132,6 +133,7 @@ class RunningMember:
         self.joined: Signal[None] = Signal()
         self.left: Signal[None] = Signal()
         self.is_leaving = False
+        self.has_only_copy = False
         self.observers: Watchers[object] = Watchers()
         self.resources = Resources()
         self.files = StateFiles(settings.data_dir, reactor, self._in_thread)
@@ -261,11 +263,15 @@ class RunningMember:
             call_later = self.transport.call_later
             joins_finished = self.joining.seeds.stop(JOIN_GRACE)
             call_later(LEAVE_TIMEOUT, self.left.fire, None)
-            delivered = self._storage.wait_for_delivery(DELIVERY_GRACE)
+            delivered = self._wait_for_delivery()
             DeferredList([joins_finished, delivered], consumeErrors=True).addCallback(
                 lambda _: call_later(0, self.driver.feed, LeaveRequest())
             )
         return self.left.wait()
+
+    @deferred
+    async def _wait_for_delivery(self) -> None:
+        self.has_only_copy = not await self._storage.wait_for_delivery(DELIVERY_GRACE)
 
     def fail(self) -> None:
         """Report that the member can no longer work, because of a bug."""

@@ -85,8 +85,13 @@ class MemberStorage(Protocol):
     def problems(self) -> Iterable[Problem]:
         """Return what is wrong with the log."""
 
-    def wait_for_delivery(self, max_wait: float) -> Deferred[None]:
-        """Wait until the reachable members have this member's recent messages."""
+    def wait_for_delivery(self, max_wait: float) -> Deferred[bool]:
+        """
+        Wait until the reachable members have this member's recent messages.
+
+        Returns:
+            False if no other member has confirmed some of its messages.
+        """
 
     def close(self) -> Deferred[None] | None:
         """Finish writing."""
@@ -134,9 +139,9 @@ class MemberFileStorage:
         """Return nothing."""
         return ()
 
-    def wait_for_delivery(self, max_wait: float) -> Deferred[None]:
+    def wait_for_delivery(self, max_wait: float) -> Deferred[bool]:
         """Return at once, because this member sends no messages."""
-        return succeed(None)
+        return succeed(True)
 
     def close(self) -> None:
         """Do nothing, because the member's ``StateFiles`` finish writing."""

@@ -20,7 +20,7 @@ from itertools import count
 from typing import NamedTuple
 
 from gossipchat.base.errors import PositionError, StoreError
-from gossipchat.base.types import FeedId
+from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.decoding import decode_broadcast
 from gossipchat.chat.core.events import Broadcast
 from gossipchat.store.engine.database import (
@@ -217,6 +217,45 @@ def read_broadcasts(
         end = _find_readable_end(database, after, known)
         broadcasts = _read_page(reader, after, end)
     return BroadcastPage(broadcasts=broadcasts, known=known)
+
+
+def last_waiting_broadcast(reader: Reader) -> int:
+    """Return the highest arrival number of a broadcast that is not released, or 0."""
+    query = "SELECT max(n) FROM waiting_news WHERE kind = ?"
+    return fetch_value(reader.database, query, NewsKind.BROADCAST) or 0
+
+
+def last_readable_position(reader: Reader, waited_for: int) -> int | None:
+    """
+    Return the position of the last stored broadcast, or 0 if there is none.
+
+    The result is None while history has no positions yet, or while a broadcast with an
+    arrival number of up to ``waited_for`` has not been released.
+    """
+    database = reader.database
+    query = "SELECT 1 FROM waiting_news WHERE kind = ? AND n <= ? LIMIT 1"
+    is_waiting = fetch_value(database, query, NewsKind.BROADCAST, waited_for)
+    if is_waiting or is_fetching_history(database):
+        return None
+    return fetch_value(database, "SELECT max(position) FROM broadcasts") or 0
+
+
+def has_messages_after(reader: Reader, entries: Iterable[EntryId]) -> bool:
+    """Return whether a message or broadcast follows any of some entries in its feed."""
+    query = """
+        SELECT 1 FROM feeds WHERE author = ?1 AND epoch = ?2 AND (
+            EXISTS (SELECT 1 FROM entries WHERE feed = feeds.id AND seq > ?3)
+            OR EXISTS (
+                SELECT 1 FROM batches CROSS JOIN broadcasts
+                    ON broadcasts.n BETWEEN batches.n AND batches.n + last - first
+                WHERE feed = feeds.id AND last > ?3
+            )
+        )
+    """
+    return any(
+        fetch_value(reader.database, query, id.author, to_signed(id.epoch), id.seq)
+        for id in entries
+    )
 
 
 def _known_losses(

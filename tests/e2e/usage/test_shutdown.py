@@ -76,3 +76,28 @@ def test_suspended_node_refutes_its_death_and_catches_up_when_resumed(lab: Lab) 
     cleo.signal(signal.SIGCONT)
     lab.wait_for_all_alive([anna, ben, cleo])
     lab.wait_for(lambda: cleo.texts() == ["while cleo was away"], "cleo catches up")
+
+
+def test_stop_says_when_nobody_else_has_the_last_messages(lab: Lab) -> None:
+    notice = "Nobody else has confirmed the latest messages from anna"
+    anna = lab.start("anna")
+    ben = lab.start("ben", seeds=[anna])
+    lab.wait_for_all_alive([anna, ben])
+    ben.kill()
+    anna.say("written alone")
+    anna.kill()
+    anna.start()
+
+    assert notice in anna.run_in_process("stop").stderr
+    anna.wait_for_exit()
+
+    anna.start()
+    ben.start()
+    anna.request("join_cluster", seeds=[ben.address])
+    lab.wait_for(lambda: "written alone" in ben.texts())
+    assert anna.run_in_process("stop").stderr == ""
+    anna.wait_for_exit()
+
+    ben.kill()
+    anna.start()
+    assert anna.run_in_process("stop").stderr == ""

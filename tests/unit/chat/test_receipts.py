@@ -9,6 +9,7 @@ from gossipchat.chat.core.events import (
     ReceiptRequest,
     SendRequest,
 )
+from gossipchat.chat.delivery.receipts import MAX_COPY_QUERIES
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import (
     MemberForgotten,
@@ -177,8 +178,37 @@ def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
     node.advance(1.5)
     node.feed(send("two"))
     assert sent_to(node.advance(0.5)) == [2]
-    assert sent_to(node.advance(60)) == 14 * [1, 2]
+    assert sent_to(node.advance(31)) == 14 * [1, 2]
+    node.feed(receipt_from(1, node.batches()[-1]))
+    assert not sent_to(node.advance(30))
     assert is_idle(node)
+
+
+def test_message_that_was_written_alone_is_asked_about_when_a_member_returns() -> None:
+    node = node_in_cluster(2)
+    node.feed(member(1, reachable=False), send("one"))
+    assert not sent_to(node.advance(600))
+
+    node.feed(member(1))
+
+    assert sent_to(node.advance(600)) == MAX_COPY_QUERIES * [1]
+    assert is_idle(node)
+
+
+def test_receipt_with_a_gap_or_another_hash_is_not_a_copy() -> None:
+    node = node_in_cluster(2)
+    node.feed(send("one"))
+    node.feed(send("two"))
+    batch = node.batches()[-1]
+    copies = node.chat.receipts.copies
+    after_gap = ReceiptDatagram(batch.feed, batch.first, batch.last, batch.tip)
+    forked = ReceiptDatagram(batch.feed, 1, batch.last, bytes(32))
+
+    node.feed(DatagramMessage(KEYS[1], after_gap), DatagramMessage(KEYS[1], forked))
+    assert copies.unconfirmed() == [batch.feed.entry(batch.last)]
+
+    node.feed(receipt_from(1, batch))
+    assert not copies.unconfirmed()
 
 
 def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None:

@@ -9,6 +9,9 @@ A leaving node first gossips its leave intent, and then memberlist's leave messa
 which is a dead message about itself. Each phase lasts until the message has been sent
 the usual number of times, or for ``LEAVE_PHASE_TIMEOUT`` at most. The node keeps acking
 pings throughout, so that it is not suspected before the cluster learns that it left.
+
+A node that still has messages to deliver sends the intent ahead of those phases. Others
+can then take over its work, while its links and relays keep working as before.
 """
 
 from gossipchat.base.types import NodeName
@@ -28,6 +31,7 @@ from gossipchat.gossip.membership.events import (
     Effect,
     ForgetMember,
     LeaveDone,
+    LeaveIntentChanged,
     Spread,
     Status,
 )
@@ -67,6 +71,8 @@ LEAVE_PHASE_TIMEOUT = 1.8
 
 def broadcast_join(state: MembershipState) -> list[Effect]:
     """Gossip a join intent for this node, superseding earlier intents about it."""
+    if state.local.serf_status is not SerfStatus.ALIVE:
+        return []  # A join that was in progress must not cancel this node's leave.
     intent = JoinIntent(ltime=state.serf.clock.value, node=state.local.name)
     return _broadcast(state, intent)
 
@@ -158,7 +164,7 @@ def _must_refute(state: MembershipState, intent: Intent) -> bool:
         return False
     # On a tie with our join intent, each member keeps whichever it received first.
     is_current = intent.ltime >= state.local.status_ltime
-    return is_current and state.leave_phase is LeavePhase.STAYING
+    return is_current and state.local.serf_status is SerfStatus.ALIVE
 
 
 def _broadcast(state: MembershipState, intent: Intent) -> list[Effect]:
@@ -218,11 +224,13 @@ def _apply_join_intent(
         if not previous_ltime:
             return []  # The time of the leave is unknown, so the join may be older.
         return [after(REJOIN_TIMEOUT, _fail_rejoin, member.name)]
+    effects: list[Effect] = []
     if member.serf_status is SerfStatus.LEAVING:
         member.serf_status = SerfStatus.ALIVE
+        effects.append(Notify(LeaveIntentChanged(member.name)))
     # The time is needed on disk only to override a leave, and a newcomer has none.
     is_newcomer = not previous_ltime and member.incarnation == 1
-    return [] if is_newcomer else [persist_member(member, now)]
+    return effects if is_newcomer else [*effects, persist_member(member, now)]
 
 
 def _fail_rejoin(state: MembershipState, name: NodeName, now: float) -> list[Effect]:
@@ -250,6 +258,7 @@ def _apply_leave_intent(
     effects: list[Effect] = []
     if member.serf_status is SerfStatus.ALIVE:
         member.serf_status = SerfStatus.LEAVING
+        effects.append(Notify(LeaveIntentChanged(member.name)))
     elif not member.is_live and member is not state.local:
         effects += mark_left(member, now)
 
@@ -271,6 +280,13 @@ def _prune(
 
 
 # --- Leaving --------------------------------------------------------------------------
+
+
+def announce_intent_to_leave(state: MembershipState) -> list[Effect]:
+    """Send this node's leave intent, unless it has sent one already."""
+    if state.local.serf_status is not SerfStatus.ALIVE:
+        return []
+    return _broadcast_leave(state)
 
 
 def start_leave(state: MembershipState, now: float) -> list[Effect]:
@@ -309,9 +325,7 @@ def _finish_phase(
         return []
     timeout = LEAVE_PHASE_TIMEOUT
     if phase is LeavePhase.STAYING:
-        state.local.serf_status = SerfStatus.LEAVING
-        intent = LeaveIntent(ltime=state.serf.clock.value, node=state.local.name)
-        effects = _broadcast(state, intent)
+        effects = _broadcast_leave(state)
     elif phase is LeavePhase.SENDING_INTENT:
         effects = _send_leave_message(state, now)
     elif phase is LeavePhase.SENDING_LEAVE and _should_linger(state):
@@ -324,6 +338,12 @@ def _finish_phase(
     state.leave_phase = LeavePhase(phase + 1)
     effects.append(after(timeout, _finish_phase, state.leave_phase))
     return effects + continue_leave(state, now)
+
+
+def _broadcast_leave(state: MembershipState) -> list[Effect]:
+    state.local.serf_status = SerfStatus.LEAVING
+    intent = LeaveIntent(ltime=state.serf.clock.value, node=state.local.name)
+    return _broadcast(state, intent)
 
 
 def _send_leave_message(state: MembershipState, now: float) -> list[Effect]:

@@ -11,6 +11,7 @@ from functools import partial
 from random import Random
 from typing import Any, TypeVar
 
+from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -23,7 +24,7 @@ from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.types import AuthorKey, DurationHistogram, FileUsage, NodeName
 from gossipchat.base.warnings import Problem
-from gossipchat.chat.core.events import WriteRequest
+from gossipchat.chat.core.events import AskForReceipts, WriteRequest
 from gossipchat.chat.files.machine import FileTransfers
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.entries import AuthorIntroduction
@@ -54,6 +55,7 @@ from gossipchat.node.net.transfers import TransferManager
 from gossipchat.node.net.transport import Transport
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.node.services.durable_log.maintenance import StoreMaintenance
+from gossipchat.store.messages.broadcasts import has_messages_after
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.store import Store
 from gossipchat.team.identity.handles import validate_handle
@@ -71,6 +73,11 @@ UNDELIVERED_WARNING = (
     "leaving before any member has confirmed this node's latest messages; keep its data"
     " directory and start it again to deliver them"
 )
+
+FLUSH_ADVICE = ", and call flush() to wait for that"
+
+LAST_READ_TIMEOUT = 0.3
+"""Seconds for which a leave waits for the database, whose disk may have hung."""
 
 RELAY_WITHOUT_CHAT_WARNING = (
     "this node's relays run with --no-chat, so they carry no messages or files"
@@ -206,19 +213,41 @@ class ChatStorage:
         )
 
     @deferred
-    async def wait_for_delivery(self, max_wait: float) -> None:
-        """Wait until the reachable members have this member's recent messages."""
+    async def wait_for_delivery(self, max_wait: float) -> bool:
+        """
+        Wait until the reachable members have this member's recent messages.
+
+        Returns:
+            False if no other member has confirmed some of its messages.
+        """
         receipts = self._peer.chat.receipts
 
         def is_finished() -> bool:
+            self._member.driver.feed(AskForReceipts())
             return self._transport.is_stopped or not receipts.is_awaiting_receipts
 
         await poll_until(self._reactor, is_finished, max_wait)
+        if self._transport.is_stopped or not await self._has_unconfirmed_messages():
+            return True
         is_standalone = not self._settings.seeds and len(self._member.names()) == 1
-        if is_standalone or self._transport.is_stopped:
-            return
-        if receipts.may_have_only_copy:
-            log.warn(UNDELIVERED_WARNING)
+        if not is_standalone:
+            log.warn(UNDELIVERED_WARNING + ("" if self._has_person else FLUSH_ADVICE))
+        return False
+
+    async def _has_unconfirmed_messages(self) -> bool:
+        """Return whether more than the node's automatic entries need a receipt."""
+        copies = self._peer.chat.receipts.copies
+        confirmed = [
+            end.feed.entry(copies.confirmed_up_to(end.feed))
+            for end in copies.unconfirmed()
+        ]
+        if not confirmed:
+            return False
+        reading = self.read(partial(has_messages_after, entries=confirmed))
+        try:
+            return await reading.addTimeout(LAST_READ_TIMEOUT, self._reactor)
+        except (GossipChatError, defer.TimeoutError):
+            return True
 
     def close(self) -> Deferred[None]:
         """Finish the pending writes, and close the database."""

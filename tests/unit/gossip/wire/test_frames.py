@@ -89,7 +89,10 @@ def test_frame_encodings_match_the_documented_format() -> None:
         (frames.Lack(feeds), [4, raw_feeds]),
         (frames.Graft((KEY,)), [5, [KEY]]),
         (frames.Prune((KEY,)), [6, [KEY]]),
-        (frames.Digest(HASH, wants_reply=True), [7, HASH, True, b"", None]),
+        (
+            frames.Digest(HASH, wants_reply=True),
+            [7, HASH, True, b"", None, 0, 0, False],
+        ),
         (frames.Close("full"), [8, "full"]),
         (frames.Clock(3, wall_ms, is_response=True), [24, 3, wall_ms, True]),
         (frames.LinkAck(received_bytes=700), [25, 700]),
@@ -105,7 +108,9 @@ def test_unknown_frame_types_and_extra_or_omitted_fields_are_tolerated() -> None
     assert decode_frame(raw_frame(9, "new", {"x": [1]})) == frames.UnknownFrame(9)
     assert decode_frame(raw_frame(77)) == frames.UnknownFrame(77)
 
-    longer_digest = raw_frame(DIGEST, HASH, False, b"", None, "new", {"x": 1})
+    longer_digest = raw_frame(
+        DIGEST, HASH, False, b"", None, 0, 0, False, "new", {"x": 1}
+    )
     assert decode_frame(longer_digest) == frames.Digest(HASH)
     longer_have = raw_frame(HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, 0, 0, "new"]])
     assert decode_frame(longer_have) == have((1, 2))

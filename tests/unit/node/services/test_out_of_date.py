@@ -58,7 +58,7 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
     )
     waiting.addCallback(warnings.append)
     node.receive(NEIGHBOR, have(1, 2, feed=batches[0].feed))
-    node.receive(NEIGHBOR, Digest(bytes(16)))
+    node.receive(NEIGHBOR, Digest(bytes(16), answer=1))
     clock.advance(1)
     if is_delivered:
         node.receive_batches(NEIGHBOR, *batches)

@@ -257,6 +257,26 @@ def test_leaving_an_idle_cluster_takes_less_than_two_seconds(
     assert leave(node) < 2.0
 
 
+def test_node_that_announces_its_leave_stays_alive_and_does_not_refute_it() -> None:
+    node = b.idle_node(BOB, EVE)
+    node.handle(events.AnnounceLeaveRequest())
+    intent = node.advance(0.5).serf_sent(LeaveIntent)[0]
+
+    node.receive(b.serf(intent))
+
+    assert not node.advance(5).serf_sent(JoinIntent)
+    assert node.status(ME) is Status.ALIVE
+    assert leave(node) < 2.0
+
+
+def test_leave_intent_and_its_refutation_are_both_reported() -> None:
+    node = b.idle_node(BOB)
+
+    for intent in (LeaveIntent(50, BOB), JoinIntent(51, BOB)):
+        reports = node.receive(b.serf(intent)).notified(events.LeaveIntentChanged)
+        assert reports == [events.LeaveIntentChanged(BOB)]
+
+
 def test_leave_intent_is_sent_before_the_leave_message() -> None:
     """In the opposite order, Serf agents would show this node as failed."""
     node = b.idle_node(BOB, EVE)

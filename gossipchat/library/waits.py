@@ -1,0 +1,219 @@
+"""Wait until a member has the others' broadcasts, or until another has its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Set
+from functools import partial
+from math import inf
+
+from twisted.internet.task import deferLater
+
+from gossipchat.base.errors import BroadcastLostError, RefusedError, WaitTimeoutError
+from gossipchat.base.types import AuthorKey, EntryId, FeedId
+from gossipchat.base.wording import join_with_and
+from gossipchat.chat.core.events import AskForReceipts
+from gossipchat.gossip.log.ranges import Ranges
+from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
+from gossipchat.gossip.replication.events import CompareLogs
+from gossipchat.node.async_utils import POLL_INTERVAL
+from gossipchat.node.member.changes import LIVE_STATUSES
+from gossipchat.node.member.running import RunningMember
+from gossipchat.node.services.durable_log.chat_storage import ChatStorage
+from gossipchat.store.messages.broadcasts import (
+    last_readable_position,
+    last_waiting_broadcast,
+)
+
+COMPARISON_INTERVAL = 0.2
+"""Seconds between comparisons, while every neighbor is still fetching."""
+
+LOSS_CHECK_TIME = 3.0
+"""Seconds for which ``flush`` asks whether members have the broadcasts that retention
+has deleted here. They may have stored them without confirming it."""
+
+MAX_NAMES = 3
+"""Number of members that an error names."""
+
+
+class Wait:
+    """
+    One call of ``caught_up`` or ``flush``.
+
+    Args:
+        member: The running member.
+        storage: Its storage.
+        timeout: Seconds after which to raise ``WaitTimeoutError``, or None.
+        is_open: Returns False once the member has stopped.
+    """
+
+    def __init__(
+        self,
+        member: RunningMember,
+        storage: ChatStorage,
+        timeout: float | None,
+        is_open: Callable[[], bool],
+    ) -> None:
+        self._member = member
+        self._storage = storage
+        self._is_open = is_open
+        self._now = member.reactor.seconds
+        self._replication = member.peer.replication
+        self._catch_up = self._replication.catch_up
+        self._copies = member.peer.chat.receipts.copies
+        self._timeout = inf if timeout is None else timeout
+        self._deadline = self._now() + self._timeout
+        self._failure = ""
+
+    # --- Catching up ------------------------------------------------------------------
+
+    async def caught_up(self) -> int:
+        """Fetch what the neighbors have, and return the last broadcast's position."""
+        self._failure = "not caught up"
+        while not await self._compare_and_fetch():
+            await self._pause(self._describe_fetching(), COMPARISON_INTERVAL)
+
+        # Broadcasts become readable in order, so some may still wait for earlier ones.
+        last = await self._storage.read(last_waiting_broadcast)
+        query = partial(last_readable_position, waited_for=last)
+        while (position := await self._storage.read(query)) is None:
+            await self._pause("some broadcasts are waiting for earlier ones to arrive")
+        return position
+
+    async def _compare_and_fetch(self) -> bool:
+        """Fetch what the neighbors have now, and return whether that is conclusive."""
+        since = self._now()
+        while obstacle := self._comparison_obstacle(since):
+            if self._is_alone():
+                return True
+            await self._pause(obstacle)
+        is_conclusive = self._catch_up.is_conclusive(since)
+        # What is sent from now on does not count, or a steady load would never end.
+        outstanding = self._catch_up.outstanding(self._now())
+        while obstacle := self._fetching_obstacle(outstanding):
+            await self._pause(obstacle)
+        return is_conclusive
+
+    def _comparison_obstacle(self, since: float) -> str | None:
+        self._member.driver.feed(CompareLogs(since=since))  # A link may have opened.
+        if unanswered := self._catch_up.unanswered(since):
+            if set(unanswered) <= set(self._catch_up.fetching_neighbors()):
+                return self._describe_fetching()
+            return f"no answer from {self._names(unanswered)}"
+        if not self._replication.compared_since(since):
+            return self._describe_isolation()
+        if self._catch_up.is_linking:
+            return "this member is still connecting to the others"
+        return None
+
+    def _fetching_obstacle(self, outstanding: dict[FeedId, Ranges]) -> str | None:
+        if self._replication.refusals():
+            return "this member is refusing entries, as its status explains"
+        self._catch_up.discard_stored(outstanding)
+        if not outstanding:
+            return None
+        if failure := self._storage.store.transactions.failure:
+            return failure
+        authors = dict.fromkeys(feed.author for feed in outstanding)
+        return f"entries from {self._names(authors)} were offered, but have not arrived"
+
+    def _is_alone(self) -> bool:
+        joining = self._member.joining
+        if joining.has_other_seeds or joining.seeds.is_joining:
+            return False
+        return not self._others_with_chat() and not self._replication.state.neighbors
+
+    def _describe_fetching(self) -> str:
+        fetching = self._catch_up.fetching_neighbors()
+        if not fetching:
+            return "this member is still comparing logs with its neighbors"
+        return f"its neighbors are still fetching, too: {self._names(fetching)}"
+
+    # --- Flushing ---------------------------------------------------------------------
+
+    async def flush(self, unwritten: Set[object]) -> None:
+        """
+        Wait until other members have stored this member's broadcasts.
+
+        Args:
+            unwritten: The broadcasts that are not on disk yet. Its owner updates it.
+        """
+        self._failure = "no other member has confirmed every broadcast"
+        earlier = set(unwritten)
+        while not earlier.isdisjoint(unwritten):
+            await self._pause("some are not on this member's disk yet")
+
+        ends = self._copies.unconfirmed()
+        gives_up_at = min(self._now() + LOSS_CHECK_TIME, self._deadline)
+        while not all(map(self._copies.is_confirmed, ends)):
+            if self._copies.has_loss and self._now() >= gives_up_at:
+                break
+            self._member.driver.feed(AskForReceipts())
+            await self._pause(self._describe_delay(ends))
+        if self._copies.has_loss:
+            raise BroadcastLostError(
+                "retention has deleted broadcasts that no other member had confirmed:"
+                " send them again, and raise store.max_age or store.max_bytes"
+            )
+
+    def _describe_delay(self, ends: Iterable[EntryId]) -> str:
+        if not self._replication.state.neighbors:
+            return self._describe_isolation()
+        count = sum(
+            max(0, end.seq - self._copies.confirmed_up_to(end.feed)) for end in ends
+        )
+        neighbors = self._names(each.peer for each in self._replication.state.neighbors)
+        return f"still sending up to {count} of them to {neighbors}"
+
+    # --- Shared -----------------------------------------------------------------------
+
+    async def _pause(self, obstacle: str, seconds: float = POLL_INTERVAL) -> None:
+        """Wait a moment, or raise an error that names the obstacle if time is up."""
+        remaining = self._deadline - self._now()
+        if remaining <= 0:
+            raise WaitTimeoutError(
+                f"{self._failure} after {self._timeout:g} s: {obstacle}"
+            )
+        await deferLater(self._member.reactor, min(seconds, remaining))
+        if not self._is_open():
+            raise RefusedError("this member has stopped")
+
+    def _describe_isolation(self) -> str:
+        if not self._member.joined.has_fired:
+            problems = self._member.joining.seeds.problems()
+            return "; ".join(["this member has not joined", *problems])
+        others = self._others_with_chat()
+        if not others:
+            return "no other member has chat enabled"
+        live = [each.name for each in others if each.status in LIVE_STATUSES]
+        if live:
+            return f"this member has no link to {_abbreviate(live)}"
+        dead = _abbreviate([each.name for each in others])
+        return f"every other member with chat is dead: {dead}"
+
+    def _others_with_chat(self) -> list[Member]:
+        """Return the other members that have a log, except those that have left."""
+        return [
+            each
+            for each in self._member.members()
+            if each.status is not Status.LEFT and self._is_other_with_chat(each)
+        ]
+
+    def _is_other_with_chat(self, member: Member) -> bool:
+        if member.key is None or member.key == self._member.key:
+            return False
+        if IDENTITY_TAG in member.tags:
+            return KIND_TAG not in member.tags
+        # The member is known only from an earlier run, which did not save its tags.
+        return bool(self._replication.feeds_by(member.key))
+
+    def _names(self, keys: Iterable[AuthorKey]) -> str:
+        name_of = self._member.peer.name_of
+        return _abbreviate([name_of(key) or f"node {key.hex()[:8]}" for key in keys])
+
+
+def _abbreviate(names: Iterable[str]) -> str:
+    shown = sorted(names)
+    if len(shown) > MAX_NAMES:
+        shown[MAX_NAMES:] = [f"{len(shown) - MAX_NAMES} more"]
+    return join_with_and(shown)
