@@ -47,7 +47,7 @@ from gossipchat.base.system.platforms import (
     sync_directory,
     sync_file,
 )
-from gossipchat.node.datadir.data_dir import lock_data_dir
+from gossipchat.node.datadir.data_dir import lock_data_dir, read_identity
 from gossipchat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
@@ -59,7 +59,7 @@ from gossipchat.node.datadir.team_files import read_team
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.accounts import read_sessions
 from gossipchat.node.services.webhooks import read_webhooks
-from gossipchat.node.times import iso_time
+from gossipchat.node.times import iso_time, parse_iso_time
 from gossipchat.store.engine import database
 from gossipchat.store.people import read_people
 
@@ -194,6 +194,8 @@ def restore_backup(
                     manifest = _read_manifest(archive, label)
                 root = allow_long_paths(staging)
                 skipped = _unpack(archive, label, manifest, root, report)
+            with _reading_archive(label):
+                _check_describes_node(manifest)
             with _blaming_archive(label, staging):
                 restored = _inspect(staging, manifest, skipped)
         # If this is interrupted, the node finishes it when it starts.
@@ -517,9 +519,16 @@ def _read_manifest(archive: ZipFile, label: str) -> _Manifest:
     check_data_format(label, header.version, supported=FORMAT_VERSION)
     manifest = msgspec.json.decode(content, type=_Manifest)
     for name in manifest.files:
-        if Path(name).anchor or ".." in Path(name).parts:
-            raise BadZipFile(f"{name} is outside the data directory")
+        if "\0" in name or Path(name).anchor or ".." in Path(name).parts:
+            raise BadZipFile(f"{name!r} is not a file in the data directory")
     return manifest
+
+
+def _check_describes_node(manifest: _Manifest) -> None:
+    """Reject a manifest that ``write_backup`` cannot have written."""
+    if IDENTITY_FILE.name not in manifest.files:
+        raise BadZipFile(f"it does not list {IDENTITY_FILE.name}")
+    parse_iso_time(manifest.created)
 
 
 def _unpack(
@@ -568,6 +577,7 @@ def _inspect(
     staging: Path, manifest: _Manifest, skipped: list[SkippedFile]
 ) -> BackupRestored:
     """Check that this release can read the unpacked files, and describe them."""
+    read_identity(staging)
     read_team(staging)
     nicks = {}
     if DATABASE in manifest.files:

@@ -2,6 +2,7 @@
 
 import errno
 import io
+import json
 import os
 from contextlib import closing
 from pathlib import Path
@@ -195,3 +196,35 @@ def test_full_disk_leaves_nothing_behind(archive: Path) -> None:
         restore_backup(archive, archive.with_name("new"), fill_disk)
 
     assert sorted(os.listdir(archive.parent)) == ["backup", "data"]
+
+
+@pytest.mark.parametrize(
+    ("changes", "identity"),
+    [
+        pytest.param({"files": []}, None, id="no files"),
+        pytest.param({"files": ["webhooks.json"]}, None, id="no identity"),
+        pytest.param({"files": ["identity.json", "a\0.txt"]}, None, id="NUL in a file"),
+        pytest.param({"files": ["identity.json", "\0/a"]}, None, id="NUL in a folder"),
+        pytest.param({"created": "never"}, None, id="no date"),
+        pytest.param({}, b"{}", id="no keys"),
+    ],
+)
+def test_archive_that_does_not_describe_a_node_restores_nothing(
+    tmp_path: Path, changes: dict[str, object], identity: bytes | None
+) -> None:
+    read_identity(tmp_path)
+    manifest = {
+        "version": 1,
+        "created": "2026-01-01T00:00:00.000Z",
+        "files": ["identity.json"],
+    }
+    with ZipFile(tmp_path / "backup", "w") as forged:
+        keys = identity or (tmp_path / "identity.json").read_bytes()
+        forged.writestr("identity.json", keys)
+        forged.writestr("webhooks.json", '{"version": 1, "webhooks": []}')
+        forged.writestr(MANIFEST, json.dumps(manifest | changes))
+
+    with pytest.raises(StoreError):
+        restore_backup(tmp_path / "backup", tmp_path / "restored", ignore_progress)
+
+    assert not (tmp_path / "restored").exists()
