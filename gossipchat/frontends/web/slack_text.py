@@ -26,7 +26,10 @@ _CONTROL = re.compile(r"\x1b\[[0-9;?]{0,20}[a-zA-Z]|[\x00-\x08\x0b-\x1f]")
 
 _UNESCAPED_IN_URL = re.compile(r"[\s`<>]")
 
-_BLOCK = re.compile(r"```(?P<code>(?s:.+?))```|(?P<quote>(?:^(?:>|&gt;).*\n?)+)", re.M)
+# A group that is repeated for each quoted line would take hundreds of bytes per line.
+_BLOCK = re.compile(
+    r"```(?P<code>.+?)```|(?P<quote>^(?:>|&gt;).*?(?:\n(?!>|&gt;)|\Z))", re.M | re.S
+)
 _QUOTE_PREFIX = re.compile(r"^(?:>|&gt;) ?", re.M)
 
 _EMOJI = re.compile(

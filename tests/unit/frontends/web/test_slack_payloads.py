@@ -2,6 +2,7 @@
 
 import json
 import tomllib
+import tracemalloc
 from pathlib import Path
 from urllib.parse import quote_plus
 
@@ -329,3 +330,15 @@ def test_any_marks_keep_the_text_and_make_no_unsafe_link(marks: list[Mark]) -> N
 def test_title_beside_the_text_is_shown_above_it() -> None:
     alert = parse_request("", b'{"title": "DB down", "text": "see graph"}')
     assert alert.text == "DB down\nsee graph"
+
+
+def test_alert_of_many_quoted_lines_takes_little_more_memory_than_its_size() -> None:
+    body = json.dumps({"text": "> a\n" + ">\n" * 30_000}).encode()
+    tracemalloc.start()
+    try:
+        parse_request("application/json", body)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+
+    assert peak < 20 * len(body)
