@@ -62,7 +62,7 @@ setup(
         "wsproto>=1.2",
         "msgpack>=1.1",  # No Unpacker is reused after an error (CVE-2026-57585).
         "msgspec>=0.21",  # Its errors are caught as ValueError.
-        "cryptography>=47",  # HPKE
+        "cryptography>=48.0.1",  # Older wheels have an OpenSSL with an advisory.
         "PyNaCl>=1.6",
         "click>=8.1",
         "filelock>=3.30; sys_platform == 'win32'",  # lock_descriptor
