@@ -23,14 +23,14 @@ from wsproto import ConnectionType, WSConnection
 from wsproto.events import AcceptConnection
 
 from gossipchat.frontends.preauth_limits import (
+    MAX_ANONYMOUS_BYTES,
     ConnectionSlots,
     FrontendFactory,
     SlotLimits,
 )
 
-MAX_HEAD_BYTES = 16 * 1024
-"""Maximum size of a request without its body. Browsers send the cookies of every other
-program on localhost, which can take several kilobytes."""
+MAX_HEAD_BYTES = MAX_ANONYMOUS_BYTES
+"""Maximum size of a request without its body."""
 
 INVALID_HOST = "Invalid Host header. Use localhost, 127.0.0.1 or [::1]."
 

@@ -10,7 +10,9 @@ from twisted.internet.interfaces import IReactorTCP
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
+from gossipchat.frontends.preauth_limits import FrontendTLSFactory
 from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
 from gossipchat.node.net.listening import listening_reactor
 
@@ -124,7 +126,33 @@ def _listen_on_endpoint(reactor: IReactorTCP, factory: Any, endpoint: str) -> An
         endpoint += ":interface=127.0.0.1"
     # TCP and SSL endpoints bind synchronously, so the Deferred has already fired.
     results: list[Any] = []
-    serverFromString(reactor, endpoint).listen(factory).addBoth(results.append)
+    serverFromString(_EndpointReactor(reactor), endpoint).listen(factory).addBoth(
+        results.append
+    )
     if isinstance(results[0], Failure):
         results[0].raiseException()
     return results[0]
+
+
+class _EndpointReactor:
+    """The part of a reactor that ``tcp:`` and ``ssl:`` endpoints use, with limits."""
+
+    def __init__(self, reactor: Any) -> None:
+        self._reactor = reactor
+
+    def listenTCP(  # noqa: N802
+        self, port: int, factory: Any, backlog: int, interface: str
+    ) -> Any:
+        return self._reactor.listenTCP(port, factory, backlog, interface)
+
+    def listenSSL(  # noqa: N802
+        self,
+        port: int,
+        factory: Any,
+        contextFactory: Any,  # noqa: N803
+        backlog: int,
+        interface: str,
+    ) -> Any:
+        pacer = Pacer(self._reactor)
+        tls = FrontendTLSFactory(contextFactory, factory, pacer, self._reactor)
+        return self.listenTCP(port, tls, backlog, interface)

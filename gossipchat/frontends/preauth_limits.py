@@ -5,7 +5,9 @@ Anyone who can reach a port can connect and guess passwords. Such *anonymous* cl
 never share a limit with authenticated ones. When anonymous clients reach a limit, the
 source address that uses the most is penalized first.
 
-``ConnectionSlots`` limits the connections to a port and the time to authenticate.
+``ConnectionSlots`` limits the connections to a port, and their time and input before
+they authenticate.
+``FrontendTLSFactory`` limits what their TLS handshakes can cost.
 ``LoginQueue`` limits the rate of guesses at a secret that a user has chosen.
 """
 
@@ -25,16 +27,26 @@ from twisted.internet.interfaces import (
     IReactorTime,
     ISSLTransport,
 )
-from twisted.internet.protocol import Protocol, ServerFactory
+from twisted.internet.protocol import Factory, Protocol, ServerFactory
+from twisted.logger import Logger
+from twisted.protocols.tls import BufferingTLSTransport, TLSMemoryBIOFactory
 from zope.interface import implementer
 
+from gossipchat.api.turns import Pacer
 from gossipchat.base.system.platforms import MAX_WATCHED_SOCKETS
 from gossipchat.base.types import BoundedDict
 from gossipchat.node.async_utils import CoalescedCall
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import canonical_address
 from gossipchat.node.net.connections import limit_read_size, site_of
+from gossipchat.node.net.tls import MAX_HANDSHAKE_BYTES, LimitedTLSProtocol
 from twisted import __version__ as twisted_version
+
+log = Logger()
+
+MAX_ANONYMOUS_BYTES = MAX_HANDSHAKE_BYTES
+"""Bytes of requests that a client may send before it signs in. Browsers need the most,
+because they send the cookies of every other program on localhost."""
 
 CLOSE_TIMEOUT = 5.0
 """Seconds that a client has to read its remaining output once it is being closed."""
@@ -124,6 +136,55 @@ def uses_tls(transport: Any) -> bool:
     return bool(ISSLTransport.providedBy(transport))
 
 
+# --- TLS ------------------------------------------------------------------------------
+
+
+class _PacedTLSProtocol(LimitedTLSProtocol, BufferingTLSTransport):
+    """
+    A TLS connection whose handshake waits for a reactor turn that has time for it.
+
+    A greeting within the size limit can still take 10 ms, and a stranger can complete
+    hundreds of them at once. Handshakes are never refused because of their rate.
+    """
+
+    factory: FrontendTLSFactory
+    transport: Any
+
+    def dataReceived(self, data: bytes) -> None:
+        if self.is_handshaking() and not self.factory.pacer.has_time():
+            self.transport.pauseProducing()
+            self.factory.pacer.wait().addCallback(lambda _: self._resume(data))
+        else:
+            super().dataReceived(data)
+
+    def _resume(self, data: bytes) -> None:
+        if self.connected:
+            self.transport.resumeProducing()
+            # The connection's deadline closes it after a failure.
+            with log.failuresHandled("unexpected error during a TLS handshake"):
+                super().dataReceived(data)
+
+
+class FrontendTLSFactory(TLSMemoryBIOFactory):
+    """
+    Serve TLS, with limits on the size of a handshake and on the time that it takes.
+
+    Args:
+        options: The certificate.
+        wrapped: Creates the protocols that run inside TLS.
+        pacer: Is shared by all the handshakes on a port.
+        clock: The reactor.
+    """
+
+    protocol = _PacedTLSProtocol
+
+    def __init__(
+        self, options: Any, wrapped: Factory, pacer: Pacer, clock: IReactorTime
+    ) -> None:
+        super().__init__(options, isClient=False, wrappedFactory=wrapped, clock=clock)
+        self.pacer = pacer
+
+
 # --- Connections ----------------------------------------------------------------------
 
 
@@ -185,6 +246,7 @@ class ConnectionSlots:
         self._max_sockets = max_sockets
         self.limits = limits
         self.clock = clock
+        self._handshakes = Pacer(clock)
         self._anonymous: dict[Slot, None] = {}
         """The anonymous connections, oldest first."""
         self._authenticated: set[Slot] = set()
@@ -194,6 +256,12 @@ class ConnectionSlots:
         slot = Slot(self, transport)
         self.add_anonymous(slot)
         return slot
+
+    def wrap_in_tls(self, protocol: Protocol, options: Any) -> Any:
+        """Return an unconnected protocol that serves another one inside TLS."""
+        wrapped = Factory.forProtocol(lambda: protocol)
+        factory = FrontendTLSFactory(options, wrapped, self._handshakes, self.clock)
+        return factory.buildProtocol(None)
 
     def add_anonymous(self, slot: Slot) -> None:
         """
@@ -257,6 +325,7 @@ class Slot:
         limit_read_size(transport, is_stranger=True)
         self.is_authenticated = False
         self.is_released = False
+        self._anonymous_bytes = 0
         self.on_deadline: Callable[[], None] = self.abort
         self._timer: IDelayedCall = slots.clock.callLater(
             slots.limits.deadline, self._handle_deadline
@@ -266,6 +335,13 @@ class Slot:
     def can_authenticate(self) -> bool:
         """Whether ``authenticate`` would succeed."""
         return self.is_authenticated or self._slots.can_promote(self)
+
+    def allows_input(self, size: int) -> bool:
+        """Count bytes that are about to be handled, and return False if too many."""
+        if self.is_authenticated:
+            return True
+        self._anonymous_bytes += size
+        return self._anonymous_bytes <= MAX_ANONYMOUS_BYTES
 
     def authenticate(self) -> bool:
         """

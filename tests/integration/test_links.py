@@ -53,6 +53,7 @@ from gossipchat.node.net.links.scheduler import (
     MAX_COST_PER_TURN,
     READ_PAUSE,
 )
+from testbed.greetings import OVERSIZED_HELLO
 from tests.integration.harness import (
     IPV4,
     IPV6,
@@ -379,11 +380,9 @@ class TlsTests(LinkTestCase):
         self.assert_rejected(make_tls_context(self.server.identity))
 
     def test_handshake_that_exceeds_the_size_limit_is_aborted(self) -> None:
-        bob = self.start_transport(max_handshake_bytes=1_000)
-        # This header announces a handshake record of 16 KiB.
-        record_header = b"\x16\x03\x01\x40\x00"
+        bob = self.start_transport(handshake_timeout=3600)
 
-        RawClient(bob, record_header + bytes(2_000)).wait_until_closed()
+        RawClient(bob, OVERSIZED_HELLO[:-1]).wait_until_closed()
 
 
 class CloseTests(LinkTestCase):

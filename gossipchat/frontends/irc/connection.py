@@ -131,11 +131,13 @@ class IrcConnection(Protocol):
     # --- For Twisted ------------------------------------------------------------------
 
     def connectionMade(self) -> None:
-        """Start serving the client."""
+        """Start serving the client, or continue to do so inside TLS."""
+        self.transport.registerProducer(self, streaming=True)
+        if self._has_received_data:
+            return
         if hasattr(self.transport, "setTcpNoDelay"):
             with suppress(OSError):  # This can fail if the client has already reset.
                 self.transport.setTcpNoDelay(True)
-        self.transport.registerProducer(self, streaming=True)
         self._watchdog.start(PING_INTERVAL, now=False)
         self.slot = self._slots.admit(self.transport)
         self.slot.on_deadline = lambda: self.disconnect("Registration timed out")
@@ -144,14 +146,14 @@ class IrcConnection(Protocol):
     def dataReceived(self, data: bytes) -> None:
         """Queue input, unless the client starts a TLS handshake."""
         if self._is_closed:
+            # TLS keeps reading until the client has confirmed the close.
+            if not self.slot.allows_input(len(data)):
+                self.slot.abort()
             return
         wants_tls = not self._has_received_data and data.startswith(TLS_HANDSHAKE)
         self._has_received_data = True
         if wants_tls and not uses_tls(self.transport):
-            self.transport.startTLS(self._get_tls_options())
-            # The transport's protocol is now the TLS layer, which needs the bytes that
-            # have already been read.
-            self.transport.protocol.dataReceived(data)
+            self._start_tls(data)
             return
         self._input += data
         self._apply_backpressure()
@@ -181,6 +183,15 @@ class IrcConnection(Protocol):
         """Do nothing, because ``connectionLost`` follows."""
 
     # --- Serving ----------------------------------------------------------------------
+
+    def _start_tls(self, greeting: bytes) -> None:
+        """Insert a TLS layer below this protocol. Twisted's own way has no limits."""
+        tcp = self.transport
+        tls = self._slots.wrap_in_tls(self, self._get_tls_options())
+        tcp.unregisterProducer()
+        tcp.protocol = tls
+        tls.makeConnection(tcp)
+        tls.dataReceived(greeting)
 
     async def _serve(self) -> None:
         while not self._is_closed:
@@ -219,7 +230,8 @@ class IrcConnection(Protocol):
         self._silent_checks = 0
         if not self._client.is_signed_in:
             self._anonymous_lines += 1
-            if self._anonymous_lines > MAX_ANONYMOUS_LINES:
+            has_room = self.slot.allows_input(end + 1)
+            if not has_room or self._anonymous_lines > MAX_ANONYMOUS_LINES:
                 self.disconnect("Too many commands before registration")
         return None if self._is_closed else line
 

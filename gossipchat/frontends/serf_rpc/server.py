@@ -169,6 +169,9 @@ class RpcConnection(Protocol):
         self._session.close()
 
     def _parse(self, data: bytes) -> None:
+        if not self._slot.allows_input(len(data)):
+            self.close()
+            return
         self._input.pause()
         Deferred.fromCoroutine(self._serve(data)).addErrback(self._abort)
 

@@ -25,10 +25,9 @@ from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred, succeed
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort
-from twisted.internet.protocol import Factory, Protocol, connectionDone
+from twisted.internet.protocol import Protocol, connectionDone
 from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
-from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, StoreError
@@ -534,13 +533,7 @@ class BrowserConnection(Protocol):
         self._http = http
         self._protocol = http
         if wants_tls and self._factory.tls is not None:
-            tls_factory = TLSMemoryBIOFactory(
-                self._factory.tls,
-                isClient=False,
-                wrappedFactory=Factory.forProtocol(lambda: http),
-                clock=self._factory.slots.clock,
-            )
-            self._protocol = tls_factory.buildProtocol(self.transport.getPeer())
+            self._protocol = self._factory.slots.wrap_in_tls(http, self._factory.tls)
         self._protocol.makeConnection(self.transport)
 
 

@@ -34,10 +34,6 @@ class NetConfig:
     max_unauthenticated_links: int = 64
     """Maximum number of incoming links that have not completed their handshake."""
 
-    max_handshake_bytes: int = 16_384
-    """Maximum number of bytes accepted on a link before the peer is authenticated. A
-    normal handshake takes about 2 KiB."""
-
     max_stream_buffer_bytes: int = 10 << 20
     """Maximum number of bytes buffered for all streams together, received or waiting to
     be sent. At the limit, the host that uses the most loses its largest stream."""

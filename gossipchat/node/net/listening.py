@@ -13,14 +13,13 @@ from typing import Any, cast
 from twisted.internet import tcp
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.interfaces import IListeningPort, IReactorTCP
-from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import Address
 
 
 def listening_reactor(reactor: IReactorTCP) -> IReactorTCP:
-    """Return a reactor whose TCP and TLS ports are ``ResetTolerantPort``, if needed."""
+    """Return a reactor whose TCP ports are ``ResetTolerantPort``, if needed."""
     return cast(IReactorTCP, _ResetTolerantReactor(reactor)) if IS_WINDOWS else reactor
 
 
@@ -59,8 +58,8 @@ class _ResetTolerantReactor:
     """
     Wrap a reactor so that it listens with ``ResetTolerantPort``.
 
-    Twisted's endpoints have no parameter for the class of a port. They only call these
-    two methods of the reactor that they are given.
+    Twisted's endpoints have no parameter for the class of a port. They only call
+    methods of the reactor that they are given.
     """
 
     def __init__(self, reactor: IReactorTCP) -> None:
@@ -75,16 +74,3 @@ class _ResetTolerantReactor:
         listening = ResetTolerantPort(port, factory, backlog, interface, self._reactor)
         listening.startListening()
         return listening
-
-    def listenSSL(  # noqa: N802
-        self,
-        port: int,
-        factory: Any,
-        contextFactory: Any,  # noqa: N803
-        backlog: int = 50,
-        interface: str = "",
-    ) -> ResetTolerantPort:
-        tls_factory = TLSMemoryBIOFactory(
-            contextFactory, isClient=False, wrappedFactory=factory
-        )
-        return self.listenTCP(port, tls_factory, backlog, interface)

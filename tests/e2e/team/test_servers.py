@@ -30,6 +30,8 @@ from gossipchat.team.joining.join_messages import (
     JoinExchange,
     JoinOffer,
     ServerApproval,
+    ServerOffer,
+    ServerRequest,
     ServerResponse,
 )
 from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
@@ -309,8 +311,13 @@ def send_large_forged_approval(code: JoinCode) -> ServerResponse:
     approval = JoinApproval(
         statements=(bytes(MAX_EVIDENCE_BYTES),), handle="", addresses=()
     )
+    send_to_new_server(code, ServerOffer(offer=offer))
+    return send_to_new_server(code, ServerApproval(offer=offer, approval=approval))
+
+
+def send_to_new_server(code: JoinCode, request: ServerRequest) -> ServerResponse:
     exchange = JoinExchange(code, os.urandom)
-    payload = exchange.encrypt(ServerApproval(offer=offer, approval=approval))
+    payload = exchange.encrypt(request)
     query = InviteQuery(inviter=code.inviter, payload=payload)
     with socket.create_connection(code.addresses[0], DEFAULT_TIMEOUT) as connection:
         connection.sendall(JOIN_MARKER + encode_frame(query))

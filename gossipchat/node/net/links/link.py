@@ -12,7 +12,7 @@ from typing import Any, Protocol
 from twisted.internet import error
 from twisted.internet.interfaces import IConnector, IHandshakeListener, IPushProducer
 from twisted.internet.protocol import connectionDone
-from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
+from twisted.protocols.tls import TLSMemoryBIOFactory
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
@@ -50,9 +50,7 @@ from gossipchat.node.net.links.handshake import (
     LinkHandshake,
     SharedTlsContext,
 )
-
-HANDSHAKE_CHUNK_BYTES = 2048
-"""Size of the chunks in which data is passed to TLS until the peer is authenticated."""
+from gossipchat.node.net.tls import LimitedTLSProtocol
 
 DIAL_ATTEMPT_TIMEOUTS = (1.0, 1.0)
 """Timeouts in seconds for the first connection attempts of a dial. The attempt after
@@ -559,27 +557,15 @@ class LinkPool(Protocol):
         """Check a link regularly until the peer has acknowledged all of its data."""
 
 
-class LinkTLSProtocol(TLSMemoryBIOProtocol):
-    """
-    The TLS layer of a link, which limits how much an unauthenticated peer can send.
-    """
+class LinkTLSProtocol(LimitedTLSProtocol):
+    """The TLS layer of a link, whose handshake includes the peer's hello frame."""
 
     wrappedProtocol: Link  # noqa: N815
-    _handshake_bytes = 0
 
-    def dataReceived(self, data: bytes) -> None:
-        """Decrypt the data, and abort the link if its handshake is too large."""
-        link = self.wrappedProtocol
-        # One read can contain the hello frame and much more. Process it in chunks, so
-        # that the data after the hello does not count toward the limit.
-        while data and link.cluster_key is None:
-            chunk = data[:HANDSHAKE_CHUNK_BYTES]
-            data = data[HANDSHAKE_CHUNK_BYTES:]
-            super().dataReceived(chunk)  # type: ignore[no-untyped-call]
-            if link.cluster_key is None:
-                self._handshake_bytes += len(chunk)
-                if self._handshake_bytes > link.net.config.max_handshake_bytes:
-                    link.abort()
-                    return
-        if data:
-            super().dataReceived(data)  # type: ignore[no-untyped-call]
+    def is_handshaking(self) -> bool:
+        """Return whether the peer has yet to prove that it has a cluster key."""
+        return self.wrappedProtocol.cluster_key is None
+
+    def refuse_handshake(self) -> None:
+        """Abort the link."""
+        self.wrappedProtocol.abort()

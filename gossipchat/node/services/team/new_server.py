@@ -13,6 +13,7 @@ from twisted.logger import Logger
 from gossipchat.base.errors import DecodeError, StoreError
 from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_STATE_FILE
 from gossipchat.gossip.wire.frames import (
+    MAX_FIRST_FRAME_BYTES,
     MAX_FRAME_BYTES,
     InviteDelivery,
     InviteQuery,
@@ -42,6 +43,9 @@ from gossipchat.team.joining.join_messages import (
 from gossipchat.team.joining.joiner import apply_to_join, verify_approval
 
 log = Logger()
+
+APPROVAL_TIMEOUT = 120.0
+"""Seconds after its offer within which an admin's node is expected to approve."""
 
 INSTRUCTIONS = (
     'This server is not in a team yet. As an admin, paste the code below into "Add a'
@@ -77,7 +81,7 @@ class NewServer:
         self._limiter = RequestLimiter(STRANGER_RATE, MEMBER_RATE)
         self.has_joined = False
         self._net.on_invite_query = self._handle_query
-        self._net.max_invite_query_bytes = MAX_FRAME_BYTES
+        self._approvals_expected = 0
 
     def instructions(self) -> list[str]:
         """Return the lines to show to the user. The last one is the secret code."""
@@ -115,6 +119,7 @@ class NewServer:
             return JoinDenial(reason=DenialReason.INVALID)
         if isinstance(message, ServerApproval):
             return await self._join(message)
+        self._expect_approval()
         return apply_to_join(
             message.offer,
             self._net.identity,
@@ -123,6 +128,22 @@ class NewServer:
             request.header,
             is_server=True,
         )
+
+    def _expect_approval(self) -> None:
+        """
+        Accept large requests for a while, now that someone has shown the code.
+
+        An old team's approval is far larger than what strangers may send. It comes on
+        a new connection, which a proxy or a NAT may give another address.
+        """
+        self._approvals_expected += 1
+        self._net.max_invite_query_bytes = MAX_FRAME_BYTES
+        self._net.call_later(APPROVAL_TIMEOUT, self._stop_expecting_approval)
+
+    def _stop_expecting_approval(self) -> None:
+        self._approvals_expected -= 1
+        if not self._approvals_expected:
+            self._net.max_invite_query_bytes = MAX_FIRST_FRAME_BYTES
 
     async def _join(self, message: ServerApproval) -> ServerResponse:
         key = self._net.identity
