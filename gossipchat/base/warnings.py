@@ -22,6 +22,9 @@ RESTART_SECONDS = 10.0
 """Time that a node gets to restart, or to find the other members after its own start,
 before an absence is reported."""
 
+SILENCE_SECONDS = RESTART_SECONDS - 3
+"""What is left of that time once a silent member has been declared dead."""
+
 SYMPTOM_SECONDS = 2 * RESTART_SECONDS
 """Delay for a symptom that also follows from an absence. By then, the absent member has
 returned, or it has been declared dead and reported."""
@@ -212,7 +215,7 @@ OFFLINE = WarningKind(
     advice="Connect it to a network. Keep writing, because your messages are sent when"
     " it reconnects.",
     severity=WarningSeverity.CRITICAL,
-    delay=RESTART_SECONDS,
+    delay=SILENCE_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
 )
 PARTITION = WarningKind(
@@ -227,7 +230,7 @@ PARTITION = WarningKind(
     remote_advice="Keep writing, because both sides catch up by themselves. If this"
     " lasts, tell whoever looks after the network.",
     severity=WarningSeverity.CRITICAL,
-    delay=RESTART_SECONDS,
+    delay=SILENCE_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
     notifies=True,
     is_separation=True,
@@ -236,7 +239,8 @@ SERVER_UNREACHABLE = WarningKind(
     code="server_unreachable",
     title="A server is unreachable",
     meaning="One of the team's servers has stopped, or this node cannot reach it."
-    " Servers that were lost together share one warning.",
+    " Servers that were lost together share one warning. The delay includes the time"
+    " that it took to declare them dead.",
     advice="Check this device's network connection, and that the server is running. If"
     " it is gone for good, an admin should run `gossipchat server remove`.",
     remote_advice="Keep writing, because messages catch up by themselves. If this"

@@ -8,7 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address
-from gossipchat.base.warnings import CLOCKS_DISAGREE, DEVICE_ADDED, RESTART_SECONDS
+from gossipchat.base.warnings import (
+    CLOCKS_DISAGREE,
+    DEVICE_ADDED,
+    RESTART_SECONDS,
+    SILENCE_SECONDS,
+)
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
@@ -271,7 +276,7 @@ def test_quick_restart_of_a_relay_gives_no_warning_about_those_behind_it(
     lose(bert, anna, monitor, at=103)
 
     for returning in (hub, monitor, anna):
-        for _ in range(int(RESTART_SECONDS) - 2):
+        for _ in range(int(SILENCE_SECONDS) - 1):
             assert shown(bert) == []
             bert.clock.advance(1)
         return_at(bert, returning, at=110)

@@ -74,7 +74,7 @@ class Interruptions:
         """The local IP address from which each server was last reached."""
         self._live: set[AuthorKey] = set()
         self._reconnected_at = float("-inf")
-        """When a server last returned, or any member after this node had none."""
+        """When a server last returned or, without one, the first of any members."""
         member.watch_members(self._handle_member)
         member.resources.add_job(self._keep_listing_alert_hosts)
 
@@ -258,13 +258,15 @@ class Interruptions:
         names = list_names(self._servers.names()[key] for key in lost)
         subject = f"server {names} is" if len(lost) == 1 else f"servers {names} are"
         effects = self._effects_of_losing(lost, members)
-        if not effects and not any(self._alert_rooms(key, None) for key in lost):
-            effects.append("Chat continues through the other servers.")
+        # A member that is only remembered from an earlier run has incarnation 0.
+        known = [members[key] for key in sorted(lost) if key in members]
+        silent = [each for each in known if _is_silent(each) and each.incarnation]
         return warnings.SERVER_UNREACHABLE.problem(
             " ".join(effects),
             summary=f"The {subject} unreachable",
             subject=min(lost).hex(),
-            members=tuple(members[key].name for key in sorted(lost) if key in members),
+            members=tuple(each.name for each in known),
+            delay=warnings.SILENCE_SECONDS if len(silent) == len(lost) else None,
             alerts_from=tuple(lost),
             may_notify=self._can_blame(lost, members),
             parts=_parts(lost),
@@ -283,7 +285,7 @@ class Interruptions:
             effects.append(f"Phones that use {listed} get no notifications.")
         if not any(self._is_online(members, key) for key in lost):
             effects.append("This device may be offline.")
-        elif all(self._is_lost(server, members) for server in names):
+        elif not any(_can_relay(members.get(server)) for server in names):
             effects.append("People on other networks get your messages later.")
         return effects
 
@@ -408,7 +410,8 @@ class Interruptions:
         if not _is_live(member):
             self._live.discard(key)
         elif key not in self._live:
-            if is_server or not self._live:
+            has_other_servers = bool(self._servers.names().keys() - {self._member.key})
+            if is_server or not (self._live or has_other_servers):
                 self._reconnected_at = member.changed_at
             self._live.add(key)
         if is_server:
@@ -419,6 +422,10 @@ class Interruptions:
 
 def _is_live(member: Member | None) -> bool:
     return member is not None and member.status in (Status.ALIVE, Status.SUSPECT)
+
+
+def _can_relay(member: Member | None) -> bool:
+    return member is not None and _is_live(member) and not member.address.is_relayed
 
 
 def _is_silent(member: Member) -> bool:
