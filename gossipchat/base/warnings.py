@@ -212,8 +212,7 @@ OFFLINE = WarningKind(
     title="This computer is offline",
     meaning="This computer has no route to any other member of its team, usually"
     " because it is not on a network.",
-    advice="Connect it to a network. Keep writing, because your messages are sent when"
-    " it reconnects.",
+    advice="Connect it to a network, and keep writing.",
     severity=WarningSeverity.CRITICAL,
     delay=SILENCE_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
@@ -225,10 +224,8 @@ PARTITION = WarningKind(
     " network between them and this node has probably failed. In a team, they include a"
     " server or a computer with a webhook, and only a server causes a notification."
     " Outside a team, the warning has no delay.",
-    advice="Check the network. Keep writing, because both sides catch up by"
-    " themselves.",
-    remote_advice="Keep writing, because both sides catch up by themselves. If this"
-    " lasts, tell whoever looks after the network.",
+    advice="Check the network, and keep writing.",
+    remote_advice="Keep writing. If this lasts, tell whoever looks after the network.",
     severity=WarningSeverity.CRITICAL,
     delay=SILENCE_SECONDS,
     hidden_by=(DEVICE_REMOVED,),
@@ -483,6 +480,7 @@ NETWORK_SETUP = WarningKind(
     " permission, as the warning suggests, and restart the node.",
     severity=WarningSeverity.WARNING,
     audience=Audience.OWNER,
+    hidden_by=(OFFLINE,),
     is_forwarded=True,
 )
 UNENCRYPTED = WarningKind(

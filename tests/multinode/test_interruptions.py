@@ -268,6 +268,18 @@ def test_cut_cable_gives_one_warning_and_one_notification(team: InlineTeam) -> N
     assert phone.after(100) == []
 
 
+def test_laptop_that_wakes_and_reaches_nobody_has_one_warning_for_all_lost_alerts(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    anna.api.call("add_webhook", room="#lobby", nick="ci")
+    team.run()
+
+    lose(bert, anna, hub, monitor, at=0)
+
+    assert shown_later(bert) == [("server_unreachable", ["#lobby", "#ops"])]
+
+
 def test_quick_restart_of_a_relay_gives_no_warning_about_those_behind_it(
     team: InlineTeam,
 ) -> None:

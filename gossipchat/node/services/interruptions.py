@@ -161,6 +161,8 @@ class Interruptions:
             yield self._describe_offline(servers | computers)
             return
 
+        # A node that reaches nobody names all lost alerts in its warning about servers.
+        separate = computers if self._has_company(members) or not servers else set()
         went_offline: Members = {}
         partitioned: Members = {}
         for group in self._groups_that_went(members):
@@ -182,7 +184,7 @@ class Interruptions:
             yield self._describe_partition(partitioned, members)
         if unexplained := servers - partitioned.keys():
             yield self._describe_servers(unexplained, members)
-        for key in sorted(computers - partitioned.keys()):
+        for key in sorted(separate - partitioned.keys()):
             yield self._describe_computer(key, members)
         if went_offline := went_offline or self._last_to_go(members, but=computers):
             yield self._describe_went_offline(went_offline, members)
@@ -247,7 +249,7 @@ class Interruptions:
             " ".join(effects) or "Both sides will catch up afterward.",
             summary=f"Lost contact with {self._name_the_lost(lost, members)}",
             members=tuple(member.name for member in lost.values()),
-            alerts_from=tuple(lost),
+            alerts_from=self._silenced_with(lost, members),
             since_ms=min(map(self._member.changed_ms, lost.values())),
             delay=None if is_team else 0,
             may_notify=self._can_blame(servers, members),
@@ -267,10 +269,18 @@ class Interruptions:
             subject=min(lost).hex(),
             members=tuple(each.name for each in known),
             delay=warnings.SILENCE_SECONDS if len(silent) == len(lost) else None,
-            alerts_from=tuple(lost),
+            alerts_from=self._silenced_with(lost, members),
             may_notify=self._can_blame(lost, members),
             parts=_parts(lost),
         )
+
+    def _silenced_with(
+        self, lost: Collection[AuthorKey], members: Members
+    ) -> tuple[AuthorKey, ...]:
+        """Return the nodes whose alerts cannot arrive while some members are lost."""
+        if self._has_company(members):
+            return tuple(lost)
+        return (*lost, *self._lost_computers(members))
 
     def _effects_of_losing(self, lost: set[AuthorKey], members: Members) -> list[str]:
         """Say what stops without some of the servers, apart from their alerts."""
