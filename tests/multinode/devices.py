@@ -58,6 +58,9 @@ def read_wall_clock() -> int:
 class Device(FakeNode):
     """A device of a team. It starts with the team's current roster."""
 
+    clock_error_ms = 0
+    """The time by which this device's wall clock is ahead of the true time."""
+
     def __init__(self, team: TeamBuilder, name: str) -> None:
         self._builder = team
         self._registers: dict[int, Batch] = {}
@@ -65,10 +68,10 @@ class Device(FakeNode):
 
     def _start_chat(self) -> None:
         super()._start_chat()
-        self.outages.wall_ms = _WALL_CLOCK.read
+        self.outages.wall_ms = self._now_ms
 
     def _now_ms(self) -> int:
-        return _WALL_CLOCK.read()
+        return _WALL_CLOCK.read() + self.clock_error_ms
 
     def _transmit(self, effect: Publish | SendDatagram) -> None:
         if isinstance(effect, Publish) and effect.batch.feed.epoch in REGISTERS:

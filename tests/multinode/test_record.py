@@ -3,24 +3,35 @@
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import dataclass, field
 from random import Random
-from typing import TypeVar
+from types import SimpleNamespace
+from typing import Any, TypeVar
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.export.timeline import (
     ExportedTimeline,
+    SectionEnd,
     SplitChange,
+    TimelineEntry,
     TimelineMessage,
 )
 from gossipchat.api.message_streams import MessageTotals
 from gossipchat.base.types import EntryId, RoomName
-from gossipchat.chat.model.bodies import Say, Topic
+from gossipchat.chat.model.alerts import Alert
+from gossipchat.chat.model.bodies import Notice, Say, Topic
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.node.services.messaging.outage_history import ContactChange
+from gossipchat.client.moments import count_messages_above
+from gossipchat.gossip.membership.events import Status
+from gossipchat.node.services.messaging.outage_history import (
+    ContactChange,
+    contact_changes,
+)
 from gossipchat.node.times import iso_time, parse_iso_time
+from gossipchat.store.reading.outages import END_OF_TIME
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock, read_wall_clock
 from tests.multinode.phones import Phone
@@ -35,9 +46,12 @@ PROMPT_MS = 1_000
 SLOW_MS = 11_000
 """Delay above which the record must say when an entry arrived, with a margin."""
 
+CLOCK_ERRORS = (0, -600, -120, -25, 25, 120, 600)
+"""Seconds by which a colleague's clock can be ahead of Anna's."""
+
 SEEDS = [
-    *(pytest.param(seed, marks=pytest.mark.full) for seed in range(3)),
-    *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 100)),
+    *(pytest.param(seed, marks=pytest.mark.full) for seed in range(6)),
+    *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(6, 100)),
 ]
 
 
@@ -55,6 +69,8 @@ class Fact:
     """Whether Anna ran from the writing on, and knew that the author was cut off."""
     has_crossed: bool = False
     had_ms: int | None = None
+    came_with_contact: bool = False
+    """Whether it arrived at most ``SLOW_MS`` after some contact was restored."""
 
 
 @dataclass
@@ -69,20 +85,46 @@ class Incident:
     gone_words: list[str] = field(default_factory=list)
     current_words: dict[EntryId, str] = field(default_factory=dict)
     """The messages that have not been deleted, each with the word in its text."""
+    contact_ms: int = 0
+    """When a link last came up, or Anna restarted."""
+    ticked_ms: int = field(default_factory=read_wall_clock)
+
+    def set_clocks(self, rng: Random) -> None:
+        """Set the colleagues' clocks wrong. Anna measures only her neighbors'."""
+        for other in self.others:
+            self.set_clock(other, rng.choice(CLOCK_ERRORS))
+            if rng.random() < 0.3:
+                self.anna.member.clock_offsets[other.key] = other.clock_error_ms / 1000
+
+    def set_clock(self, other: Device, error: int) -> None:
+        other.clock_error_ms = 1000 * error
+
+    @property
+    def has_right_clocks(self) -> bool:
+        return not any(each.clock_error_ms for each in self.others)
+
+    def can_time(self, author: Device) -> bool:
+        """Return whether Anna can tell how old any entry of a device is."""
+        is_measured = author.key in self.anna.member.clock_offsets
+        return is_measured or self.has_right_clocks
 
     def wait(self, seconds: int) -> None:
         """Let time pass. The timers of a sleeping device do not run."""
         for _ in range(seconds):
             advance_wall_clock(1)
+            elapsed_ms = read_wall_clock() - self.ticked_ms
+            self.ticked_ms += elapsed_ms
             for device in (self.anna, *self.others):
                 if device not in self.asleep:
-                    device.clock.advance(1)
+                    device.clock.advance(elapsed_ms / 1000)
 
     def set_link(self, other: Device, *, is_up: bool) -> None:
         """Cut a colleague off, or reconnect them."""
         self.cut_off = [each for each in self.cut_off if each is not other]
         self.cut_off += [] if is_up else [other]
         self.anna.set_reachable(other, is_reachable=is_up)
+        if is_up:
+            self.contact_ms = read_wall_clock()
         self.exchange()
 
     def close_lid(self, device: Device, seconds: int, rng: Random) -> None:
@@ -100,6 +142,8 @@ class Incident:
         )
         self.wait(seconds // 2)
         self.asleep.remove(device)
+        if device is self.anna and not lost:
+            self.wait(3)  # Without a link, only her heartbeat tells her that she slept.
         for other in lost:
             self.set_link(other, is_up=True)
 
@@ -108,6 +152,7 @@ class Incident:
         self.wait(3)
         self.anna.restart()
         self.anna.outages.start()
+        self.contact_ms = read_wall_clock()
         self.stop_awaiting()
         linked = [each for each in self.others if each not in self.cut_off]
         self.anna.set_reachable(*linked, is_reachable=True)
@@ -145,19 +190,18 @@ class Incident:
         self.exchange()
 
     def exchange(self) -> None:
-        """Copy entries between Anna and each colleague who can reach her."""
-        for other in self.others:
-            if other in self.cut_off:
-                continue
+        """Copy entries among Anna and the colleagues who can reach her."""
+        linked = [each for each in self.others if each not in self.cut_off]
+        for other in linked:
             for fact in self.facts.values():
                 if fact.author is other and fact.had_ms is None:
                     fact.had_ms = read_wall_clock()
-            for source, receiver in ((other, self.anna), (self.anna, other)):
-                batches = source.batches()
-                receiver.receive(
-                    each for each in batches if each.feed.author == source.key
-                )
-                receiver.clock.advance(0)
+                    fact.came_with_contact = fact.had_ms - self.contact_ms <= SLOW_MS
+            self.anna.receive(other.batches())
+            self.anna.clock.advance(0)
+        for other in linked:
+            other.receive(self.anna.batches())
+            other.clock.advance(0)
 
     def end(self) -> None:
         for other in self.others:
@@ -219,9 +263,15 @@ def caller_on(
     )
 
 
-def export(device: Device) -> ExportedTimeline:
-    caller = caller_on(device)
-    timeline = ExportedTimeline(caller, schema.ExportRequest(rooms=(LOBBY.id,)))
+def export(
+    device: Device, since_ms: int | None = None, until_ms: int | None = None
+) -> ExportedTimeline:
+    request = schema.ExportRequest(
+        rooms=(LOBBY.id,),
+        since=None if since_ms is None else iso_time(since_ms),
+        until=None if until_ms is None else iso_time(until_ms),
+    )
+    timeline = ExportedTimeline(caller_on(device), request)
     result_of(Deferred.fromCoroutine(timeline.load()))
     return timeline
 
@@ -249,6 +299,7 @@ def check_record(incident: Incident) -> None:
         assert facts[id].target not in incident.current_words
     for row in rows:
         check_row(row, incident)
+    check_order(entries, incident)
     section: list[TimelineMessage] = []
     for entry in entries:
         if isinstance(entry, TimelineMessage):
@@ -256,6 +307,8 @@ def check_record(incident: Incident) -> None:
         elif isinstance(entry, SplitChange):
             if entry is SplitChange.END:
                 check_columns(section, facts)
+                if incident.has_right_clocks:
+                    check_timing(section, facts)
             section = []
     as_json = collect(export(incident.anna).messages())
     assert [each.arrived for each in as_json] == [row.message.arrived for row in rows]
@@ -267,26 +320,68 @@ def check_row(row: TimelineMessage, incident: Incident) -> None:
     assert fact.had_ms is not None
     delay_ms = fact.had_ms - fact.written_ms
     assert parse_iso_time(row.message.arrived) >= fact.had_ms, "backdated"
-    assert delay_ms < SLOW_MS or clock_near(fact.had_ms, row.arrival), "backdated"
-    if delay_ms > SLOW_MS and (fact.was_awaited or fact.has_crossed):
-        # A message that was deleted before it arrived is dated, but has no mark.
-        arrived_erased = row.message.redacted and "differently" not in row.arrival
-        assert row.message.is_delayed or arrived_erased, fact
-    # An outage includes the entries from its very last moment.
-    if delay_ms < PROMPT_MS and not fact.was_awaited:
+    is_dated_right = abs(parse_iso_time(row.message.time) - fact.had_ms) < SLOW_MS
+    assert is_dated_right or clock_near(fact.had_ms, row.arrival), "backdated"
+    can_time = incident.can_time(fact.author)
+    # A wrong clock can sort an entry below those that it crossed. See ``check_order``.
+    has_crossed = fact.has_crossed and incident.has_right_clocks
+    if delay_ms > SLOW_MS and (has_crossed or (fact.was_awaited and can_time)):
+        assert is_marked(row), fact
+    # An outage includes the entries from its very last moment. When a device has just
+    # returned, only its clock could tell its new entries from its backlog.
+    is_last_moment = fact.was_awaited or (fact.came_with_contact and not can_time)
+    if delay_ms < PROMPT_MS and not is_last_moment:
         assert not row.message.is_delayed, fact
+        assert not row.came_afterward, fact
 
     # The row may show, or quote, a text that came with another entry.
     shown = row.placeholder or row.message.text
-    quoted = "" if row.context.endswith("(edited)") else row.context
     for source in incident.facts.values():
-        if source.word in shown + quoted and source is not fact:
+        if source.word in shown + row.context and source is not fact:
             assert source.had_ms is not None
             is_later = source.had_ms > fact.had_ms + 2 * PROMPT_MS
             assert not is_later or clock_near(source.had_ms, row.arrival), "backdated"
 
 
+def is_marked(row: TimelineMessage) -> bool:
+    # A message that was deleted before it arrived is dated, but has no mark.
+    arrived_erased = row.message.redacted and "differently" not in row.arrival
+    return row.message.is_delayed or arrived_erased
+
+
+def check_order(entries: list[TimelineEntry], incident: Incident) -> None:
+    """Nothing may seem to have been known before it was, or only after it was."""
+    above: list[tuple[TimelineMessage, Fact]] = []
+    moment_ms = 0
+    for entry in entries:
+        if isinstance(entry, ContactChange | SectionEnd):
+            moment_ms = entry.time_ms
+        if not isinstance(entry, TimelineMessage):
+            continue
+        fact = incident.facts[entry.message.id]
+        assert fact.had_ms is not None
+        assert fact.had_ms >= moment_ms - PROMPT_MS, "it is below a later moment"
+        for row, earlier in above if fact.author is incident.anna else ():
+            assert earlier.had_ms is not None
+            was_slow = earlier.had_ms - earlier.written_ms > SLOW_MS
+            if was_slow and earlier.had_ms > fact.had_ms:
+                assert is_marked(row), "the crossing is hidden"
+                assert clock_near(earlier.had_ms, row.arrival), "backdated"
+        above.append((entry, fact))
+
+
 def check_columns(section: list[TimelineMessage], facts: dict[str, Fact]) -> None:
+    """The first column must be in order of arrival, and the second come after it."""
+    known_ms = 0
+    for row in sorted(section, key=lambda row: row.came_afterward):
+        had_ms = facts[row.message.id].had_ms
+        assert had_ms is not None
+        assert had_ms >= known_ms - PROMPT_MS, "it had arrived by then"
+        if not row.came_afterward:
+            known_ms = max(known_ms, had_ms)
+
+
+def check_timing(section: list[TimelineMessage], facts: dict[str, Fact]) -> None:
     """The second column must have been unknown throughout, and the first on time."""
     end_ms = max(facts[row.message.id].written_ms for row in section)
     for row in section:
@@ -301,6 +396,8 @@ def check_columns(section: list[TimelineMessage], facts: dict[str, Fact]) -> Non
 @pytest.mark.parametrize("seed", SEEDS)
 def test_export_of_a_random_incident_is_true(incident: Incident, seed: int) -> None:
     rng = Random(seed)
+    if seed % 3:
+        incident.set_clocks(rng)
     devices = [incident.anna, *incident.others]
     for _ in range(45):
         choice = rng.random()
@@ -345,9 +442,10 @@ def test_colleagues_slow_clock_neither_invents_nor_hides_an_outage(
     anna = incident.anna
     bert = incident.others[0]
     incident.set_link(bert, is_up=False)
-    incident.wait(60)
+    incident.set_clock(bert, -40)
+    incident.wait(100)
     bert.say(LOBBY, "back")
-    incident.wait(40 + 30 * was_cut_off)
+    incident.wait(30 * was_cut_off)
     anna.member.clock_offsets[bert.key] = -40.0
     anna.set_reachable(bert, is_reachable=True)
     anna.receive(bert.batches())
@@ -357,6 +455,76 @@ def test_colleagues_slow_clock_neither_invents_nor_hides_an_outage(
     assert any(isinstance(each, ContactChange) for each in entries) == was_cut_off
     (message,) = collect(export(anna).messages())
     assert message.is_delayed == was_cut_off
+
+
+def outline(entries: list[TimelineEntry]) -> list[str]:
+    """Return the moments and texts of a timeline, with ">" for the second column."""
+    lines = []
+    for entry in entries:
+        if isinstance(entry, ContactChange):
+            lines.append(entry.text.partition(" after ")[0])
+        elif isinstance(entry, TimelineMessage):
+            lines.append(">" * entry.came_afterward + entry.message.text)
+    return lines
+
+
+@pytest.mark.parametrize("is_whole", [True, False], ids=["whole", "outage-only"])
+@pytest.mark.parametrize("error", [120, 600, -25, -600])
+@pytest.mark.full
+def test_wrong_clock_neither_hides_a_crossing_nor_moves_an_entry(
+    incident: Incident, error: int, is_whole: bool
+) -> None:
+    """Anna is not Bert's neighbor, so she has never compared clocks with him."""
+    anna = incident.anna
+    bert, cara = incident.others
+    incident.set_clock(bert, error)
+    incident.set_clock(cara, -25)
+
+    def say(author: Device, text: str, pause: int) -> None:
+        author.say(LOBBY, text)
+        incident.exchange()
+        incident.wait(pause)
+
+    incident.wait(15)
+    say(bert, "backing up", 2)
+    say(anna, "purge?", 2)
+    since_ms = read_wall_clock()
+    incident.set_link(bert, is_up=False)
+    incident.wait(2)
+    say(bert, "do NOT purge", 10)
+    say(cara, "fine by me", 10)
+    say(anna, "purging", 5)
+    incident.set_link(bert, is_up=True)
+    until_ms = read_wall_clock()
+    incident.wait(35)
+    say(bert, "oh no", 2)
+    say(cara, "oops", 2)
+
+    during = [
+        "Lost contact with bert",
+        ">do NOT purge",
+        "fine by me",
+        "purging",
+        "Contact with bert restored",
+    ]
+    if is_whole:
+        expected = ["backing up", "purge?", *during, "oh no", "oops"]
+        assert outline(collect(export(anna).entries())) == expected
+        messages = collect(export(anna).messages())
+        moments = [
+            schema.OutageMoment(
+                time=iso_time(each.time_ms),
+                since=iso_time(each.outage.since_ms),
+                is_restored=each.is_restored,
+                text=each.text,
+            )
+            for each in collect(export(anna).entries())
+            if isinstance(each, ContactChange)
+        ]
+        assert [count_messages_above(each, messages) for each in moments] == [2, 5]
+    else:
+        lines = outline(collect(export(anna, since_ms, until_ms).entries()))
+        assert [line for line in lines if line in during] == during
 
 
 def change_behind_a_partition(incident: Incident, kind: str) -> None:
@@ -459,3 +627,76 @@ def test_phones_time_of_writing_is_bounded_and_only_shown(
         assert order.text == "@anna order"
         assert round((parse_iso_time(order.time) - written_ms) / 1000) == waited_seconds
         assert order.is_delayed == bool(waited_seconds)
+
+
+def test_alert_from_a_server_with_a_slow_clock_is_not_delayed(
+    incident: Incident,
+) -> None:
+    bert = incident.others[0]
+    incident.set_clock(bert, -25)
+    incident.write(incident.anna, Random(0), "say")
+
+    result_of(bert.owner.sending.send(LOBBY, Notice(text="disk full", alert=Alert())))
+    incident.end()
+
+    *_, alert = collect(export(incident.anna).messages())
+    assert alert.is_alert
+    assert not alert.is_delayed
+
+
+def hold_up_a_message(incident: Incident, author: Device, text: str) -> None:
+    incident.set_link(author, is_up=False)
+    author.say(LOBBY, text)
+    incident.wait(12)
+    incident.set_link(author, is_up=True)
+    incident.wait(3)
+
+
+def test_export_dates_each_loss_of_a_flapping_link(incident: Incident) -> None:
+    for _ in range(3):
+        hold_up_a_message(incident, incident.others[0], "hello?")
+
+    episode = ["Lost contact with bert", ">hello?", "Contact with bert restored"]
+    assert outline(collect(export(incident.anna).entries())) == 3 * episode
+
+
+@pytest.mark.parametrize("second", [0, 1], ids=["same-device", "other-device"])
+def test_two_absences_in_a_row_are_not_called_on_and_off(
+    incident: Incident, second: int
+) -> None:
+    anna = incident.anna
+    hold_up_a_message(incident, incident.others[0], "first")
+    hold_up_a_message(incident, incident.others[second], "second")
+
+    outages = result_of(anna.owner.partitions.outages_in([LOBBY], 0, END_OF_TIME))
+    changes = contact_changes(outages, anna.people.table)
+    assert [each.is_restored for each in changes] == [False, True, False, True]
+    assert "on and off" not in repr([each.text for each in changes])
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_export_that_starts_in_an_ongoing_outage_shows_it_until_the_device_is_removed(
+    is_removed: bool,
+) -> None:
+    devices = Devices()
+    anna = devices.laptop
+    devices.team.add_server("hub")
+    devices.spread_roster()
+    hub = replace(anna.make_member("hub", Status.DEAD), key=devices.team.device("hub"))
+    # A fake peer has no team state machine, from which a member learns the servers.
+    peer: Any = anna.peer
+    peer.team = SimpleNamespace(roster=anna.roster)
+    anna.update_member(replace(hub, status=Status.ALIVE))
+    anna.update_member(replace(hub, crash_confirmed=True))
+    advance_wall_clock(3600)
+    if is_removed:
+        devices.team.remove("hub")
+        devices.spread_roster()
+
+    timeline = export(anna, since_ms=read_wall_clock())
+
+    lines = [] if is_removed else ["Lost contact with the server hub (crashed)"]
+    assert outline(collect(timeline.entries())) == lines
+    assert ("could not reach" in repr(timeline.warnings)) != is_removed
+    for device in devices.all:
+        device.stop()

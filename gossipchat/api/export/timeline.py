@@ -16,6 +16,7 @@ from twisted.internet import defer
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
+from gossipchat.api.export.placement import PlacedEntry, place_entries
 from gossipchat.api.rendering import MessageRenderer
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.system.local_time import find_zone, local_time
@@ -29,7 +30,7 @@ from gossipchat.chat.model.message import (
     ChatMessage,
     MessageChange,
 )
-from gossipchat.gossip.log.clock import clamp_to_plausible
+from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS, clamp_to_plausible
 from gossipchat.node.services.messaging.outage_history import (
     THIS_DEVICE,
     ContactChange,
@@ -154,8 +155,8 @@ class ExportedTimeline:
 
     async def messages(self) -> AsyncIterator[schema.Message]:
         """Yield the entries of every kind, in the order that all nodes share."""
-        async for message in self._interleave():
-            yield await self._render(message)
+        async for placed in self._in_period():
+            yield await self._render(placed.message)
 
     async def entries(self) -> AsyncIterator[TimelineEntry]:
         """Yield the entries, with the days and outages between them."""
@@ -196,6 +197,19 @@ class ExportedTimeline:
         offsets = range(0, reader.size, MAX_READ_BYTES)
         return b"".join([await reader.read(each, MAX_READ_BYTES) for each in offsets])
 
+    async def _in_period(self) -> AsyncIterator[PlacedEntry]:
+        """Yield the entries that are in the period by our clock or their sender's."""
+        period = range(self._since_ms, self._until_ms + 1)
+        entries = place_entries(self._interleave(), self._outages, self._is_local)
+        async for placed in entries:
+            times = (placed.time_ms, placed.earliest_ms, placed.message.wall_ms)
+            if any(each in period for each in times):
+                yield placed
+
+    def _is_local(self, message: ChatMessage) -> bool:
+        node = self._node.people.table.devices.node_of(message.id.author)
+        return node == self._node.member.key
+
     async def _interleave(self) -> AsyncIterator[ChatMessage]:
         heads: list[tuple[SortPosition, int, ChatMessage, AsyncIterator[ChatMessage]]]
         heads = []
@@ -217,11 +231,13 @@ class ExportedTimeline:
             await advance(source)
 
     async def _read(self, conversation: Conversation) -> AsyncIterator[ChatMessage]:
-        after: SortPosition | int = self._since_ms - 1
+        # The store looks entries up by their senders' times, which may be off.
+        after: SortPosition | int = self._since_ms - MAX_TIME_ERROR_MS - 1
+        before = self._until_ms + MAX_TIME_ERROR_MS + 1
         while page := await self._view.history.span(
             conversation,
             after=after,
-            before=None if self._until_ms == END_OF_TIME else self._until_ms + 1,
+            before=None if self._until_ms == END_OF_TIME else before,
             limit=max(PAGE_LENGTH // len(self._conversations), MIN_PAGE_LENGTH),
             oldest=True,
             kinds=None,
@@ -234,24 +250,28 @@ class ExportedTimeline:
             after = page[-1].position
 
     async def _timed_entries(self) -> AsyncIterator[tuple[int, TimelineEntry]]:
-        moments = contact_changes(self._outages, self._node.people.table, self._subject)
+        episodes = [each for outage in self._outages for each in outage.episodes]
+        moments = contact_changes(episodes, self._node.people.table, self._subject)
         changes = deque(each for each in moments if each.time_ms <= self._until_ms)
         columns = _Columns()
-        async for message in self._interleave():
-            while changes and changes[0].time_ms <= message.wall_ms:
+        async for placed in self._in_period():
+            message = placed.message
+            while changes and _precedes(changes[0], placed):
                 change = changes.popleft()
                 for entry in columns.place_change(change):
                     yield change.time_ms, entry
-            for entry in columns.place_message(message):
+            for entry in columns.place_message(placed):
                 yield (
                     entry.time_ms if isinstance(entry, SectionEnd) else message.wall_ms,
                     entry,
                 )
             rendered = await self._render(message)
-            is_afterward = columns.came_afterward(message)
+            is_afterward = columns.came_afterward(placed)
             yield (
                 message.wall_ms,
-                self._describe(message, rendered, is_afterward=is_afterward),
+                self._describe(
+                    message, rendered, placed.time_ms, is_afterward=is_afterward
+                ),
             )
         for change in changes:
             for entry in columns.place_change(change):
@@ -290,7 +310,12 @@ class ExportedTimeline:
             yield f"{self._subject} was still fetching messages; some may be missing."
 
     def _describe(
-        self, stored: ChatMessage, message: schema.Message, *, is_afterward: bool
+        self,
+        stored: ChatMessage,
+        message: schema.Message,
+        time_ms: int,
+        *,
+        is_afterward: bool,
     ) -> TimelineMessage:
         file = message.attachment
         return TimelineMessage(
@@ -299,24 +324,29 @@ class ExportedTimeline:
             placeholder=self._placeholder_of(stored, message),
             context=_context_of(message),
             file=f"File: {file.name} ({format_size(file.size)})" if file else "",
-            arrival=self._arrival_of(stored, is_afterward=is_afterward),
+            arrival=self._arrival_of(stored, time_ms, is_afterward=is_afterward),
             notes=tuple(_notes_on(message)),
             came_afterward=is_afterward,
         )
 
-    def _arrival_of(self, stored: ChatMessage, *, is_afterward: bool) -> str:
-        """Say when an entry or its present text arrived, unless it was at once."""
+    def _arrival_of(
+        self, stored: ChatMessage, time_ms: int, *, is_afterward: bool
+    ) -> str:
+        """Say when an entry or its present text arrived, unless that is its time."""
         facts = []
         delay_ms = stored.arrived_ms - stored.written_ms
         if stored.waited_ms:
             facts.append(
                 f"written {self._time_near(stored.written_ms, stored.wall_ms)}"
             )
-        if stored.is_delayed or is_afterward or delay_ms > NOTICEABLE_DELAY_MS:
+        difference_ms = max(abs(delay_ms), stored.arrived_ms - time_ms)
+        if stored.is_delayed or is_afterward or difference_ms > NOTICEABLE_DELAY_MS:
             facts.append(
                 f"arrived {self._time_near(stored.arrived_ms, stored.wall_ms)}"
             )
-            if delay_ms > 0:
+            # The length of a delay rests on the sender's clock.
+            is_confirmed = abs(stored.wall_ms - time_ms) <= TRANSIT_MS
+            if delay_ms > 0 and is_confirmed:
                 facts.append(f"{format_duration(delay_ms / 1000)} later")
         if stored.is_delayed:
             facts.insert(0, "delayed")
@@ -367,14 +397,14 @@ class _Columns:
 
     A section ends as soon as one of its delayed entries arrives. Everything in the
     second column was therefore unknown throughout its section, even if the link flapped
-    or the partition healed in steps.
+    or the partition healed in steps. All times are on this device's clock.
     """
 
     def __init__(self) -> None:
         self._is_open = False
         self._has_second_column = False
         self._outage_until_ms = 0
-        """The end of an outage that has begun, and has no section yet."""
+        """The end of an outage that has begun, and has no open section."""
         self._until_ms = 0
 
     def place_change(self, change: ContactChange) -> Iterator[TimelineEntry]:
@@ -385,28 +415,35 @@ class _Columns:
         self._outage_until_ms = (change.outage.until_ms or 0) if has_other_side else 0
         yield change
 
-    def place_message(self, message: ChatMessage) -> Iterator[SplitChange | SectionEnd]:
+    def place_message(self, placed: PlacedEntry) -> Iterator[SplitChange | SectionEnd]:
         """Yield the end and the start of a section, if they precede an entry."""
-        if self._is_open and message.wall_ms >= self._until_ms:
+        message = placed.message
+        if self._is_open and placed.time_ms >= self._until_ms:
             yield from self.close()
             if self._has_second_column:
                 yield SectionEnd(self._until_ms)
+        if self._fits_neither_column(placed):
+            if self._is_open:
+                self._outage_until_ms = self._until_ms  # The next entry reopens it.
+            yield from self.close()
+            return
         is_marked = message.outage is not None
-        is_in_outage = message.wall_ms < self._outage_until_ms
+        is_in_outage = placed.time_ms < self._outage_until_ms
         if not self._is_open and (is_marked or is_in_outage):
             self._is_open = True
             self._has_second_column = False
             self._until_ms = message.arrived_ms if is_marked else self._outage_until_ms
             yield SplitChange.START
         self._outage_until_ms = 0
-        if self.came_afterward(message):
+        if self.came_afterward(placed):
             self._has_second_column = True
             self._until_ms = min(self._until_ms, message.arrived_ms)
 
-    def came_afterward(self, message: ChatMessage) -> bool:
+    def came_afterward(self, placed: PlacedEntry) -> bool:
         """Return whether the entry that was placed last is in the second column."""
-        delay_ms = message.arrived_ms - message.wall_ms
-        missed_end = delay_ms > TRANSIT_MS and message.arrived_ms >= self._until_ms
+        message = placed.message
+        delay_ms = message.arrived_ms - placed.time_ms
+        missed_end = message.arrived_ms >= self._until_ms
         was_held = message.outage is not None or delay_ms > NOTICEABLE_DELAY_MS
         return self._is_open and (was_held or missed_end)
 
@@ -416,11 +453,16 @@ class _Columns:
             self._is_open = False
             yield SplitChange.END
 
+    def _fits_neither_column(self, placed: PlacedEntry) -> bool:
+        """Either we slept when the entry was written, or its sender's clock is slow."""
+        seems_old = placed.time_ms - placed.earliest_ms > NOTICEABLE_DELAY_MS
+        return seems_old and not self.came_afterward(placed)
+
 
 METHOD = (
-    "Entries have the time on their sender's clock. Text that was edited away or"
-    " deleted is not kept. Arrivals and outages are as one device recorded them; other"
-    " devices saw other things."
+    "Entries have the time on their sender's clock, which may be wrong. Text that was"
+    " edited away or deleted is not kept. Arrivals and outages are as one device"
+    " recorded them; other devices saw other things."
 )
 """What a reader must know in order to draw conclusions from a timeline."""
 
@@ -428,6 +470,12 @@ METHOD = (
 def without_controls(text: str) -> str:
     """Replace control characters, except tabs and newlines, with visible escapes."""
     return _CONTROLS.sub(lambda match: escape_invisible(match[0]), text)
+
+
+def _precedes(change: ContactChange, placed: PlacedEntry) -> bool:
+    """Last night's messages belong above the start of this morning's outage."""
+    entry_ms = placed.time_ms if change.is_restored else placed.earliest_ms
+    return change.time_ms <= entry_ms
 
 
 def _rewrite_of(message: ChatMessage) -> MessageChange | None:

@@ -66,7 +66,7 @@ class OutageMoment(Result, frozen=True, kw_only=True):
     """A moment at which this node lost or regained contact with some devices."""
 
     time: IsoTime
-    """Clients show the moment before the first message with this or a later time."""
+    """Clients show the moment below every message that had arrived by this time."""
     since: IsoTime
     """The time at which contact was lost."""
     is_restored: bool

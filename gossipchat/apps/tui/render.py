@@ -44,6 +44,7 @@ from gossipchat.client.formatting import (
     format_unread_count,
     wrap_text,
 )
+from gossipchat.client.moments import count_messages_above
 
 MAX_BANNER_ROWS = 2
 
@@ -183,14 +184,16 @@ class Viewport:
         # An empty string means today, so a timeline that starts today has no divider.
         previous_day = ""
         moments = deque(timeline.outages)
+        messages = timeline.messages if moments else []
+        places = deque(count_messages_above(each, messages) for each in moments)
+        message_count = 0
         for item in timeline.items:
             rendered = self._render_cached(item, today)
             due = []
-            dated = (
-                item.notice if isinstance(item.notice, PresenceNotice) else item.message
-            )
-            while moments and dated and moments[0].time <= dated.time:
+            while places and places[0] <= message_count and _follows(item, moments[0]):
+                places.popleft()
                 due += self._moment_rows(moments.popleft())
+            message_count += item.message is not None
             self._append(item, due, first_index=UNREAD_DIVIDER_INDEX - len(due))
             if item.message and rendered.day != previous_day:
                 previous_day = rendered.day
@@ -246,6 +249,13 @@ def _highlighted(style: RowStyle) -> RowStyle:
     # A match is already in reverse video, so it needs another way to stand out.
     is_match = isinstance(style, TextStyle) and "standout" in style.attributes
     return "highlight match" if is_match else "highlight"
+
+
+def _follows(item: TimelineItem, moment: schema.OutageMoment) -> bool:
+    """Return whether an item goes below a moment whose earlier messages are above."""
+    if isinstance(item.notice, PresenceNotice):
+        return moment.time <= item.notice.time
+    return item.message is not None
 
 
 def _divider(label: str, columns: int) -> Row:

@@ -34,7 +34,7 @@ from gossipchat.chat.model.replies import (
 )
 from gossipchat.chat.model.rules import RuleKey, change_id, rule_changed_by
 from gossipchat.chat.model.spans import Spans, Text, mentioned_people
-from gossipchat.gossip.log.clock import displayed_time
+from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS, displayed_time
 from gossipchat.team.person import PersonId
 
 NOTICEABLE_DELAY_MS = 10_000
@@ -194,7 +194,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         if self.outage is not None or self.waited_ms:
             return True
         delay_ms = self.arrived_ms - self.wall_ms
-        is_stale = NOTICEABLE_DELAY_MS < delay_ms < ALERT_LIFETIME_MS
+        # A shorter delay may be an error of the sender's clock. See ``OutageLog``.
+        is_stale = MAX_TIME_ERROR_MS < delay_ms < ALERT_LIFETIME_MS
         return is_stale and self.is_alert
 
     @property

@@ -14,6 +14,7 @@ from gossipchat.frontends.irc.protocol import (
     split_text,
     truncate,
 )
+from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS
 from gossipchat.node.times import parse_iso_time
 from gossipchat.team.person import PersonId
 
@@ -140,7 +141,7 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
         # An old alert must not look like a current one, even at a glance.
         text = f"{_describe_delay(message)}\n{text}".removeprefix("\n")
     elif message.is_delayed:
-        text = f"{text} {_describe_delay(message) or '(delayed)'}"
+        text = f"{text} {_describe_delay(message)}"
     if message.late:
         text = f"(arrived out of order) {text}"
     notes = [note] if note else []
@@ -160,8 +161,9 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
 def _describe_delay(message: schema.Message) -> str:
     written_ms = parse_iso_time(message.written or message.time)
     delay_ms = parse_iso_time(message.arrived) - written_ms
-    if delay_ms <= NOTICEABLE_DELAY_MS:
-        return ""
+    if delay_ms <= (NOTICEABLE_DELAY_MS if message.is_delayed else MAX_TIME_ERROR_MS):
+        # The difference may be an error of the sender's clock.
+        return "(delayed)" if message.is_delayed else ""
     minutes, seconds = divmod(delay_ms // 1000, 60)
     delay = f"{minutes} min" if minutes else f"{seconds} s"
     return f"(delayed by {delay})"

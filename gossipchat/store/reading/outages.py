@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -137,11 +137,18 @@ class Outage(Struct, frozen=True, kw_only=True):
 
     @property
     def is_intermittent(self) -> bool:
-        """Whether contact was lost again after some of it had been restored."""
-        last_loss_ms = max(each.lost_ms for each in self.absences)
-        return any(
-            each.back_ms and each.back_ms <= last_loss_ms for each in self.absences
-        )
+        """Whether contact with a device was lost again after it had been restored."""
+        return len(self.episodes) > 1
+
+    @property
+    def episodes(self) -> list[Outage]:
+        """The consecutive parts of the outage, in which no device is lost twice."""
+        parts: list[dict[AuthorKey, Absence]] = []
+        for absence in self.absences:
+            if not parts or absence.device in parts[-1]:
+                parts.append({})
+            parts[-1][absence.device] = absence
+        return [Outage(id=self.id, absences=tuple(part.values())) for part in parts]
 
 
 class DelayedCount(NamedTuple):
@@ -188,8 +195,15 @@ def write_outages(
     )
 
 
-def read_outages(reader: Reader, since_ms: int, until_ms: int) -> list[Outage]:
-    """Return the outages that overlap a period, oldest first."""
+def read_outages(
+    reader: Reader, since_ms: int, until_ms: int, ongoing: Container[int | None] = ()
+) -> list[Outage]:
+    """
+    Return the outages that overlap a period, oldest first.
+
+    A device that never returns must not keep its outage in every later period. An
+    outage therefore ends with its last event, unless its ID is in ``ongoing``.
+    """
     rows = reader.database.execute(
         """
         SELECT outage, record FROM absences WHERE outage IN (
@@ -203,8 +217,11 @@ def read_outages(reader: Reader, since_ms: int, until_ms: int) -> list[Outage]:
         if absence := try_decode(record, Absence):
             groups.setdefault(id, []).append(absence)
     outages = [Outage(id=id, absences=tuple(group)) for id, group in groups.items()]
-    # A device that never returns must not keep its outage in every later period.
-    return [each for each in outages if (each.until_ms or each.since_ms) >= since_ms]
+    return [
+        each
+        for each in outages
+        if each.id in ongoing or (each.until_ms or each.since_ms) >= since_ms
+    ]
 
 
 def has_delayed(reader: Reader, outage: Outage, scope: ConversationScope) -> bool:

@@ -33,6 +33,7 @@ from gossipchat.client.formatting import (
     format_thread,
     format_unread_count,
 )
+from gossipchat.client.moments import count_messages_above
 
 limit_option = click.option(
     "--limit",
@@ -177,8 +178,10 @@ def history(
             until=messages[-1].time if before or thread else None,
         )
         moments += session.client.request(outages).moments
-    for message in messages:
-        while moments and moments[0].time <= message.time:
+    places = deque(count_messages_above(each, messages) for each in moments)
+    for index, message in enumerate(messages):
+        while places and places[0] <= index:
+            places.popleft()
             moment = moments.popleft()
             session.print_result(moment, format_moment(moment))
         session.print_result(message, format_item(message))

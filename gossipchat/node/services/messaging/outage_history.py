@@ -20,6 +20,9 @@ from gossipchat.team.person import OWNER
 TOGETHER_MS = 10_000
 """Losses or returns of contact within this time count as one moment."""
 
+MAX_EPISODES = 2
+"""Number of losses of a device above which one pair of lines summarizes an outage."""
+
 THIS_DEVICE = "This device"
 
 _CAUSES = {
@@ -51,8 +54,10 @@ def contact_changes(
     """
     changes: list[ContactChange] = []
     for outage in outages:
-        changes += _losses_in(outage, people, subject)
-        changes += _returns_in(outage, people, subject)
+        episodes = outage.episodes
+        for part in episodes if len(episodes) <= MAX_EPISODES else [outage]:
+            changes += _losses_in(part, people, subject)
+            changes += _returns_in(part, people, subject)
     return sorted(changes, key=lambda change: change.time_ms)
 
 

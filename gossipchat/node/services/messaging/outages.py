@@ -11,6 +11,9 @@ arrives. An entry is marked as delayed for one of two reasons:
 
 An absence is an outage only if this node waited for one of its entries, or if a server
 crashed or stayed away. Each decision is made once and stored.
+
+The time in an entry is only a claim. It counts if this node has compared clocks with
+the sender. Otherwise, and for crossings, the order keys tell how old an entry is.
 """
 
 from __future__ import annotations
@@ -31,6 +34,7 @@ from gossipchat.chat.model.message import (
     ChatMessage,
     MessageChange,
 )
+from gossipchat.gossip.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.node.async_utils import CoalescedCall, Watchers, deferred
 from gossipchat.node.member.running import RunningMember
@@ -100,9 +104,12 @@ class OutageLog:
         self._started_ms = 0
         self._run = saved.run or Run(start_ms=0, end_ms=0)
         self._previous_run = self._run
+        self._first_lead_ms = 0
+        """The lead of our order keys at the start of this run."""
         self._has_heartbeat = False
         self._written = BoundedDict[ConversationId, int](MAX_CONVERSATIONS)
         self._written.update(saved.written)
+        self._last_written_key = max(saved.written.values(), default=0)
         self._absences = BoundedDict[AuthorKey, Absence](MAX_DEVICES)
         self._absences.update((each.device, each) for each in saved.absences)
         recorded = [each for each in saved.absences if each.outage]
@@ -111,6 +118,8 @@ class OutageLog:
         self._reachable: set[AuthorKey] = set()
         self._silenced_ms = 0
         """When a device last fell silent."""
+        self._marked_ms = 0
+        """When a delayed entry last arrived."""
         self._saved_ms = 0
         self._offline = range(0)
         """The latest time in which this node had lost several devices, and had none."""
@@ -171,14 +180,17 @@ class OutageLog:
         if node == self._member.key:
             # What a person could not know when they wrote must survive a crash.
             self._written.put(message.conversation.id, message.order_key)
+            self._last_written_key = message.order_key
             self._save_timer.schedule(SAVE_DELAY)
             return
         absence = self._absence_of(node)
-        written_ms = self._written_ms(message, node)
+        written_ms = self._written_ms(message, absence, now_ms)
         if self._was_held_up(written_ms, absence, now_ms):
             self._handle_held_up(written_ms, absence, now_ms)
             self._mark(message, absence.outage or NO_OUTAGE)
-        elif self._was_overtaken(message, written_ms, now_ms):
+        elif self._has_crossed(message, absence, now_ms) or self._is_out_of_turn(
+            message, written_ms, now_ms
+        ):
             self._mark(message, NO_OUTAGE)
 
     def is_delayed(self, message: ChatMessage | MessageChange) -> bool:
@@ -189,10 +201,12 @@ class OutageLog:
     def still_silent(self, before_ms: int) -> list[Absence]:
         """Return the devices that fell silent before a time, and may yet return."""
         earliest_ms = self.wall_ms() - MAX_AWAITED_MS
+        roster = self._people.table.roster
         return [
             each
             for each in self._absences.values()
             if each.back_ms is None
+            and (roster is None or each.device in roster.devices)
             and (each.outage or each.cause is AbsenceCause.SILENCE)
             and earliest_ms <= each.lost_ms <= before_ms
         ]
@@ -218,6 +232,7 @@ class OutageLog:
         if has_slept or not self._started_ms:
             self._previous_run = self._run
             self._run = Run(start_ms=now_ms, end_ms=now_ms)
+            self._first_lead_ms = self._lead_ms(now_ms)
         self._run.end_ms = now_ms
         if not self._started_ms:
             self._started_ms = now_ms
@@ -332,13 +347,52 @@ class OutageLog:
 
     # --- Entries ----------------------------------------------------------------------
 
-    def _written_ms(self, message: ChatMessage, node: AuthorKey) -> int:
-        """Return when an entry was written, by this node's clock if that is known."""
-        offset_ms = round(1000 * self._member.clock_offsets.get(node, 0.0))
-        # A small offset may be an error of measurement, as on a congested link.
-        if abs(offset_ms) <= TRANSIT_MS or message.claimed_ms is not None:
+    def _written_ms(self, message: ChatMessage, absence: Absence, now_ms: int) -> int:
+        """Estimate when an entry was written, by this node's clock."""
+        measured_ms = self._measured_ms(message, absence.device)
+        # A time in the future means that the clock has been set since.
+        if measured_ms is not None and measured_ms <= now_ms + TRANSIT_MS:
+            return measured_ms
+        if not self._may_be_backlog(message, absence, now_ms):
+            return now_ms
+        # If our own keys fell behind while we slept, the night's entries seem new.
+        was_behind = self._lead_ms(now_ms) - self._first_lead_ms > MAX_TIME_ERROR_MS
+        if was_behind and message.wall_ms < self._run.start_ms:
             return message.wall_ms
-        return message.wall_ms - offset_ms
+        return self._key_time_ms(message, now_ms)
+
+    def _measured_ms(self, message: ChatMessage, node: AuthorKey) -> int | None:
+        """Convert an entry's time to our clock, if we have compared the two clocks."""
+        offset = self._member.clock_offsets.get(node)
+        if offset is None:
+            return None
+        claimed_ms = message.claimed_ms or message.wall_ms
+        offset_ms = round(1000 * offset)
+        # A small offset may be an error of measurement, as on a congested link.
+        return claimed_ms if abs(offset_ms) <= TRANSIT_MS else claimed_ms - offset_ms
+
+    def _key_time_ms(self, message: ChatMessage, now_ms: int) -> int:
+        """Return the time on our clock at which our order keys passed an entry's."""
+        return min((message.order_key >> COUNTER_BITS) - self._lead_ms(now_ms), now_ms)
+
+    def _lead_ms(self, now_ms: int) -> int:
+        """Return how far some device's fast clock has carried our order keys ahead."""
+        reached_ms = self._member.peer.chat.handovers.order_key >> COUNTER_BITS
+        return max(reached_ms - now_ms, 0)
+
+    def _may_be_backlog(
+        self, message: ChatMessage, absence: Absence, now_ms: int
+    ) -> bool:
+        """
+        Return whether an entry came out of order, or just as contact was restored.
+
+        An old key alone proves nothing. A device that has slept or restarted goes by
+        its own clock until it receives a new entry.
+        """
+        contact_ms = max(absence.back_ms or now_ms, self._run.start_ms, self._marked_ms)
+        if message.late or now_ms - contact_ms <= NOTICEABLE_DELAY_MS:
+            return True
+        return message.order_key < self._last_written_key
 
     def _was_held_up(self, written_ms: int, absence: Absence, now_ms: int) -> bool:
         """Return whether a device's absence kept this node waiting for an entry."""
@@ -380,22 +434,33 @@ class OutageLog:
             absence.delivered_ms = back_ms
             self._record(absence, since_ms)
 
-    def _was_overtaken(
+    def _has_crossed(self, message: ChatMessage, absence: Absence, now_ms: int) -> bool:
+        """Return whether a slow entry sorts above one that this node has written."""
+        our_key = self._written.get(message.conversation.id, 0)
+        if not message.late or message.order_key >= our_key:
+            return False
+        key_time_ms = self._key_time_ms(message, now_ms)
+        if max(key_time_ms, message.wall_ms) < self._first_start_ms:
+            return False  # It is history.
+        # A clock that ran ahead during an absence makes an old entry seem recent.
+        was_absent = key_time_ms < (absence.back_ms or now_ms)
+        return was_absent or now_ms - key_time_ms > NOTICEABLE_DELAY_MS
+
+    def _is_out_of_turn(
         self, message: ChatMessage, written_ms: int, now_ms: int
     ) -> bool:
-        """Return whether a slow entry sorts above one of ours, or came out of turn."""
-        if not message.late or written_ms < self._first_start_ms:
+        """Return whether a slow entry was overtaken, or could pass for a new alert."""
+        delay_ms = now_ms - written_ms
+        if delay_ms <= NOTICEABLE_DELAY_MS:
             return False
-        # If the sender's clock is wrong, the delay is unknown.
-        is_slow = now_ms - written_ms > NOTICEABLE_DELAY_MS
-        if not is_slow and message.claimed_ms is None:
-            return False
-        has_crossed = message.order_key < self._written.get(message.conversation.id, 0)
-        return has_crossed or self._run_that_awaited(written_ms) is not None
+        if message.is_alert and delay_ms <= MAX_TIME_ERROR_MS:
+            return True  # An older alert counts as delayed without a mark.
+        return message.late and self._run_that_awaited(written_ms) is not None
 
     # --- Saving -----------------------------------------------------------------------
 
     def _mark(self, message: ChatMessage, outage: int) -> None:
+        self._marked_ms = self._run.end_ms
         self._unsaved_marks[message.n] = outage
         self._cached_marks.put(message.n, None)
         self._save_timer.schedule(0)

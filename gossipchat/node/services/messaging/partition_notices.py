@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Container
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -195,7 +195,8 @@ class PersonPartitions:
         in, and their direct conversations. A larger outage affects every room that was
         in use, or all of them with ``even_if_quiet``.
         """
-        outages = await self._read_outages(since_ms, until_ms)
+        ongoing = {each.outage for each in self._outages.still_silent(until_ms)}
+        outages = await self._read_outages(since_ms, until_ms, ongoing)
         parts = {each: self._access.part_of(each) for each in conversations}
         lost = {outage.id: self._people_lost_in(outage) for outage in outages}
 
@@ -217,10 +218,12 @@ class PersonPartitions:
         )
         return affecting
 
-    async def _read_outages(self, since_ms: int, until_ms: int) -> list[Outage]:
+    async def _read_outages(
+        self, since_ms: int, until_ms: int, ongoing: Container[int | None] = ()
+    ) -> list[Outage]:
         await self._outages.flush()
         outages: list[Outage] = await self._messages.read(
-            lambda reader: read_outages(reader, since_ms, until_ms)
+            lambda reader: read_outages(reader, since_ms, until_ms, ongoing)
         )
         return outages
 

@@ -139,3 +139,33 @@ test("a group ends at another sender, a reply, a pause, a new day or the unread 
     "day message grouped message message unread message message day message",
   );
 });
+
+test("a sender's wrong clock moves no message into or out of an outage", () => {
+  const at = (seconds) => new Date(NOON + 1000 * seconds).toISOString();
+  const moments = [
+    { time: at(10), since: at(10), is_restored: false, text: "Lost" },
+    { time: at(50), since: at(10), is_restored: true, text: "Restored" },
+  ];
+  for (const error of [-120, 0, 120]) {
+    const theirs = (n, written, arrived) =>
+      message(n, {
+        time: at(written + error),
+        arrived: at(arrived),
+        is_delayed: arrived > written,
+      });
+    const ours = message(3, { time: at(30), arrived: at(30) });
+    const messages = [
+      theirs(1, 0, 0),
+      theirs(2, 20, 51),
+      ours,
+      theirs(4, 40, 51),
+      theirs(5, 60, 60),
+    ];
+
+    const rows = buildRows(messages, null, moments).map(
+      (row) => row.moment?.text ?? row.message?.n,
+    );
+
+    assert.equal(rows.filter(Boolean).join(" "), "1 Lost 2 3 4 Restored 5");
+  }
+});

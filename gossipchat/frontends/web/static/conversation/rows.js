@@ -13,6 +13,12 @@
 /** Consecutive messages from one person share a header if they are this close in time. */
 const GROUP_INTERVAL_MS = 5 * 60 * 1000;
 
+/** The error up to which the node shows a sender's time as it is. */
+const MAX_CLOCK_ERROR_MS = 5 * 60 * 1000;
+
+/** The time after a return of contact in which the delayed messages arrive. */
+const BACKLOG_MS = 30 * 1000;
+
 /**
  * @param {Message[]} messages
  * @param {string | null} firstNewId The message that the "New" divider precedes, if any.
@@ -23,7 +29,7 @@ export function buildRows(messages, firstNewId, moments = []) {
   /** @type {Row[]} */
   const rows = [];
   let previousDay = "";
-  const waiting = [...moments];
+  const waiting = moments.map((moment) => ({ moment, place: countAbove(moment, messages) }));
 
   /** @type {(time: string, key: string) => void} */
   function addDay(time, key) {
@@ -34,14 +40,14 @@ export function buildRows(messages, firstNewId, moments = []) {
   }
 
   function addNextMoment() {
-    const [moment] = waiting.splice(0, 1);
+    const [{ moment }] = waiting.splice(0, 1);
     const key = `${moment.time} ${moment.text}`;
     addDay(moment.time, key);
     rows.push({ type: "outage", key, moment });
   }
 
-  for (const message of messages) {
-    while (waiting.length > 0 && waiting[0].time <= message.time) addNextMoment();
+  for (const [index, message] of messages.entries()) {
+    while (waiting.length > 0 && waiting[0].place <= index) addNextMoment();
     addDay(message.time, message.id);
     if (message.id === firstNewId) rows.push({ type: "unread", key: "unread" });
 
@@ -51,6 +57,34 @@ export function buildRows(messages, firstNewId, moments = []) {
   }
   while (waiting.length > 0) addNextMoment();
   return rows;
+}
+
+/**
+ * Return how many messages precede a moment. This goes by arrivals, so that a sender's wrong clock
+ * moves no message into or out of an outage. The terminal does the same in `client/moments.py`.
+ *
+ * @param {OutageMoment} moment
+ * @param {Message[]} messages
+ */
+function countAbove(moment, messages) {
+  let count = messages.findLastIndex(({ arrived }) => arrived < moment.time) + 1;
+  while (count < messages.length && wasWrittenBefore(messages[count], moment)) count++;
+  return count;
+}
+
+/**
+ * @param {Message} message A message that arrived after the moment.
+ * @param {OutageMoment} moment
+ */
+function wasWrittenBefore(message, moment) {
+  const time = Date.parse(moment.time);
+  const isBacklog = Date.parse(message.arrived) <= time + BACKLOG_MS;
+  if (!message.is_delayed) {
+    const isOld = Date.parse(message.time) < time - MAX_CLOCK_ERROR_MS;
+    return isOld && (isBacklog || !moment.is_restored);
+  }
+  if (moment.time === moment.since) return false;
+  return (moment.is_restored && isBacklog) || message.time < moment.time;
 }
 
 /**
