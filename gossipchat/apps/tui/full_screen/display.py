@@ -44,7 +44,6 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.platforms import single_key_input, wait_for_io
 from gossipchat.base.wording import pluralize
-from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.client.connection import (
     PING_INTERVAL,
     RECONNECT_INTERVAL,
@@ -88,6 +87,9 @@ MIN_WHEEL_KEYS = 3
 
 WHEEL_SCROLL_ROWS = 3
 
+
+MAX_TEXT_BYTES = 30_000
+"""The most that any node accepts in a message."""
 
 ESCAPE_PREFIX_TIMEOUT = 1.0
 """Seconds after Esc during which the next key is treated as if Alt were held."""

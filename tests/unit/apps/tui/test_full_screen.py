@@ -9,6 +9,7 @@ from gossipchat.apps.tui.notices import CAME_ONLINE, PresenceNotice
 from gossipchat.apps.tui.timeline import MAX_TIMELINE_ITEMS, PAGE_SIZE
 from gossipchat.base.errors import StoreError
 from gossipchat.chat.model.conversation import parse_room
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.gossip.membership.events import Status
 from gossipchat.node.times import iso_time
 from testbed.team_builder import TeamBuilder
@@ -149,7 +150,7 @@ def test_refused_message_is_reported_and_the_up_key_restores_its_text() -> None:
 def test_paste_that_is_too_long_for_a_message_suggests_a_file() -> None:
     ui = ScreenDriver()
 
-    ui.paste("\N{GRINNING FACE}" * 7501)
+    ui.paste("\N{GRINNING FACE}" * (MAX_TEXT_BYTES // 4 + 1))
 
     assert "/upload PATH" in " ".join(ui.body)
 
