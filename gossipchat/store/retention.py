@@ -215,9 +215,9 @@ class Retention:
             parameters,
         ).fetchall()
         step.deleted_entries += sum(length for length, _, _ in batches)
-        self._news.delete_notices(before_n=max(n for _, _, n in batches))
         for table in ("entries", "withheld"):
             execute(f"DELETE FROM {table} {below_floor}", parameters)
+        self._news.delete_notices(before_n=max(n for _, _, n in batches))
         execute(
             "DELETE FROM conversations WHERE id IN (SELECT value FROM json_each(?)) AND"
             " NOT EXISTS (SELECT 1 FROM entries WHERE conversation = conversations.id)",

@@ -1,5 +1,6 @@
 """Put three members through a long life, and measure them."""
 
+import signal
 import sys
 import time
 from collections import deque
@@ -107,13 +108,6 @@ class _Member(LabProcess):
         self.launch()
         self.is_up = True
 
-    def end_run(self, *, is_crash: bool) -> None:
-        self.is_up = False
-        if is_crash:
-            self.kill()
-        else:
-            assert self.stop() == 0, self.output()
-
     def has_sent(self) -> bool:
         """Return whether the current run has had a broadcast acknowledged."""
         records = self.journal.records
@@ -199,14 +193,15 @@ class LongLife:
         interval = max(0.0, until - self._seconds) / (count + 1)
         for number, member in zip(range(count), cycle(self._members[1:])):
             self._pass_time(interval)
-            member.end_run(is_crash=number % 4 in (1, 2))
+            self._end_run(member, is_crash=number % 4 in (1, 2))
             self._start_again(member)
         self._pass_time(until - self._seconds)
 
     def _stay_away(self) -> tuple[float, float]:
         """Keep a member down until the others have deleted entries that it lacks."""
         *others, absent = self._members
-        absent.end_run(is_crash=True)
+        # After a crash, the others could lack its last broadcasts until those expire.
+        self._end_run(absent, is_crash=False)
         began_at = self._seconds
         self._wait(
             "retention has begun", lambda: all(each.latest.deleted for each in others)
@@ -229,6 +224,15 @@ class LongLife:
             ),
         )
         return began_at, ended_at
+
+    def _end_run(self, member: _Member, *, is_crash: bool) -> None:
+        member.is_up = False
+        if is_crash:
+            member.kill()
+            return
+        member.signal(signal.SIGTERM)
+        self._wait(f"{member.name} has left", lambda: member.process.poll() is not None)
+        assert member.process.wait() == 0, member.output()
 
     def _start_again(self, member: _Member) -> None:
         member.begin_run()

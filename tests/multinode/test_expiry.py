@@ -10,6 +10,7 @@ from gossipchat.chat.core.events import BroadcastRequest
 from gossipchat.chat.delivery.news import WAIT
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.client.connection import JsonObject
+from gossipchat.gossip.log.batch import Batch
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
@@ -61,14 +62,18 @@ def wait_out(team: InlineTeam) -> None:
 
 def receive_b_without_a(team: InlineTeam) -> None:
     """Cut Bert off, and give him only the second of two things that Anna sends."""
-    anna = team["anna"]
     team.disconnect("bert")
     team.run(BACKFILL_WAIT)
     send(team, "anna", "a")
+    team.inject("bert", *send_and_capture(team, "b"))
+
+
+def send_and_capture(team: InlineTeam, letter: str) -> list[Batch]:
+    """Have Anna send a letter, and return its batches."""
+    anna = team["anna"]
     first = anna.author.next_seq
-    send(team, "anna", "b")
-    batches = anna.store.reader.batches(anna.author.feed, first, first + 1, 10_000)
-    team.inject("bert", *batches)
+    send(team, "anna", letter)
+    return list(anna.store.reader.batches(anna.author.feed, first, first + 1, 10_000))
 
 
 def letters(messages: Sequence[JsonObject]) -> str:
@@ -179,6 +184,25 @@ def test_readers_are_told_of_a_sender_that_came_and_expired_in_their_absence(
     wait_out(team)
 
     assert readers.read() == "!"
+
+
+def test_readers_are_told_at_each_gap_if_some_entries_in_between_have_arrived(
+    team: InlineTeam,
+) -> None:
+    """Otherwise, a program that reloads its state could apply only the older change."""
+    readers = Readers(team["bert"])
+    team.disconnect("bert")
+    send(team, "anna", "a")
+    between = send_and_capture(team, "b")
+    send(team, "anna", "c")
+    expire_all(team, "anna")
+    send(team, "anna", "d")
+
+    team.inject("bert", *between)
+    team.connect("anna", "bert")
+    wait_out(team)
+
+    assert readers.read() == "!b!d"
 
 
 def test_readers_are_not_told_if_another_neighbor_still_has_the_entries(

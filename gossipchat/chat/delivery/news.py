@@ -28,6 +28,7 @@ from gossipchat.gossip.effects import (
     HistoryEnd,
     HistoryFound,
 )
+from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import span
 
 CHECK_INTERVAL = 0.5
@@ -195,10 +196,12 @@ class NewsDelivery:
             last = waiting.last_seq
             if expected and not is_offered:
                 last = expected.lowest - 1
+            if self._state.log.expired_elsewhere(waiting.feed):
+                # The notice must precede the later entries.
+                self._expiring[waiting.feed] = WAIT
+                last = min(last, self._end_of_next_gap(waiting.feed))
             self._skip[waiting.feed] = last
             self._has_work = True
-            # If the entries have expired, the notice must precede the later ones.
-            self._expiring[waiting.feed] = WAIT
 
     def _check_expiring(self) -> None:
         found = []
@@ -206,19 +209,40 @@ class NewsDelivery:
             expired = self._state.log.expired_elsewhere(feed)
             if expired is None or expired.last == self._reported.get(feed):
                 del self._expiring[feed]
-            elif expired.last:
-                self._expiring[feed] += CHECK_INTERVAL
-                found.append(expired)
-            else:
+            elif not expired.last:
                 self._expiring[feed] = 0.0
+            else:
+                self._expiring[feed] += CHECK_INTERVAL
+                if not self._has_entries_before_gap(feed):
+                    found.append(expired)
         if all(self._expiring[each.feed] < WAIT for each in found):
             return
         # Taking the feeds that are nearly due as well gives one notice for one absence.
         for expired in found:
             if self._expiring[expired.feed] >= WAIT / 2:
-                self._expiring[expired.feed] = 0.0
-                self._expired[expired.feed] = expired
+                self._report(expired)
         self._has_work = True
+
+    def _report(self, expired: ExpiredEntries) -> None:
+        """Have the next request report a feed's first gap. Each needs a notice."""
+        last = min(expired.last, self._end_of_next_gap(expired.feed))
+        self._expired[expired.feed] = replace(expired, last=last)
+        if last == expired.last:
+            self._expiring[expired.feed] = 0.0
+
+    def _has_entries_before_gap(self, feed: FeedId) -> bool:
+        """Return whether a notice now would overtake entries that precede the gap."""
+        if feed not in self._waits or feed in self._skip:
+            return False
+        waiting, _ = self._waits[feed]
+        return not waiting.missing.covers(waiting.next_seq)
+
+    def _end_of_next_gap(self, feed: FeedId) -> int:
+        """Return the end of the first gap before a waiting entry, if there is one."""
+        if feed not in self._waits:
+            return MAX_SEQ
+        waiting, _ = self._waits[feed]
+        return min((last for _, last in waiting.missing), default=MAX_SEQ)
 
     def _is_expected(
         self, waiting: WaitingFeed, wait: _Wait, *, is_offered: bool

@@ -156,11 +156,19 @@ class NewsTables:
         set_mark(database, "expired_n", max(highest_n, get_mark(database, "expired_n")))
 
     def delete_notices(self, before_n: int) -> None:
-        """Delete the notices before an arrival number, as if they were entries."""
-        rows = self._database.execute(
-            "DELETE FROM expiry_notices WHERE n < ? RETURNING n, news_number, position",
-            (before_n,),
-        ).fetchall()
+        """Delete the notices before an arrival number, once nothing precedes them."""
+        query = """
+            DELETE FROM expiry_notices WHERE n < ?
+                AND NOT EXISTS (
+                    SELECT 1 FROM broadcasts WHERE position < expiry_notices.position
+                )
+                AND NOT EXISTS (
+                    SELECT 1 FROM entries WHERE news_number != 0
+                        AND news_number BETWEEN 1 AND expiry_notices.news_number
+                )
+            RETURNING n, news_number, position
+        """
+        rows = self._database.execute(query, (before_n,)).fetchall()
         if rows:
             n, news_number, position = max(rows)
             self.record_deleted(StreamPosition(news_number, n), highest_n=n)

@@ -52,7 +52,7 @@ def test_disk_memory_rate_and_start_time_stay_flat_over_a_long_life(lab: Lab) ->
         rate=1200,  # This makes up for the time for which members are down.
         payload_bytes=200,
         max_bytes=12_000_000,
-        restarts=max(2, round(0.8 * minutes)),
+        restarts=max(4, round(0.8 * minutes)),
         workers=round(20 * minutes),
     )
 
@@ -72,10 +72,14 @@ def test_disk_memory_rate_and_start_time_stay_flat_over_a_long_life(lab: Lab) ->
     steady = [
         each for each in outcome.samples["steady"] if each.seconds > outcome.absence[1]
     ]
-    assert growth("disk", [each.disk_bytes for each in steady]) < 1.2
-    assert growth("memory", [each.memory_bytes for each in steady]) < 1.1
-    assert growth("rate", [each.read_rate for each in steady]) > 0.9
-    assert growth("start", [seconds for _, seconds in outcome.starts]) < 1.3
+    disk = growth("disk", [each.disk_bytes for each in steady])
+    memory = growth("memory", [each.memory_bytes for each in steady])
+    rate = growth("rate", [each.read_rate for each in steady])
+    start = growth("start", [seconds for _, seconds in outcome.starts])
+    assert disk < 1.2
+    assert memory < 1.1
+    assert rate > 0.9
+    assert start < 1.3
 
 
 def growth(name: str, values: Sequence[float]) -> float:

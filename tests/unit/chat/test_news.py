@@ -337,6 +337,27 @@ def test_reading_from_the_start_skips_only_broadcasts_that_were_already_deleted(
         read_broadcasts(bob.reader, first.position, known)
 
 
+def test_expiry_notice_is_kept_while_any_earlier_broadcast_is() -> None:
+    """Ann's broadcast is the oldest, so it is deleted first, but it arrives last."""
+    ann, bob, _ = acquaintances()
+    broadcast(ann, "a")
+    bob.advance(10)
+    broadcast(bob, "xy")
+    first = read_broadcasts(bob.reader, 0).broadcasts[0].position
+    bob.tables.news.after_expiry(has_missed=True, wall_ms=1)
+    catch_up(bob, ann)
+    while payloads(bob) != "xy":
+        assert bob.tables.retention.evict(1).deleted_bytes
+
+    with pytest.raises(PositionError) as deleted:
+        payloads(bob, after=first)
+    (remaining,), known = read_broadcasts(bob.reader, deleted.value.position)
+
+    assert remaining.broadcast.payload == b"y"
+    with pytest.raises(PositionError, match="may be missing"):
+        read_broadcasts(bob.reader, remaining.position, known)
+
+
 def test_restored_snapshot_refuses_the_positions_that_were_given_out_after_it() -> None:
     ann, bob, _ = acquaintances()
     broadcast(ann, "a")
