@@ -451,7 +451,8 @@ DATA_DAMAGED = WarningKind(
 ROSTER_UNREADABLE = WarningKind(
     code="roster_unreadable",
     title="This node needs an upgrade",
-    meaning="A newer release has made a change to the team that this one cannot read.",
+    meaning="A newer release has made a change to the team, or to the members of a"
+    " private room, that this one cannot read.",
     advice="Upgrade gossipchat on this device.",
     severity=WarningSeverity.WARNING,
 )
