@@ -40,10 +40,11 @@ def convert_result(fields: object, result_type: type[ResultT]) -> ResultT:
     try:
         return msgspec.convert(fields, result_type)
     except ValidationError:
-        result: ResultT | None = _convert_pieces(fields, result_type)
-        if result is None:
-            raise
-        return result
+        with suppress(ValidationError):
+            result: ResultT | None = _convert_pieces(fields, result_type)
+            if result is not None:
+                return result
+        raise  # Unlike the error of a piece, this one names the field.
 
 
 def is_other_kind_of_item(fields: object, item_type: Any) -> bool:

@@ -171,10 +171,8 @@ def _is_map(value: object) -> bool:
 def _advice(warning: Any) -> dict[str, object]:
     """Return the JSON of a ``StatusWarning``, whose class is given."""
     fields = msgspec.structs.fields(warning)
-    required = {
-        each.name: 0 if each.type is int else "" for each in fields if each.required
-    }
-    return {**required, "code": "later", "severity": "advice", "text": ADVICE}
+    texts = {each.name: ADVICE for each in fields if each.required}
+    return {**texts, "code": "later", "severity": "advice", "since_ms": 0}
 
 
 def _add_transfer_message(segment: list[Any]) -> None:
