@@ -349,7 +349,6 @@ SUBSCRIPTION_ENDED = WarningKind(
     advice="Deal with the error, and subscribe again. If broadcasts may be missing,"
     " reload your state, and go on from the position that the error gives.",
     severity=WarningSeverity.CRITICAL,
-    audience=Audience.OWNER,
 )
 
 # --- Something is impaired ------------------------------------------------------------

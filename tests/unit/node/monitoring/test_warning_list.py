@@ -110,7 +110,7 @@ def test_sleep_does_not_count_toward_a_delay_and_does_not_end_a_warning() -> Non
 def test_warning_that_takes_over_a_failure_is_shown_without_a_gap() -> None:
     harness = Harness()
     harness.problems.append(warnings.PARTITION.problem("", parts=("hub",)))
-    harness.wait(warnings.PARTITION.delay)
+    harness.wait(60)
 
     harness.problems[:] = [warnings.SERVER_UNREACHABLE.problem("", parts=("hub",))]
 
