@@ -116,6 +116,7 @@ ROUTES: dict[type, str] = {
     effects.ExpiredElsewhere: CHAT,
     effects.RegisterChanged: CHAT,
     effects.ValidEntriesChanged: CHAT,
+    datagrams.SendIndirectly: ROUTING,
     # Datagrams from other nodes.
     datagrams.DeliveryQuestion: REPLICATION,
     datagrams.DeliveryAnswer: REPLICATION,

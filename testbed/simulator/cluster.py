@@ -530,6 +530,11 @@ class SimulatedCluster:
         """The nodes whose processes exist, including any that are paused."""
         return [node for node in self.nodes.values() if node.is_running]
 
+    @property
+    def chat_nodes(self) -> list[SimulatedNode]:
+        """The running nodes that replicate the log."""
+        return [node for node in self.running_nodes if node.has_log]
+
     def all_consider(self, status: Status, *names: str) -> bool:
         """Return whether every running node lists the named members with a status."""
         return all(

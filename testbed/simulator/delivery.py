@@ -2,15 +2,18 @@
 Check the warnings about stuck messages against what is on the nodes' disks.
 
 The check goes both ways. A message that stays stuck between two live members must make
-both warn, and a node may warn only if an entry really was stuck.
+both warn, and a node may warn only if an entry really was stuck. An entry is not stuck
+once retention has deleted it on every path along which links can be opened.
 """
 
+from collections import defaultdict
 from collections.abc import Iterator
 from itertools import permutations
 from math import inf
 
 from gossipchat.base.types import FeedId
 from gossipchat.gossip.membership.events import MemberChanged, Status
+from gossipchat.gossip.replication.machine import ETHERNET_MTU
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.invariants import Guarantee, InvariantChecker, Violation
 
@@ -47,6 +50,12 @@ class DeliveryChecker:
         self._cluster = cluster
         self._checker = checker
         self._lacking_since: dict[_Pair, dict[_Entry, float]] = {}
+        self._given_up: dict[_Pair, set[_Entry]] = defaultdict(set)
+        """The entries that nobody could pass on at some time. Nodes stop asking about
+        them, so they need no warning even if another path appears."""
+        self._inherited_since: dict[_Pair, float] = {}
+        self._stored: dict[SimulatedNode, set[_Entry]] = {}
+        self._floors: dict[SimulatedNode, dict[FeedId, int]] = {}
         self._last_stuck_at: dict[_Pair, float] = {}
         self._last_out_of_contact_at: dict[_Pair, float] = {}
         self._reported: set[str] = set()
@@ -62,7 +71,8 @@ class DeliveryChecker:
     def _poll(self) -> None:
         self._read_verdicts()
         nodes = [node for node in self._cluster.nodes.values() if node.has_log]
-        stored = {node: _stored_entries(node) for node in nodes}
+        self._stored = {node: _stored_entries(node) for node in nodes}
+        self._floors = {node: node.disk.floors() for node in nodes}
         blockages = {
             node: node.running_peer.replication.health.blockages()
             for node in self._cluster.running_nodes
@@ -70,7 +80,7 @@ class DeliveryChecker:
         }
         for pair in permutations(nodes, 2):
             holder, lacker = pair
-            self._observe(pair, stored[holder] - stored[lacker])
+            self._observe(pair, self._stored[holder] - self._stored[lacker])
             holder_warns = any(
                 each.is_outgoing and each.peer == lacker.key
                 for each in blockages.get(holder, ())
@@ -96,19 +106,71 @@ class DeliveryChecker:
         self._notifications_read = len(notifications)
 
     def _observe(self, pair: _Pair, difference: set[_Entry]) -> None:
-        _, lacker = pair
-        floors = lacker.disk.floors() if difference else {}
+        holder, lacker = pair
         previous = self._lacking_since.get(pair, {})
         lacking = {
-            (feed, seq): previous.get((feed, seq), self._now)
-            for feed, seq in difference
-            if seq > floors.get(feed, 0)
+            entry: previous.get(entry, self._now)
+            for entry in difference
+            if not self._has_deleted(lacker, entry)
         }
         self._lacking_since[pair] = lacking
-        if self._now - min(lacking.values(), default=inf) >= MIN_STUCK_TIME:
-            self._last_stuck_at[pair] = self._now
+
+        # If a stuck entry expires, the wait goes on with the later ones.
+        starts = [
+            since
+            for entry, since in previous.items()
+            if self._has_deleted(holder, entry) or self._has_deleted(lacker, entry)
+        ]
+        inherited = min([self._inherited_since.pop(pair, inf), *starts])
+        if lacking:
+            self._inherited_since[pair] = inherited
+
+        for entry, since in lacking.items():
+            dead_end = self._dead_end(lacker, entry)
+            if dead_end:
+                self._given_up[pair].add(entry)
+            # Links that stall may keep a node from learning of the deletion.
+            is_excused = dead_end and not self._has_stalled_link(dead_end)
+            if not is_excused and self._now - min(since, inherited) >= MIN_STUCK_TIME:
+                self._last_stuck_at[pair] = self._now
         if not self._are_in_contact(*pair):
             self._last_out_of_contact_at[pair] = self._now
+
+    def _has_deleted(self, node: SimulatedNode, entry: _Entry) -> bool:
+        feed, seq = entry
+        return seq <= self._floors[node].get(feed, 0)
+
+    def _dead_end(self, lacker: SimulatedNode, entry: _Entry) -> list[SimulatedNode]:
+        """Return the nodes on the paths from a node, if retention cuts off an entry."""
+        deleters = [each for each in self._floors if self._has_deleted(each, entry)]
+        if not deleters:
+            return []
+        network = self._cluster.network
+        running = [each for each in self._stored if each.is_running]
+        reached = [lacker]
+        for node in reached:  # The list grows as the search proceeds.
+            if entry in self._stored[node]:
+                return []
+            if node in deleters:
+                continue
+            reached += [
+                other
+                for other in running
+                if other not in reached
+                and (
+                    network.can_connect(node.hostname, other.hostname)
+                    or network.can_connect(other.hostname, node.hostname)
+                )
+            ]
+        return reached if any(node in deleters for node in reached) else []
+
+    def _has_stalled_link(self, nodes: list[SimulatedNode]) -> bool:
+        carries = self._cluster.network.carries
+        return any(
+            carries(1, source.hostname, target.hostname)
+            and not carries(ETHERNET_MTU, source.hostname, target.hostname)
+            for source, target in permutations(nodes, 2)
+        )
 
     def _problems(self, pair: _Pair, *, warns: bool) -> Iterator[str]:
         in_contact_for = self._now - self._last_out_of_contact_at.get(pair, 0.0)
@@ -120,7 +182,8 @@ class DeliveryChecker:
                 yield "warns, although nothing is stuck on its way"
         elif in_contact_for > WARNING_DEADLINE and any(
             self._now - since > WARNING_DEADLINE and _is_replicated(feed, pair)
-            for (feed, _), since in self._lacking_since[pair].items()
+            for (feed, seq), since in self._lacking_since[pair].items()
+            if (feed, seq) not in self._given_up[pair]
         ):
             yield "does not warn, although a message has been stuck for a minute"
 
@@ -136,9 +199,18 @@ class DeliveryChecker:
             and node.status_of(other.name) in live
             and other.status_of(node.name) in live
             and (node.site is other.site or all(map(self._has_uplink, (node, other))))
-            and self._cluster.network.is_reachable_both_ways(
-                node.hostname, other.hostname
-            )
+            and self._can_ping(node, other)
+        )
+
+    def _can_ping(self, node: SimulatedNode, other: SimulatedNode) -> bool:
+        """Return whether two nodes reach each other directly, or through a third."""
+        is_open = self._cluster.network.is_reachable_both_ways
+        return is_open(node.hostname, other.hostname) or any(
+            third.site is None
+            and not third.host.was_stopped_since(self._now - POLL_INTERVAL)
+            and is_open(node.hostname, third.hostname)
+            and is_open(third.hostname, other.hostname)
+            for third in self._cluster.running_nodes
         )
 
     def _has_uplink(self, node: SimulatedNode) -> bool:

@@ -10,9 +10,13 @@ the faults last for minutes, so that ``delivery`` can check the warnings::
 
 from __future__ import annotations
 
+from functools import partial
+from math import inf
 from typing import Any
 
+from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from testbed.simulator import nat_scenarios, scenarios, team_scenarios
+from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.delivery import WARNING_DEADLINE
 from testbed.simulator.invariants import Violation
 from testbed.simulator.nat_scenarios import NatScenario
@@ -25,6 +29,11 @@ TUNNEL_LIMIT = 1300
 LONG_TEXT = "a pasted log " * 150
 
 STEPS = 10
+
+MAX_AGES = (inf, inf, 5.0, 40.0, 100.0)
+"""The seconds for which a node may keep entries. Each node draws one of these."""
+
+TRIM_INTERVAL = 2.0
 
 REDIAL_TIME = 20.0
 """Seconds after TCP is unblocked by which links have been reopened. Membership has seen
@@ -60,6 +69,62 @@ class BlockedTeamScenario(_Blocked, TeamScenario):
         super().__init__(seed, steps=steps, script=BLOCKED_TEAM_SCRIPT, **settings)
 
 
+class _Expiring(_Blocked):
+    """A scenario in which each node has its own retention."""
+
+    def start_nodes(self, size: int) -> None:
+        super().start_nodes(size)
+        for node in self.cluster.nodes.values():
+            max_age = self.rng.choice(MAX_AGES)
+            if node.has_log and max_age != inf:
+                self._trim(node, max_age, {})
+
+    def _trim(
+        self, node: SimulatedNode, max_age: float, stored_at: dict[bytes, float]
+    ) -> None:
+        for batch in node.disk.batches():
+            age = self._now - stored_at.setdefault(batch.encoded, self._now)
+            is_kept = batch.last > node.disk.floors()[batch.feed]
+            if age > max_age and is_kept and node.is_running and not node.host.paused:
+                self.checker.entries_expired(batch.feed, batch.last)
+                node.handle(node.disk.trim(batch))
+        again = partial(self._trim, node, max_age, stored_at)
+        self.cluster.scheduler.call_later(TRIM_INTERVAL, again)
+
+
+class BlockedMixedScenario(_Expiring):
+    """A cluster of 4 to 16 members, whose seed and a few others have no chat."""
+
+    def __init__(self, seed: int, steps: int = STEPS, **settings: Any) -> None:
+        size = (4, 5, 7, 4, 5, 9, 6, 16)[seed % 8]
+        super().__init__(
+            seed, size=size, steps=steps, script=BLOCKED_MIXED_SCRIPT, **settings
+        )
+
+    def start_nodes(self, size: int) -> None:
+        """Start the cluster, with one member in four that has no chat."""
+        for number in range(size):
+            node = self.cluster.add_node(f"n{number}", hostname=f"n{number}")
+            if number < size // 4:
+                node.tags[KIND_TAG] = MEMBER_KIND
+        super().start_nodes(size)
+
+    def random_node(self) -> SimulatedNode:
+        """Choose a running node that has chat."""
+        return self.rng.choice(self.cluster.chat_nodes)
+
+    def can_stop_a_node(self) -> bool:
+        """Return whether two nodes with chat would still run after one is stopped."""
+        return len(self.cluster.chat_nodes) > 2
+
+
+class BlockedRetentionScenario(_Expiring, NatScenario):
+    """A cluster in which most members are behind NAT, and relays may keep less."""
+
+    def __init__(self, seed: int, steps: int = STEPS, **settings: Any) -> None:
+        super().__init__(seed, steps=steps, script=BLOCKED_RETENTION_SCRIPT, **settings)
+
+
 # --- Actions --------------------------------------------------------------------------
 
 
@@ -93,6 +158,26 @@ def block_one_direction(scenario: FaultScenario) -> None:
     sources, targets = groups
     scenario.allow_link_drops(list(scenario.cluster.nodes), until_healed=True)
     scenario.cluster.limit_tcp_one_way(sources, targets, TUNNEL_LIMIT)
+
+
+def split_around_one(scenario: FaultScenario) -> None:
+    """Partition the members into two sites, which both reach one member between."""
+    scenario.heal()
+    hostnames = list(scenario.cluster.nodes)
+    scenario.allow_link_drops(hostnames, until_healed=True)
+    hostnames.remove(scenario.rng.choice(["n0", "n0", hostnames[-1]]))
+    side = scenario.rng.sample(hostnames, len(hostnames) // 2)
+    scenario.cluster.partition(side, [each for each in hostnames if each not in side])
+
+
+def stay_away(scenario: FaultScenario) -> None:
+    """Stop a member for long enough that some others delete what it has missed."""
+    node = scenario.random_node()
+    if scenario.can_stop_a_node() and not node.host.paused:
+        scenario.kill(node)
+        say_long(scenario)
+        scenario.cluster.run(scenario.rng.choice([10, 50]))
+        scenario.start(node)
 
 
 def say_long(scenario: FaultScenario) -> None:
@@ -158,3 +243,11 @@ BLOCKED_TEAM_SCRIPT: dict[Action, int] = {
     team_scenarios.invite: 2,
     team_scenarios.remove: 2,
 }
+
+BLOCKED_MIXED_SCRIPT: dict[Action, int] = {
+    **BLOCKED_SCRIPT,
+    split_around_one: 6,
+    stay_away: 3,
+}
+
+BLOCKED_RETENTION_SCRIPT: dict[Action, int] = {**BLOCKED_NAT_SCRIPT, stay_away: 6}

@@ -223,6 +223,8 @@ class Host:
         self.packets_sent += 1
         self.bytes_sent += size
         network = self.network
+        if self.name in network.without_udp or target.name in network.without_udp:
+            return
         if not network.delivers_packet(self.name, target.name):
             return
         arrive = partial(target.receive, self, datagram, size)

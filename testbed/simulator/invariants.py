@@ -13,7 +13,7 @@ from enum import IntEnum
 from math import inf
 from typing import NamedTuple
 
-from gossipchat.base.types import AuthorKey, EntryId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference
 from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import Redaction
 from gossipchat.chat.model.message import ChatMessage
@@ -102,7 +102,8 @@ class InvariantChecker:
         violations: The violations found so far.
         acknowledged: The entry of each acknowledged message, by hostname and request.
         reverted: The nodes that were restored from a snapshot, which may reuse IDs.
-        lost_entries: Acknowledged entries whose every copy the scenario has destroyed.
+        lost_entries: Acknowledged entries whose every copy the scenario has destroyed,
+            or that retention has deleted on any node.
         replies: The replies whose order is checked at the end.
         secrets: Maps each unique text to the message that contains it, originally or
             after an edit. The text must be gone from disk once that message is deleted.
@@ -135,10 +136,15 @@ class InvariantChecker:
         self._members_that_lost_data: set[str] = set()
         self._awaiting_receipts: dict[tuple[str, int, EntryId], Fingerprint | None] = {}
         self._true_since: dict[Hashable, float] = {}
+        self._floors: dict[FeedId, int] = {}
 
     def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
         """Return the entries on a node's disk that every node must eventually have."""
-        return node.disk.entries()
+        return [
+            (order_key, id, payload)
+            for order_key, id, payload in node.disk.entries()
+            if id.seq > self._floors.get(id.feed, 0)
+        ]
 
     # --- Observer callbacks -----------------------------------------------------------
 
@@ -300,6 +306,11 @@ class InvariantChecker:
                 # The receipt may have been true when the member sent it.
                 continue
             disks = [other.disk for other in self._nodes_named(name)]
+            floors = (
+                disk.floors().get(entry_id.feed, 0) for disk in (*disks, node.disk)
+            )
+            if entry_id.seq <= max(floors):
+                continue  # Retention has deleted the evidence.
             if entry is None or not any(disk.has_entry(entry) for disk in disks):
                 self._report(
                     Guarantee.HONEST_STATUS,
@@ -349,6 +360,16 @@ class InvariantChecker:
         self.delivered[node.hostname] = {}
         self.streamed[node.hostname] = {}
         self.loaded_at_startup[node.hostname] = set()
+
+    def entries_expired(self, feed: FeedId, floor: int) -> None:
+        """Record that a node's retention deletes a feed up to a sequence number."""
+        self._floors[feed] = max(floor, self._floors.get(feed, 0))
+        self.lost_entries.update(
+            Fingerprint.of(message)
+            for node in self._cluster.nodes.values()
+            for message in node.disk.messages
+            if message.id.feed == feed and message.id.seq <= floor
+        )
 
     # --- Periodic checks --------------------------------------------------------------
 
@@ -497,7 +518,7 @@ def entries_match(
     """Return whether all running nodes store the same entries in the same order."""
     logs = [
         checker.shared_entries(node) if checker else node.disk.entries()
-        for node in cluster.running_nodes
+        for node in cluster.chat_nodes
     ]
     return all(log == logs[0] for log in logs)
 
@@ -536,7 +557,7 @@ def _missing_messages(
     for (sender, request_id), entry in checker.acknowledged.items():
         if entry in checker.lost_entries:
             continue
-        for node in cluster.running_nodes:
+        for node in cluster.chat_nodes:
             if not node.disk.has_entry(entry):
                 yield (
                     f"{sender} acknowledged request {request_id}, but {node.name} does"
@@ -582,7 +603,7 @@ def _unstreamed_news(
 def _diverged_logs(
     cluster: SimulatedCluster, checker: InvariantChecker
 ) -> Iterator[str]:
-    first, *others = cluster.running_nodes
+    first, *others = cluster.chat_nodes
     expected = checker.shared_entries(first)
     for node in others:
         if checker.shared_entries(node) != expected:

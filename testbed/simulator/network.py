@@ -120,6 +120,7 @@ class Network:
         self._max_write_bytes: dict[Route, int] = {}
         self._blocked: set[Route] = set()
         self._rejected: set[Route] = set()
+        self.without_udp: set[str] = set()
         self._firewalled: set[Route] = set()
         self._host_loss: dict[str, _HostLoss] = {}
         self._host_delay: dict[str, float] = {}
@@ -212,6 +213,10 @@ class Network:
         for route in product(sources, targets):
             self._max_write_bytes[route] = max_bytes
 
+    def set_udp_blocked(self, hostname: str) -> None:
+        """Drop all datagrams to and from one host, until ``heal``."""
+        self.without_udp.add(hostname)
+
     def set_packet_loss(self, hostname: str, inbound: float, outbound: float) -> None:
         """Set one host's loss probabilities, on top of the network-wide loss."""
         self._host_loss[hostname] = _HostLoss(inbound=inbound, outbound=outbound)
@@ -232,6 +237,7 @@ class Network:
         self._blocked.clear()
         self._rejected.clear()
         self._firewalled.clear()
+        self.without_udp.clear()
         self._max_write_bytes.clear()
 
     # --- Checking connectivity --------------------------------------------------------

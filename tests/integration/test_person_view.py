@@ -362,6 +362,7 @@ def calls_about(
         "history.pins": lambda: view.history.pins(conversation),
         "names.resolve_or_start": lambda: view.names.resolve_or_start(conversation.id),
         "history.receipt": lambda: view.history.receipt(target),
+        "history.readers": lambda: view.history.readers(target),
         "streams.messages": lambda: view.streams.messages(conversation, None, 9),
         "streams.news": lambda: view.streams.news(conversation, None, 9),
         "history.page": lambda: view.history.page(conversation),

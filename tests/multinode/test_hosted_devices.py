@@ -160,6 +160,36 @@ def test_direct_message_to_someone_without_a_computer_reaches_only_their_host(
     assert list(states.values()) == ["at_host", "delivered"]
 
 
+def test_direct_message_is_not_delivered_to_a_device_that_was_linked_afterward(
+    builder: TeamBuilder,
+) -> None:
+    """The server has the entry, but only Bert's laptop can give his phone the key."""
+    team = InlineTeam(builder)
+    anna = team["anna"]
+    watcher = anna.api
+    watcher.request(1, "receipts")
+    sent = InMemoryClient(anna).call("say", room="@bert", text="hi")
+    team.run()
+    team.host("phone", on="hub", to="bert")
+
+    def state_after_receipt_from(name: str) -> str:
+        asker = InMemoryClient(anna)
+        asker.request(1, "receipt", target=sent["id"])
+        id = EntryId.parse(sent["id"])
+        query = ReceiptQueryDatagram(id.feed, seq=id.seq, end=id.seq)
+        receipts = team[name].member.peer.chat.receipts
+        (answer,) = receipts.handle_datagram(DatagramMessage(anna.key, query))
+        assert isinstance(answer, SendDatagram)
+        anna.driver.feed(DatagramMessage(team[name].key, answer.datagram))
+        team.run(3)
+        (response,) = asker.receive()
+        assert items(watcher.receive())[-1]["state"] == response["ok"]["state"]
+        return str(response["ok"]["state"])
+
+    assert state_after_receipt_from("hub") == "sent"
+    assert state_after_receipt_from("bert") == "delivered"
+
+
 @pytest.mark.promise("admins")
 def test_hosted_device_cannot_sign_roster_changes(builder: TeamBuilder) -> None:
     builder.host("phone", on="hub", to="anna")

@@ -382,7 +382,8 @@ async def _receipt(
     target = EntryId.parse(request.target)
     found = await caller.view.history.require_message(target)
     receipt = await caller.view.history.receipt(target)
-    return _receipt_info(caller, _Tracked.of(found), receipt)
+    readers = await caller.view.history.readers(target)
+    return _receipt_info(caller, _Tracked.of(found, readers), receipt)
 
 
 @HANDLERS.register
@@ -390,7 +391,7 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
     return Listing(
         no_items,
         lambda change: _receipt_info(caller, change.message, change.receipt),
-        watch=_OwnReceipts(caller.view, caller.device).watch,
+        watch=_OwnReceipts(caller).watch,
         key=lambda change: change.message.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )
@@ -402,10 +403,12 @@ class _Tracked(NamedTuple):
     id: EntryId
     conversation: Conversation
     sender: schema.PersonId
+    readers: frozenset[AuthorKey]
+    """For a direct message, the recipient's devices for which it was encrypted."""
 
     @classmethod
-    def of(cls, message: ChatMessage) -> Self:
-        return cls(message.id, message.conversation, message.sender)
+    def of(cls, message: ChatMessage, readers: frozenset[AuthorKey]) -> Self:
+        return cls(message.id, message.conversation, message.sender, readers)
 
     def is_covered_by(self, change: ReceiptChanged) -> bool:
         conversation = self.conversation
@@ -429,9 +432,10 @@ class _OwnReceipts:
     of the batch's conversations.
     """
 
-    def __init__(self, view: PersonView, device: AuthorKey) -> None:
-        self._view = view
-        self._device = device
+    def __init__(self, caller: Caller) -> None:
+        self._view = caller.view
+        self._device = caller.device
+        self._messages = caller.node.message_service
         self._unreported: deque[_Tracked] = deque(maxlen=MAX_TRACKED_RECEIPTS)
         self._own_by_batch = BoundedDict[EntryId, dict[Conversation, _Tracked]](
             MAX_TRACKED_RECEIPTS
@@ -450,7 +454,9 @@ class _OwnReceipts:
     def _handle_message(self, message: ChatMessage) -> None:
         # The receipts for a message from a linked device go to that device.
         if message.sender == self._view.id and message.id.author == self._device:
-            self._unreported.append(_Tracked.of(message))
+            # The message has only just been encrypted, for the current devices.
+            readers = self._messages.recipients(message)
+            self._unreported.append(_Tracked.of(message, readers))
 
     def _own_messages(self, change: ReceiptChanged) -> list[_Tracked]:
         own = self._own_by_batch.get(change.id, {})
@@ -494,7 +500,8 @@ def _delivery_state(
         return DeliveryState.PARTIAL if receipt.waiting else DeliveryState.DELIVERED
 
     devices = caller.node.people.table.devices
-    owned = devices.of(message.conversation.other(message.sender))
+    current = devices.of(message.conversation.other(message.sender))
+    owned = message.readers.intersection(current)
     nodes = frozenset(map(devices.node_of, owned))
     if nodes.isdisjoint(receipt.holders):
         return DeliveryState.SENT

@@ -14,7 +14,11 @@ from gossipchat.gossip import effects as shared
 from gossipchat.gossip.effects import DevicesChanged
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    SendDatagram,
+    SendIndirectly,
+)
 from gossipchat.gossip.wire.frames import Frame
 
 Link = int
@@ -295,7 +299,7 @@ class Load(Struct, frozen=True):
     max_bytes: int
 
 
-_ForNetwork = Dial | EndLink | SendFrames | SendDatagram
+_ForNetwork = Dial | EndLink | SendFrames | SendDatagram | SendIndirectly
 _ForChat = (
     shared.BatchesArrived
     | shared.ExpiredElsewhere

@@ -7,8 +7,11 @@ they have the entries that it has. A member that lacks some keeps the time, and 
 its answer until they arrive, so both report the same blockage. It does not matter who
 wrote the entries.
 
-Each member confirms each change to our log once, so an idle cluster sends nothing. A
-node never draws a conclusion from silence, which is for membership to explain.
+Each member confirms each change to our log once, so an idle cluster sends nothing.
+
+An unanswered question is repeated along the other paths that pings take: over TCP, and
+through third members. Serf agents forward only pings, so a member that stays alive and
+silent is reported too, provided that our links to it fail as well.
 
 A question lists the feeds that changed most recently. If the unconfirmed ones do not
 all fit, as after a restart, the node first tries a digest of its whole inventory.
@@ -32,9 +35,11 @@ from gossipchat.gossip.replication.overlay import Overlay
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState
 from gossipchat.gossip.wire.datagrams import (
     MAX_OFFERED_RANGES,
+    MAX_WAITED_SECONDS,
     DeliveryAnswer,
     DeliveryQuestion,
     SendDatagram,
+    SendIndirectly,
 )
 from gossipchat.gossip.wire.frames import FeedRanges
 
@@ -57,6 +62,10 @@ WARNING_DELAY = 30.0
 REPAIR_DELAY = 8.0
 """Seconds without progress after which a node turns to the member that has the entries.
 By then, the usual paths have recovered from a crash or a partition."""
+
+EXPIRY_DELAY = 15.0
+"""Seconds without progress after which a node gives up on entries that retention has
+deleted on the way. A repair has had time to find another path by then."""
 
 MAX_SILENT_CHECKS = 10
 """Number of checks without an answer after which a question is abandoned."""
@@ -97,8 +106,12 @@ class _Question(Struct, kw_only=True):
     digest: bytes = b""
     offers: _Entries | None = None
     """The entries to confirm, or None if the question is about the digest."""
+    seconds: int = 0
+    """How long the member had waited for earlier entries, which have expired."""
     answer: DeliveryAnswer | None = None
     silent_checks: int = 0
+    is_indirect: bool = False
+    """Whether the question has gone unanswered, and now takes other paths as well."""
 
 
 class _Wait(Struct, kw_only=True):
@@ -107,10 +120,15 @@ class _Wait(Struct, kw_only=True):
     serial: int
     """The serial number of the member's latest question."""
     missing: _Entries
-    seconds: float = -CHECK_INTERVAL
-    """The time without progress. The first check may come at once, and counts as 0."""
+    seconds: float
+    """The time without progress. It starts below 0, because the first check may come at
+    once."""
     fault: LinkFault = LinkFault.UNKNOWN
     """How the member's links to us have been failing."""
+    is_indirect: bool = False
+    """Whether the member's latest question needed other paths."""
+    is_continued: bool = False
+    """Whether the wait took over the time of one that retention had ended."""
 
 
 class _Contact(Struct, kw_only=True):
@@ -124,6 +142,10 @@ class _Contact(Struct, kw_only=True):
     last_turn: int = -CHECKS_PER_ROUND
     """The number of the check that last started a question."""
     question: _Question | None = None
+    silent_seconds: float = 0.0
+    """How long our questions have gone unanswered."""
+    has_offers: bool = False
+    """While the member is silent, whether we have entries that it has not confirmed."""
     wait: _Wait | None = None
     fault: LinkFault = LinkFault.UNKNOWN
     """How our links to the member have failed since it last confirmed a question."""
@@ -134,14 +156,32 @@ class _Contact(Struct, kw_only=True):
         return self.question.answer if self.question else None
 
     @property
+    def is_stalled(self) -> bool:
+        """
+        Whether our links to the member open and then stall.
+
+        We cannot retry a link to a relayed member, so its ``fault`` may be outdated.
+        """
+        return self.fault is LinkFault.STALLED and not self.member.address.is_relayed
+
+    @property
     def incoming_seconds(self) -> float:
         """How long we have waited for the member's entries."""
-        return max(0.0, self.wait.seconds) if self.wait else 0.0
+        waited = max(0.0, self.wait.seconds) if self.wait else 0.0
+        # Without UDP, a link that stalls also keeps the member's questions from us.
+        if self.is_stalled and not self.has_offers:
+            return max(waited, self.silent_seconds)
+        return waited
 
     @property
     def outgoing_seconds(self) -> float:
         """How long the member has waited for our entries."""
-        return self.answer.seconds if self.answer else 0.0
+        if self.silent_seconds and not self.has_offers:
+            return 0.0
+        answered = self.answer.seconds if self.answer else 0.0
+        if self.fault is LinkFault.UNKNOWN:
+            return answered
+        return max(answered, self.silent_seconds)
 
     @property
     def seconds(self) -> float:
@@ -217,9 +257,10 @@ class DeliveryHealth:
         # Behind NAT, datagrams travel over links. If large packets are dropped, a link
         # carries them only until its first large frame.
         return [
-            self._ask(each, each.question)
+            effect
             for each in self._contacts.values()
             if each.question is not None and (each is contact or each.answer is None)
+            for effect in self._ask(each, each.question)
         ]
 
     def link_silent(self, peer: AuthorKey) -> None:
@@ -242,17 +283,17 @@ class DeliveryHealth:
         self._incoming_fault = self._find_incoming_fault()
         effects: list[Effect] = []
         for contact in self._contacts.values():
-            _abandon_if_unanswered(contact)
+            _count_silence(contact)
+            if contact.silent_seconds:
+                contact.has_offers = bool(self._question_with_offers(contact).offers)
             if contact.wait is not None:
-                effects.append(self._keep_waiting(contact, contact.wait))
+                effects += self._keep_waiting(contact, contact.wait)
         for contact in self._next_turns():
             contact.last_turn = self._checks
             contact.question = self._first_question(contact)
-        effects += [
-            self._ask(contact, contact.question)
-            for contact in self._contacts.values()
-            if contact.question is not None
-        ]
+        for contact in self._contacts.values():
+            if contact.question is not None:
+                effects += self._ask(contact, contact.question)
         self._checked_at = now
         return effects + self._repair()
 
@@ -264,14 +305,21 @@ class DeliveryHealth:
             return []
         _note_session(contact, answer.session)
         question.silent_checks = 0
+        contact.silent_seconds = 0.0
         if answer.has_all:
             _confirm(contact, question.changes)
-        elif question.offers is None:
-            contact.question = self._question_with_offers(contact)
-            return [self._ask(contact, contact.question)]
-        else:
+            if not answer.seconds:
+                return []
+            # Retention has deleted the entries for which the member was waiting. If
+            # later ones are stuck too, the wait must go on with those.
+        elif question.offers is not None:
             question.answer = answer
-        return []
+            return []
+        contact.question = self._question_with_offers(contact)
+        contact.question.is_indirect = question.is_indirect
+        if answer.has_all:
+            contact.question.seconds = min(answer.seconds, MAX_WAITED_SECONDS)
+        return self._ask(contact, contact.question)
 
     def _next_turns(self) -> list[_Contact]:
         """Choose the members to start a question with, longest unasked first."""
@@ -281,14 +329,15 @@ class DeliveryHealth:
         if not limit and not important:
             return []
         # A node that lacks entries asks even if it has nothing to confirm. That makes
-        # the members that have them ask back, and so find out too.
+        # the members that have them ask back, and so find out too. So does a node whose
+        # link has stalled, because it may not be getting the member's questions.
         is_lacking = any(each.incoming_seconds >= REPAIR_DELAY for each in contacts)
-        due = [
-            contact
-            for contact in contacts
-            if self._may_ask(contact)
-            and (self._has_unconfirmed(contact) or (is_lacking and not contact.wait))
-        ]
+
+        def has_reason(contact: _Contact) -> bool:
+            may_lack = is_lacking or contact.is_stalled
+            return self._has_unconfirmed(contact) or (may_lack and not contact.wait)
+
+        due = [each for each in contacts if self._may_ask(each) and has_reason(each)]
         local_key = self._state.local_key
 
         def place_in_line(contact: _Contact) -> tuple[int, bool, AuthorKey]:
@@ -354,7 +403,7 @@ class DeliveryHealth:
         changes = span(covered_from, inventory.last_change).minus(contact.confirmed)
         return _Question(serial=next(self._serials), changes=changes, offers=offers)
 
-    def _ask(self, contact: _Contact, question: _Question) -> SendDatagram:
+    def _ask(self, contact: _Contact, question: _Question) -> list[Effect]:
         offers = []
         for signed, ranges in (question.offers or {}).items():
             # Retention or a removal may have discarded some since we first asked.
@@ -367,8 +416,15 @@ class DeliveryHealth:
             digest=question.digest,
             offers=tuple(offers),
             fault=contact.fault.value,
+            is_indirect=question.is_indirect,
+            seconds=question.seconds,
         )
-        return SendDatagram(to=contact.member.key, datagram=datagram)
+        return _send(
+            contact.member.key,
+            datagram,
+            is_indirect=question.is_indirect,
+            attempt=round(contact.silent_seconds / CHECK_INTERVAL),
+        )
 
     def _sendable(self, signed: FeedId) -> Ranges:
         # Nodes can disagree on the IDs of branches, so all of them count as one feed.
@@ -390,37 +446,73 @@ class DeliveryHealth:
         _note_session(contact, question.session)
         if question.digest:
             has_all = self._compare_digest(contact, question.digest)
+            seconds = contact.wait.seconds if contact.wait else 0.0
         else:
-            self._update_wait(contact, question)
+            seconds = self._update_wait(contact, question)
             has_all = contact.wait is None
         may_be_lacking = not question.offers and self._has_unconfirmed(contact)
         if may_be_lacking and self._may_ask(contact):
             contact.last_turn = self._checks
             contact.question = self._first_question(contact)
-        return [self._answer(contact, question.serial, has_all=has_all)]
+        answer = self._answer(question.serial, has_all=has_all, seconds=seconds)
+        return _send(sender, answer, is_indirect=question.is_indirect)
 
-    def _keep_waiting(self, contact: _Contact, wait: _Wait) -> SendDatagram:
+    def _keep_waiting(self, contact: _Contact, wait: _Wait) -> list[Effect]:
         """Account for the time since the last check, and tell the member."""
-        wait.missing = self._missing(wait.missing)
         # Other traffic can excuse a wait, but only these entries end a warning.
         is_reported = wait.seconds >= WARNING_DELAY
         wait.seconds += CHECK_INTERVAL
+        self._note_progress(wait)
         if not wait.missing:
             contact.wait = None
+        elif self._has_expired_on_the_way(wait):
+            contact.wait = None
+            # The next question offers these entries again, so only a warning is carried
+            # over to it, and only once.
+            if wait.is_continued or not is_reported:
+                wait.seconds = 0.0
         elif not is_reported and self._is_in_line(wait.missing):
             wait.seconds = 0.0
-        return self._answer(contact, wait.serial, has_all=not wait.missing)
+        answer = self._answer(
+            wait.serial,
+            has_all=contact.wait is None,
+            seconds=wait.seconds,
+        )
+        return _send(contact.member.key, answer, is_indirect=wait.is_indirect)
 
-    def _answer(self, contact: _Contact, serial: int, *, has_all: bool) -> SendDatagram:
-        answer = DeliveryAnswer(
+    def _note_progress(self, wait: _Wait) -> None:
+        """
+        Start a wait again if its entries are arriving, however slowly.
+
+        A short entry can slip past a stuck one where large packets are dropped. An
+        arrival therefore counts only if it is in order, or came with a large frame.
+        """
+        # Entries that our own retention has passed are no longer needed, but that is no
+        # progress.
+        earlier = {
+            signed: needed
+            for signed, ranges in wait.missing.items()
+            if (needed := ranges.minus(span(1, self._inventory[signed].floor)))
+        }
+        wait.missing = self._missing(earlier)
+        if wait.missing == earlier:
+            return
+        is_in_order = any(
+            ranges.lowest > earlier[signed].lowest
+            for signed, ranges in wait.missing.items()
+        )
+        if is_in_order or not wait.missing or self._any_busy(self._state.neighbors):
+            wait.seconds = 0.0
+
+    def _answer(self, serial: int, *, has_all: bool, seconds: float) -> DeliveryAnswer:
+        return DeliveryAnswer(
             session=self._session,
             serial=serial,
             has_all=has_all,
-            seconds=int(contact.incoming_seconds),
+            seconds=max(0, int(seconds)),
             can_store=self._can_store,
-            fault=self._incoming_fault.value if contact.wait else 0,
+            fault=0 if has_all else self._incoming_fault.value,
         )
-        return SendDatagram(to=contact.member.key, datagram=answer)
 
     @property
     def _can_store(self) -> bool:
@@ -435,17 +527,27 @@ class DeliveryHealth:
         _confirm(contact, span(1, inventory.last_change))
         return True
 
-    def _update_wait(self, contact: _Contact, question: DeliveryQuestion) -> None:
+    def _update_wait(self, contact: _Contact, question: DeliveryQuestion) -> float:
+        """Wait for the entries that we lack, and return the time without progress."""
+        seconds = question.seconds or -CHECK_INTERVAL
+        if contact.wait is not None:
+            self._note_progress(contact.wait)
+            seconds = contact.wait.seconds
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
-        earlier = contact.wait
         if not missing:
+            has_waited = contact.wait is not None
             contact.wait = None
-            return
-        fault = LinkFault.from_wire(question.fault)
-        contact.wait = _Wait(serial=question.serial, missing=missing, fault=fault)
-        if earlier is not None and _overlap(earlier.missing, missing):
-            contact.wait.seconds = earlier.seconds
+            return seconds if has_waited else 0.0
+        contact.wait = _Wait(
+            serial=question.serial,
+            missing=missing,
+            seconds=seconds,
+            fault=LinkFault.from_wire(question.fault),
+            is_continued=question.seconds > 0,
+            is_indirect=question.is_indirect,
+        )
+        return seconds
 
     def _missing(self, offered: _Entries) -> _Entries:
         """Return the offered entries that belong on our disk, but are not there."""
@@ -473,9 +575,29 @@ class DeliveryHealth:
         In a long catch-up, a feed can wait for minutes behind the rest. Small frames
         prove nothing, because they pass even where large packets are dropped.
         """
-        return self._can_store and any(
-            neighbor.last_large_frame_at > self._checked_at
-            for neighbor in self._sources(missing)
+        return self._can_store and self._any_busy(self._sources(missing))
+
+    def _any_busy(self, neighbors: list[Neighbor]) -> bool:
+        """Return whether a neighbor has sent a large frame since the last check."""
+        return any(each.last_large_frame_at > self._checked_at for each in neighbors)
+
+    def _has_expired_on_the_way(self, wait: _Wait) -> bool:
+        """
+        Return whether only retention keeps the entries of a wait from reaching us.
+
+        One neighbor's retention excuses nothing while another offers the entries, or
+        while a link to a member that has them opens and then stalls.
+        """
+        if wait.seconds < EXPIRY_DELAY or self._sources(wait.missing):
+            return False
+        for contact in self._contacts.values():
+            if contact.wait is None or contact.member.address.is_relayed:
+                continue
+            if contact.is_stalled or contact.wait.fault is LinkFault.STALLED:
+                return False
+        return all(
+            ranges.highest <= self._state.floor_elsewhere(signed)
+            for signed, ranges in wait.missing.items()
         )
 
     def _sources(self, entries: _Entries) -> list[Neighbor]:
@@ -498,17 +620,43 @@ class DeliveryHealth:
     # --- Repairing --------------------------------------------------------------------
 
     def _repair(self) -> list[Effect]:
-        """Turn to one member that has entries which no neighbor has advertised."""
-        holders = [
-            key
-            for key, contact in self._contacts.items()
-            if contact.wait is not None
-            and contact.wait.seconds >= REPAIR_DELAY
-            and not self._sources(contact.wait.missing)
-        ]
-        if not holders:
+        """Turn to one member that is silent, or has entries that no neighbor has."""
+        candidates = []
+        for key, contact in self._contacts.items():
+            wait = contact.wait
+            is_overdue = wait is not None and wait.seconds >= REPAIR_DELAY
+            if wait is not None and is_overdue and not self._sources(wait.missing):
+                self._ask_for_floors(wait.missing)
+                candidates.append(key)
+            elif contact.silent_seconds >= REPAIR_DELAY and not contact.fault:
+                candidates.append(key)
+        if not candidates:
             return []
-        return self._overlay.compare_with(self._state.rng.choice(holders))
+        return self._overlay.compare_with(self._state.rng.choice(candidates))
+
+    def _ask_for_floors(self, missing: _Entries) -> None:
+        """
+        Request an entry of each feed, so that the neighbors say whether it has expired.
+
+        They do not advertise a feed of which retention has left nothing.
+        """
+        for signed, ranges in missing.items():
+            if ranges.highest > self._state.floor_elsewhere(signed):
+                for neighbor in self._state.neighbors:
+                    neighbor.want(signed, span(ranges.highest, ranges.highest))
+
+
+def _send(
+    to: AuthorKey,
+    datagram: DeliveryQuestion | DeliveryAnswer,
+    *,
+    is_indirect: bool,
+    attempt: int = 0,
+) -> list[Effect]:
+    effects: list[Effect] = [SendDatagram(to=to, datagram=datagram)]
+    if is_indirect:
+        effects.append(SendIndirectly(to=to, datagram=datagram, attempt=attempt))
+    return effects
 
 
 def _note_session(contact: _Contact, session: int) -> None:
@@ -524,15 +672,22 @@ def _confirm(contact: _Contact, changes: Ranges) -> None:
     del confirmed[1 : 1 - MAX_CONFIRMED_RANGES]
     contact.confirmed = Ranges(confirmed)
     contact.question = None
+    contact.silent_seconds = 0.0
     if contact.wait is None:
         contact.fault = LinkFault.UNKNOWN
 
 
-def _abandon_if_unanswered(contact: _Contact) -> None:
-    if contact.question is not None:
-        contact.question.silent_checks += 1
-        if contact.question.silent_checks >= MAX_SILENT_CHECKS:
-            contact.question = None
+def _count_silence(contact: _Contact) -> None:
+    """Account for a check of our open question, and abandon it after too many."""
+    question = contact.question
+    if question is None:
+        return
+    if question.answer is None or question.silent_checks:
+        contact.silent_seconds += CHECK_INTERVAL
+        question.is_indirect = True
+    question.silent_checks += 1
+    if question.silent_checks >= MAX_SILENT_CHECKS:
+        contact.question = None
 
 
 def _overlap(first: _Entries, second: _Entries) -> bool:

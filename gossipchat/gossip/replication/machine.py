@@ -273,8 +273,7 @@ class Replication:
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
         """Return whether a neighbor has said that its retention deleted an entry."""
-        floors = (each.floors.get(entry.feed, 0) for each in self.state.neighbors)
-        return entry.seq <= max(floors, default=0)
+        return entry.seq <= self.state.floor_elsewhere(entry.feed)
 
     def expired_elsewhere(self, signed: FeedId) -> shared.ExpiredEntries | None:
         """
@@ -657,7 +656,8 @@ class Replication:
             case frames.Want() as want:
                 pull.receive_want(self.state, sender, want)
             case frames.Lack() as lack:
-                pull.receive_lack(self.state, sender, lack)
+                raised = pull.receive_lack(self.state, sender, lack)
+                effects += chain.from_iterable(map(self._report_expired, raised))
             case frames.Graft() as graft:
                 push.receive_graft(self.state, sender, graft)
             case frames.Prune() as prune:
@@ -711,14 +711,18 @@ class Replication:
         for item in have.feeds:
             is_new_floor = item.floor > sender.floors.get(item.feed, 0)
             has_wanted_entries = pull.receive_have(self.state, sender, item)
-            signed = self.signed_feed(item.feed)
-            if is_new_floor and self.expired_elsewhere(signed):
-                effects.append(shared.ExpiredElsewhere(signed))
+            if is_new_floor:
+                effects += self._report_expired(item.feed)
             if has_wanted_entries and have.fresh:
                 effects += push.wait_or_graft(self.state, sender, item.feed, now)
             elif has_wanted_entries:
                 sender.offer(item.feed)
         return effects
+
+    def _report_expired(self, feed: FeedId) -> list[Effect]:
+        signed = self.signed_feed(feed)
+        is_affected = self.expired_elsewhere(signed) is not None
+        return [shared.ExpiredElsewhere(signed)] if is_affected else []
 
     def _receive_digest(
         self, sender: Neighbor, digest: frames.Digest, now: float

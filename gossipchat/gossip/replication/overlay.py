@@ -279,8 +279,11 @@ class Overlay:
         return [self._dial(peer, address)]
 
     def compare_with(self, peer: AuthorKey) -> list[Effect]:
-        """Exchange digests with a member, dialing it first if we have no link to it."""
+        """Exchange digests with a member, first opening a link to it if necessary."""
         neighbor = self._link_to(peer)
+        if neighbor is None and peer in self._relayed:
+            request = DialBack(requester=self._state.local_key, target=peer)
+            return [SendDatagram(to=peer, datagram=request)]
         if neighbor is None:
             return self._dial_on_request(peer)
         if neighbor.has_log:

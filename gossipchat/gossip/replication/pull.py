@@ -337,25 +337,48 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
         # Entries may have arrived, and been advertised, since the request.
         ranges = ranges.minus(state.inventory.sendable(feed))
         if ranges:
-            items.append(FeedRanges.of(feed, ranges[:MAX_RANGES_PER_FEED]))
+            floor, order_key = _highest_floor(state, feed)
+            ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
+            items.append(FeedRanges.of(feed, ranges, floor, floor_order_key=order_key))
     neighbor.lacks.clear()
     return [Lack(feeds=tuple(items))] if items else []
 
 
-def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> None:
+def _highest_floor(state: ReplicationState, feed_id: FeedId) -> tuple[int, int]:
+    """Return the highest floor of this node and its neighbors, and its order key."""
+    feed = state.inventory[feed_id]
+    elsewhere = [
+        (neighbor.floors[feed_id], neighbor.floor_order_keys[feed_id])
+        for neighbor in state.neighbors
+        if feed_id in neighbor.floors
+    ]
+    return max([(feed.floor, feed.floor_order_key), *elsewhere])
+
+
+def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> list[FeedId]:
     """
     Cancel requests that a neighbor cannot serve, so they can go to other neighbors.
+
+    Returns:
+        The feeds for which the neighbor has reported a higher floor than before.
     """
+    raised = []
     for item in lack.feeds:
         lacking = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
         sender.unlearn(item.feed, lacking)
         sender.resolve_doubt(item.feed, lacking)
+        if item.floor > sender.floors.get(item.feed, 0):
+            sender.learn(item.feed, NO_RANGES)  # Only feeds in ``known`` have a floor.
+            sender.floors[item.feed] = item.floor
+            sender.floor_order_keys[item.feed] = item.floor_order_key
+            raised.append(item.feed)
         request = sender.requests.get(item.feed)
         if request is not None:
             request.ranges = Ranges(request.ranges.minus(lacking)[:MAX_RANGES])
             if not request.ranges:
                 del sender.requests[item.feed]
     recheck_offers(state)
+    return raised
 
 
 def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -> None:

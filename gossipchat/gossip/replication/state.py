@@ -185,6 +185,10 @@ class ReplicationState(Struct):
         for neighbor in self.neighbors:
             neighbor.advertise(feed)
 
+    def floor_elsewhere(self, feed: FeedId) -> int:
+        """Return the last entry of a feed that a neighbor reports as expired, or 0."""
+        return max((each.floors.get(feed, 0) for each in self.neighbors), default=0)
+
     def start_timer(
         self, key: TimerKey, delay: float, jitter: float = 0
     ) -> list[Effect]:
@@ -259,7 +263,8 @@ class Neighbor(Struct, eq=False):
     last_order_keys: dict[FeedId, int] = {}
     """For feeds in ``known``, the last entry's timestamp according to the peer."""
     floors: dict[FeedId, int] = {}
-    """For feeds in ``known``, the last entry that the peer's retention has deleted."""
+    """For feeds in ``known``, the last entry that retention has deleted on the peer or,
+    if the peer lacks the entry, on the nodes that it could have come from."""
     floor_order_keys: dict[FeedId, int] = {}
     """For feeds in ``floors``, the highest timestamp among the deleted entries."""
     offers: dict[FeedId, bool] = {}

@@ -9,7 +9,7 @@ from gossipchat.gossip import effects as shared
 from gossipchat.gossip.effects import DevicesChanged
 from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.replication import events as replication
-from gossipchat.gossip.wire.datagrams import DatagramMessage
+from gossipchat.gossip.wire.datagrams import DatagramMessage, SendIndirectly
 from gossipchat.gossip.wire.frames import RoutingFrame
 
 
@@ -128,6 +128,7 @@ Event = (
     | Observed
     | RoutingFrameReceived
     | DatagramMessage
+    | SendIndirectly
     | shared.TimerFired
 )
 

@@ -55,7 +55,7 @@ from gossipchat.gossip.routing.events import (
 from gossipchat.gossip.routing.reachability import DialBackStream
 from gossipchat.gossip.routing.state import ReachabilityTest, RoutingState, RoutingTimer
 from gossipchat.gossip.wire import frames
-from gossipchat.gossip.wire.datagrams import DatagramMessage
+from gossipchat.gossip.wire.datagrams import DatagramMessage, SendIndirectly
 from gossipchat.gossip.wire.memberlist import Ping, PushPull
 
 SLEEP_THRESHOLD = 10.0
@@ -210,6 +210,8 @@ class Routing:
                 message, frames.HopMessage
             ):
                 return self._handle_hop_message(sender, message, now, by_link=False)
+            case SendIndirectly() if not self.is_quiet:
+                return paths.send_indirectly(self.state, event, now)
             case shared.TimerFired(RoutingTimer(function, args)):
                 return function(self.state, *args, now)
         return []

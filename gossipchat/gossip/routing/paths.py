@@ -32,7 +32,12 @@ from gossipchat.gossip.routing.events import (
 )
 from gossipchat.gossip.routing.state import RoutingState
 from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import DatagramMessage
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    DeliveryAnswer,
+    DeliveryQuestion,
+    SendIndirectly,
+)
 from gossipchat.gossip.wire.frames import (
     MAX_ROUTED_BYTES,
     MAX_ROUTED_PARTS,
@@ -45,6 +50,9 @@ TARGET_ROUTED_BYTES = 1100
 """Size at which a packet is split, so that it still fits the MTU once it is wrapped."""
 
 MAX_SERIAL = 2**32 - 1
+
+HOPS_PER_ATTEMPT = 5
+"""Number of members that one indirect attempt tries, so three cover a cluster of 16."""
 
 
 # --- Sending --------------------------------------------------------------------------
@@ -67,19 +75,36 @@ def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Eff
         return [Count("routing.no_route")]
     effects: list[Effect] = []
     for parts in split_into_packets(packet.parts):
-        state.last_serial = state.last_serial % MAX_SERIAL + 1
-        routed = Routed(
-            origin=state.key,
-            target=target,
-            serial=state.last_serial,
-            parts=parts,
-            address_hash=address_hash(packet.to),
-        )
+        routed = _wrap(state, target, packet.to, parts)
         effects += _send_routed(state, routed, now)
     if not state.is_relayed and not packet.to.is_relayed:
         # This copy shows when UDP starts to work again (see ``udp``).
         effects.append(packet)
     return effects or [Count("routing.no_route")]
+
+
+def send_indirectly(
+    state: RoutingState, send: SendIndirectly, now: float
+) -> list[Effect]:
+    """
+    Send a datagram along the other paths by which pings keep a member alive.
+
+    These are TCP, and any third member, with or without chat.
+    """
+    target = state.members.get(send.to)
+    if target is None:
+        return [Count("routing.no_route")]
+    message = DatagramMessage(sender=state.key, datagram=send.datagram)
+    routed = _wrap(state, target.key, target.address, (memberlist.encode(message),))
+    effects: list[Effect] = []
+    if target.key in state.links:
+        effects.append(SendIfRoom(link=state.links[target.key].number, frame=routed))
+    hops = _hops_for_attempt(state, target.key, send.attempt)
+    if target.key in state.last_hops:
+        hops.append(state.last_hops[target.key])
+    for hop in dict.fromkeys(hops):
+        effects += send_to_hop(state, hop, routed, now)
+    return effects
 
 
 def key_at(state: RoutingState, address: Address) -> AuthorKey | None:
@@ -146,6 +171,35 @@ def split_into_packets(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
         size += len(part)
     if group:
         yield tuple(group)
+
+
+def _wrap(
+    state: RoutingState, target: AuthorKey, to: Address, parts: tuple[bytes, ...]
+) -> Routed:
+    state.last_serial = state.last_serial % MAX_SERIAL + 1
+    return Routed(
+        origin=state.key,
+        target=target,
+        serial=state.last_serial,
+        parts=parts,
+        address_hash=address_hash(to),
+    )
+
+
+def _hops_for_attempt(
+    state: RoutingState, target: AuthorKey, attempt: int
+) -> list[AuthorKey]:
+    """Return the members whose turn it is to try forwarding to the target."""
+    if not attempt:
+        return []
+    candidates = sorted(
+        member.key
+        for member in state.members
+        if member.is_live and member.key != target and _can_send_to(state, member.key)
+    )
+    first = (attempt - 1) * HOPS_PER_ATTEMPT
+    turns = range(first, first + min(HOPS_PER_ATTEMPT, len(candidates)))
+    return [candidates[turn % len(candidates)] for turn in turns]
 
 
 def _send_routed(state: RoutingState, routed: Routed, now: float) -> list[Effect]:
@@ -256,18 +310,30 @@ def _forward(
     if routed.origin != hop:
         return [Count("dropped.routed_forged_origin")]
     target = state.members.get(routed.target)
-    if state.is_relayed or target is None:
+    if target is None or (state.is_relayed and not _is_delivery_check(routed)):
         return [Count("dropped.routed_unknown_target")]
     # The sender of a datagram is not authenticated, so it must not be able to make
-    # this node send datagrams elsewhere.
-    if not by_link and (target.key not in state.links or not state.members.get(hop)):
-        return [Count("routing.no_route")]
-
-    if by_link:
-        effects = send_to_hop(state, target.key, routed, now)
-    else:
+    # this node send datagrams of its choice elsewhere. Like an indirect ping, a check
+    # of delivery goes to one member and needs no link.
+    is_member = state.members.get(hop) is not None
+    effects: list[Effect] = []
+    if not by_link and is_member and target.key in state.links:
         effects = [SendIfRoom(link=state.links[target.key].number, frame=routed)]
+    elif by_link or (is_member and _is_delivery_check(routed)):
+        effects = send_to_hop(state, target.key, routed, now)
     return [*effects, Count("routing.forwarded" if effects else "routing.no_route")]
+
+
+def _is_delivery_check(routed: Routed) -> bool:
+    if len(routed.parts) != 1:
+        return False
+    try:
+        message = memberlist.decode(routed.parts[0])
+    except DecodeError:
+        return False
+    return isinstance(message, DatagramMessage) and isinstance(
+        message.datagram, DeliveryQuestion | DeliveryAnswer
+    )
 
 
 def _deliver(state: RoutingState, routed: Routed, source: Address) -> list[Effect]:

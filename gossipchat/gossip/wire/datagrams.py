@@ -42,6 +42,9 @@ MAX_OFFERED_RANGES = 16
 """Maximum number of ranges in a ``DeliveryQuestion``. It then takes about 1,000 bytes,
 which passes through tunnels that drop packets of the full size."""
 
+MAX_WAITED_SECONDS = 2**31
+"""The longest wait that a question can state, which leaves room for it to grow."""
+
 _Count = Annotated[int, Meta(ge=0)]
 
 
@@ -124,6 +127,10 @@ class DeliveryQuestion(ArrayMessage, frozen=True, tag=7):
     offers: Annotated[tuple[FeedRanges, ...], Meta(max_length=MAX_OFFERED_RANGES)] = ()
     fault: _Count = 0
     """The ``LinkFault`` of the sender's links to the member."""
+    is_indirect: bool = False
+    """Whether the direct path has failed, so that the answer must not rely on it."""
+    seconds: Annotated[int, Meta(ge=0, le=MAX_WAITED_SECONDS)] = 0
+    """How long the member had waited for earlier entries, which have expired."""
 
     def is_valid(self) -> bool:
         """Check the ranges."""
@@ -140,7 +147,8 @@ class DeliveryAnswer(ArrayMessage, frozen=True, tag=8):
     has_all: bool
     """Whether the digests match, or the sender needs none of the offered entries."""
     seconds: Annotated[int, Meta(ge=0, lt=2**32)] = 0
-    """How long the sender has waited for the entries without progress."""
+    """How long the sender has waited for the entries without progress. With
+    ``has_all``, it is 0 unless the entries have expired instead of arriving."""
     can_store: bool = True
     fault: _Count = 0
     """The ``LinkFault`` that probably keeps the entries from the sender."""
@@ -179,6 +187,16 @@ class SendDatagram(Struct, frozen=True):
 
     to: AuthorKey
     datagram: Datagram
+
+
+class SendIndirectly(Struct, frozen=True, kw_only=True):
+    """An effect that sends a datagram over a link to a member, and through others."""
+
+    to: AuthorKey
+    datagram: DeliveryQuestion | DeliveryAnswer
+    attempt: int = 0
+    """Each attempt tries different members. With 0, only the one that last forwarded a
+    packet from the recipient is used."""
 
 
 def encode_datagram(message: DatagramMessage) -> bytes:

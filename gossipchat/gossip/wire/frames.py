@@ -208,7 +208,7 @@ class FeedRanges(ArrayMessage, frozen=True):
     """In the answer to a digest with ``ms_since_join``, the last entry that the sender
     had before the receiver joined."""
     floor_order_key: Annotated[int, Meta(ge=0)] = 0
-    """In a ``Have`` frame, the highest timestamp among the entries up to ``floor``."""
+    """In ``Have`` and ``Lack``, the highest timestamp of an entry up to ``floor``."""
 
     @classmethod
     def of(

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import TypeVar
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.types import EntryId, FeedId, Reference
+from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference
+from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.model.bodies import Edit, Written
+from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.gossip.log.entry import MAX_SEQ
@@ -166,6 +168,21 @@ class Reader:
         for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):
             return batch.entries()[seq - batch.first].lock
         return None
+
+    def readers_among(
+        self, entry_id: EntryId, devices: Iterable[AuthorKey]
+    ) -> frozenset[AuthorKey]:
+        """
+        Return those of some devices for which a direct message was encrypted.
+
+        The result has all of them if the entry is gone, or has been erased.
+        """
+        seq = entry_id.seq
+        for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):
+            envelope = try_decode(batch.entries()[seq - batch.first].body, Envelope)
+            if envelope is not None:
+                return envelope.readers_among(devices)
+        return frozenset(devices)
 
     def bytes_on_disk(self) -> int:
         """Return the total size of the database, its WAL and the WAL index."""

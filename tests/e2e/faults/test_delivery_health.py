@@ -116,10 +116,17 @@ def test_everyone_is_told_of_a_computer_with_a_full_disk(lab: Lab) -> None:
 
 
 @pytest.mark.soak
-def test_wrong_mtu_is_named_as_the_cause_on_both_sides(wired: NamespaceLab) -> None:
+@pytest.mark.parametrize("blocks_udp", [False, True])
+def test_wrong_mtu_is_named_as_the_cause_on_both_sides(
+    wired: NamespaceLab, blocks_udp: bool
+) -> None:
     anna, bert = wired.cluster("anna", "bert", options=OPEN)
     wired.wait_for(anna.links)
     wired.network.packet_filter.drop_matching(wired.host_of("bert"), "ip length > 1300")
+    if blocks_udp:
+        wired.network.packet_filter.drop_matching(
+            wired.host_of("bert"), "ip protocol udp"
+        )
     anna.say(LONG_TEXT)
     for node, other in ((anna, "bert"), (bert, "anna")):
         get_text = partial(warning_text, node, "not_delivering")

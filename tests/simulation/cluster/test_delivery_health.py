@@ -4,6 +4,7 @@ from collections.abc import Iterable
 
 import pytest
 
+from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.events import SendPacket
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.replication.events import AlertHostsChanged, LinkFault
@@ -43,6 +44,11 @@ def forbid_warnings(cluster: SimulatedCluster) -> None:
 
 def block(cluster: SimulatedCluster, name: str, max_bytes: int = 0) -> None:
     cluster.limit_tcp([name], cluster.nodes.keys() - {name}, max_bytes)
+
+
+def delete_everything(node: SimulatedNode) -> None:
+    while node.disk.batches():
+        node.handle(node.disk.trim(node.disk.batches()[-1]))
 
 
 def naming_each_other(name: str, others: Iterable[str]) -> dict[str, set[str]]:
@@ -178,6 +184,86 @@ def test_large_cluster_reports_a_blocked_member_within_the_documented_time(
     assert warned(cluster) == naming_each_other("n7", names)
 
 
+def start_two_sites(size: int, *, has_chat_between: bool) -> SimulatedCluster:
+    """Start two sites of some size, which reach only ``seed`` and not each other."""
+    cluster = SimulatedCluster(0)
+    cluster.start("seed", tags={} if has_chat_between else {KIND_TAG: MEMBER_KIND})
+    for name in (*site("east", size), *site("west", size)):
+        cluster.start(name, ["seed"])
+        cluster.run(0.1)
+    cluster.run(20)
+    cluster.partition(site("east", size), site("west", size))
+    return cluster
+
+
+def site(name: str, size: int) -> list[str]:
+    return [f"{name}{number}" for number in range(size)]
+
+
+@pytest.mark.parametrize("size", [1, 3])
+def test_sites_that_only_a_member_without_chat_joins_name_each_other(size: int) -> None:
+    cluster = start_two_sites(size, has_chat_between=False)
+    east = site("east", size)
+    west = site("west", size)
+    cluster.say("east0", "hello")
+    cluster.run(60)
+    assert cluster.membership_converged()
+    assert warned(cluster) == {
+        name: set(west if name in east else east) for name in (*east, *west)
+    }
+    cluster.heal()
+    cluster.run(25)
+    assert warned(cluster) == {}
+
+
+def test_sender_warns_if_the_member_between_forwards_only_pings() -> None:
+    """A Serf agent forwards no questions, so the only evidence is silence."""
+    cluster = start_two_sites(1, has_chat_between=False)
+    cluster.nodes["seed"].running_peer.routing.state.members.forget(NodeName("west0"))
+    cluster.say("east0", "hello")
+    cluster.run(60)
+    assert warned(cluster) == {"east0": {"west0"}}
+
+
+@pytest.mark.parametrize("can_reconnect", [False, True])
+def test_member_without_udp_reports_that_large_packets_are_dropped(
+    can_reconnect: bool,
+) -> None:
+    """Pings pass over TCP. The questions share a link with the stuck message."""
+    cluster = start_cluster(0, 3)
+    cluster.network.set_udp_blocked("n2")
+    cluster.run(30)
+    block(cluster, "n2", TUNNEL_LIMIT if can_reconnect else 500)
+    cluster.say("n0", LONG_TEXT)
+    cluster.run(60)
+    assert warned(cluster) == naming_each_other("n2", cluster.nodes)
+
+
+def test_one_neighbors_retention_does_not_hide_a_stalled_link_to_another() -> None:
+    cluster = start_cluster(0, 3)
+    block(cluster, "n2", TUNNEL_LIMIT)
+    cluster.say("n0", LONG_TEXT)
+    cluster.run(1)
+    delete_everything(cluster.nodes["n1"])
+    cluster.run(59)
+    assert warned(cluster) == naming_each_other("n2", ["n0"])
+
+
+def test_messages_that_expire_while_they_are_stuck_are_reported() -> None:
+    """No message is kept for long enough to be stuck for 30 seconds by itself."""
+    cluster = start_cluster(0, 2)
+    sender = cluster.nodes["n0"]
+    block(cluster, "n1")
+    for _ in range(6):
+        earlier = sender.disk.batches()
+        cluster.say("n0", "hello", request_id=object())
+        cluster.run(5)
+        own = [batch for batch in earlier if batch.feed.author == sender.key]
+        sender.handle(sender.disk.trim(own[-1]))
+        cluster.run(5)
+    assert warned(cluster) == naming_each_other("n0", ["n1"])
+
+
 # --- No false warnings ----------------------------------------------------------------
 
 
@@ -200,10 +286,56 @@ def test_entries_that_retention_has_deleted_cause_no_warning() -> None:
     forbid_warnings(cluster)
     send_messages(cluster, ["n0", "n1"], count=3, interval=0.5)
     node = cluster.nodes["n2"]
-    while node.disk.batches():
-        node.handle(node.disk.trim(node.disk.batches()[-1]))
+    delete_everything(node)
     cluster.run(60)
     assert node.history() == []
+
+
+@pytest.mark.parametrize("has_written_since", [False, True])
+def test_entries_that_the_only_relay_has_deleted_cause_no_warning(
+    has_written_since: bool,
+) -> None:
+    cluster = start_team(0, relay_count=1)
+    forbid_warnings(cluster)
+    cluster.say("ann", "from last year")
+    cluster.run(1)
+    delete_everything(cluster.nodes["relay0"])
+    newcomer = cluster.start("cleo", ["relay0"], site=cluster.add_site("third home"))
+    if has_written_since:
+        cluster.say("ann", "welcome")
+    cluster.run(75)
+    assert [text for _, text in newcomer.history()] == ["welcome"] * has_written_since
+
+
+def test_entries_that_expired_between_two_sites_cause_no_warning_at_either() -> None:
+    cluster = start_two_sites(4, has_chat_between=True)
+    forbid_warnings(cluster)
+    for name in site("west", 4):
+        cluster.crash(name)
+    cluster.say("east0", "from last year")
+    cluster.run(10)
+    delete_everything(cluster.nodes["seed"])
+    for name in site("west", 4):
+        cluster.start(name)
+    cluster.run(90)
+    assert cluster.nodes["west0"].history() == []
+
+
+@pytest.mark.parametrize("size", [1, 4])
+def test_sites_that_a_member_with_chat_joins_cause_no_warning(size: int) -> None:
+    cluster = start_two_sites(size, has_chat_between=True)
+    forbid_warnings(cluster)
+    send_messages(cluster, ["east0", "west0"], count=4, interval=10)
+    assert all_delivered(cluster, 8)
+
+
+def test_burst_on_a_slow_uplink_causes_no_warning() -> None:
+    cluster = start_team(0, relay_count=1)
+    forbid_warnings(cluster)
+    cluster.links.bandwidth_limits["bob"] = 8_000
+    send_messages(cluster, ["bob"], count=300, interval=0.01, length=3000)
+    cluster.run(75)
+    assert 100 < len(cluster.nodes["ann"].history()) < 300
 
 
 def test_entries_that_a_removal_has_discarded_cause_no_warning() -> None:

@@ -9,7 +9,9 @@ to try new ones. See docs/how-to/use-the-simulator.md.
 import pytest
 
 from testbed.simulator.delivery_scenarios import (
+    BlockedMixedScenario,
     BlockedNatScenario,
+    BlockedRetentionScenario,
     BlockedScenario,
     BlockedTeamScenario,
 )
@@ -247,7 +249,14 @@ def test_overload_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> No
 @pytest.mark.full
 @seeds(12, in_ci=2)
 @pytest.mark.parametrize(
-    "create", [BlockedScenario, BlockedNatScenario, BlockedTeamScenario]
+    "create",
+    [
+        BlockedScenario,
+        BlockedNatScenario,
+        BlockedTeamScenario,
+        BlockedMixedScenario,
+        BlockedRetentionScenario,
+    ],
 )
 def test_random_blocked_links_cause_a_warning_exactly_when_messages_are_stuck(
     create: type[FaultScenario], seed: int

@@ -8,7 +8,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import MESSAGE_LINK_PREFIX, EntryId, PageBound
+from gossipchat.base.types import MESSAGE_LINK_PREFIX, AuthorKey, EntryId, PageBound
 from gossipchat.chat.core.events import Receipt
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind
 from gossipchat.chat.model.conversation import Conversation
@@ -274,6 +274,19 @@ class PersonHistory:
     async def receipt(self, target: EntryId) -> Receipt:
         """Find out which members have stored a message. This takes up to 2 seconds."""
         return await self._messages.receipt(await self.require_message(target))
+
+    @deferred
+    async def readers(self, target: EntryId) -> frozenset[AuthorKey]:
+        """
+        Return the recipient's devices for which a direct message was encrypted.
+
+        A device that was linked later stores the message too, but can read it only
+        once one of these has handed over the key. Other messages have no such devices.
+        """
+        devices = self._messages.recipients(await self.require_message(target))
+        return await self._messages.read(
+            lambda reader: reader.readers_among(target, devices)
+        )
 
     async def _position_of(
         self, bound: PageBound | int | None

@@ -144,22 +144,22 @@ class MessageService:
         """Find out which members have stored a message. This takes up to 2 seconds."""
         conversation = message.conversation
         room = conversation if isinstance(conversation, PrivateRoom) else None
+        devices = self._member.peer.chat.people.devices
         request = ReceiptRequest(
             request_id=object(),
             id=message.id,
             room=room,
-            recipients=self._recipient_nodes(conversation, message.sender),
+            recipients=frozenset(map(devices.node_of, self.recipients(message))),
         )
         return self._member.driver.request(request)
 
-    def _recipient_nodes(
-        self, conversation: Conversation, sender: PersonId
-    ) -> frozenset[AuthorKey]:
-        """Return the nodes of the other person in a conversation, if it is direct."""
+    def recipients(self, message: ChatMessage) -> frozenset[AuthorKey]:
+        """Return the current devices of a direct message's recipient, or else none."""
+        conversation = message.conversation
         if not isinstance(conversation, DirectConversation):
             return frozenset()
         devices = self._member.peer.chat.people.devices
-        return frozenset(map(devices.node_of, devices.of(conversation.other(sender))))
+        return frozenset(devices.of(conversation.other(message.sender)))
 
     @deferred
     async def history(
