@@ -51,7 +51,9 @@ def test_package_exports_every_type_that_a_public_method_returns(
     returned: set[object] = set()
     for name, attribute in inspect.getmembers(cluster_type):
         if not name.startswith("_"):
-            method = attribute.fget if isinstance(attribute, property) else attribute
+            method: Any = (
+                attribute.fget if isinstance(attribute, property) else attribute
+            )
             returned |= _our_types_in(get_type_hints(inspect.unwrap(method))["return"])
 
     assert gossipchat.EntryId in returned
@@ -60,9 +62,9 @@ def test_package_exports_every_type_that_a_public_method_returns(
 
 def test_name_and_topic_must_be_passed_by_keyword() -> None:
     with pytest.raises(TypeError, match="positional"):
-        Cluster("127.0.0.1:0", [], "alice")  # type: ignore[misc]
+        Cluster("127.0.0.1:0", [], "alice")  # type: ignore[call-arg]
     with pytest.raises(TypeError, match="positional"):
-        Cluster().broadcast(b"payload", "topic")  # type: ignore[misc]
+        Cluster().broadcast(b"payload", "topic")  # type: ignore[call-arg]
 
 
 # --- Constructor arguments ------------------------------------------------------------
