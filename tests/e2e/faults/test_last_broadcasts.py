@@ -1,7 +1,8 @@
-"""Tests for jobs that broadcast and then exit, on slow links and behind NAT."""
+"""Tests for ``flush``, ``leave`` and ``caught_up`` on slow links and behind NAT."""
 
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
@@ -50,6 +51,26 @@ async def main():
         os._exit(0)
 
 asyncio.run(main())
+"""
+
+SOURCE = """
+with Cluster(name="job", data="job", **options) as cluster:
+    for _ in range(3000):
+        cluster.broadcast(os.urandom(1000))
+    print("ready")
+    cluster.gone()
+"""
+
+NEWCOMER = """
+name, seed = sys.argv[1:]
+with Cluster(seeds=[seed], name=name, data=name, **options) as cluster:
+    position = cluster.caught_up(timeout=None).result()
+    count = 0
+    for count, message in enumerate(cluster.broadcasts(since=0) if position else (), 1):
+        if message.position >= position:
+            break
+    print("read", count)
+    cluster.gone()
 """
 
 
@@ -129,3 +150,26 @@ def test_broadcasts_that_are_sent_just_before_leaving_all_arrive(
     assert job.process.returncode == 0, job.output()
     assert f"relayed: {is_behind_nat}" in job.output()
     wait_for_all(internet, receiver, count)
+
+
+@pytest.mark.soak
+def test_member_whose_only_neighbor_is_still_fetching_waits_for_everything(
+    internet: NatLab,
+) -> None:
+    """The source is on a slow link, and the second newcomer cannot reach it at all."""
+    source = Program(internet, "job", (sys.executable, "-uc", PRELUDE + SOURCE))
+    source.launch()
+    internet.wait_for(lambda: source.log_lines("^ready"))
+    limit_uplink(internet)
+    internet.host_of("first")
+    internet.partition(["job"], ["second"])
+
+    newcomers = []
+    for name, seed in (("first", "job"), ("second", "first")):
+        command = (sys.executable, "-uc", PRELUDE + NEWCOMER, name)
+        newcomers.append(Program(internet, name, (*command, internet.host_of(seed))))
+        newcomers[-1].launch()
+
+    for newcomer in newcomers:
+        lines = internet.wait_for(partial(newcomer.log_lines, "^read"), timeout=TIMEOUT)
+        assert lines == ["read 3000"]
