@@ -74,7 +74,7 @@ def _class(path: str, cls: type) -> Iterator[str]:
         for name in stable_fields(cls):
             yield f"python {path}.{name}: {_name_of(hints[name])}"
     for name, member in _our_members(cls).items():
-        function = member.fget if isinstance(member, property) else member
+        function: Any = member.fget if isinstance(member, property) else member
         function = getattr(function, "__func__", function)
         is_public = not name.startswith("_") and inspect.isfunction(function)
         if name in PROTOCOL_METHODS:
