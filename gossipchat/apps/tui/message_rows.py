@@ -176,6 +176,8 @@ def search_result_row(message: schema.Message) -> Row:
     time_and_room = f" {format_time(message.time)} {escape_controls(message.room)} "
     if message.thread is not None:
         time_and_room += "(thread) "
+    if message.edited:
+        time_and_room += "(edited) "
     return [("meta", time_and_room), *heading, *_styled(line, MAX_ROW_CHARACTERS)]
 
 
@@ -199,6 +201,10 @@ def _note_row(text: str, columns: int) -> Row:
 
 def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:
     """Return a message's heading and text, or None if its kind is not displayed."""
+    if message.kind is schema.MessageKind.EDIT and message.summary and message.spans:
+        # An edit stands by itself only after a partition, where it may matter most.
+        label = f"{escape_invisible(message.nick)} edited an earlier message to read:"
+        return [("mention", label), ("", " ")], message.spans
     if message.summary:
         return [("notice", "-- ")], (Text(message.summary),)
     if message.redacted:

@@ -108,6 +108,33 @@ def test_bar_steps_through_late_messages_and_the_notice_opens_them(
     assert not any("unreachable" in row or "Alt-U" in row for row in ui.body)
 
 
+@pytest.mark.full
+def test_correction_is_labeled_when_catching_up_and_among_the_pins(
+    team: Devices,
+) -> None:
+    laptop, bert, _ = team.all
+    laptop.set_reachable(bert, is_reachable=True)
+    advice = bert.say(LOBBY, "fail over")
+    laptop.pull(bert)
+    result_of(laptop.owner.sending.pin(advice))
+    ui = ScreenDriver(laptop)
+    laptop.set_reachable(bert, is_reachable=False)
+    result_of(bert.owner.sending.edit(advice, "do NOT fail over"))
+    laptop.settle(20)
+    laptop.set_reachable(bert, is_reachable=True)
+    laptop.pull(bert)
+    settle(ui)
+
+    ui.press("meta o")
+    settle(ui)
+    assert "bert edited an earlier message to read: do NOT" in "".join(ui.body)
+
+    ui.press("esc")
+    ui.type("/pins")
+    settle(ui)
+    assert "(edited) <bert> do NOT fail over" in "".join(ui.body)
+
+
 def test_message_that_is_marked_as_unread_stays_so_until_the_next_visit(
     team: Devices,
 ) -> None:
