@@ -7,6 +7,7 @@ per feed, up to which receipts have left no gap.
 """
 
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.state import ChatState
@@ -41,7 +42,7 @@ class Copies:
     def unconfirmed(self) -> list[EntryId]:
         """Return the last entry of each local feed that needs a receipt."""
         ends = (feed.id.entry(feed.end.first - 1) for feed in self._feeds())
-        return [end for end in ends if not self.is_confirmed(end)]
+        return [end for end in ends if end.seq > self.confirmed_up_to(end.feed)]
 
     def is_confirmed(self, entry: EntryId) -> bool:
         """Return whether a feed needs no more receipts up to an entry."""
@@ -72,22 +73,28 @@ class Copies:
 
     def handle_receipt(self, receipt: ReceiptDatagram) -> list[PersistCounter]:
         """Record a receipt, unless the member lacks entries that we can still send."""
-        feed = next((each for each in self._feeds() if each.id == receipt.feed), None)
-        if feed is None:
-            return []
-        confirmed = self.confirmed_up_to(feed.id)
+        confirmed = self.confirmed_up_to(receipt.feed)
         if receipt.end <= confirmed:
+            return []  # Only the first member's receipt for an entry is news.
+        if self._state.devices.get(receipt.feed.author) is None:
             return []
-        if self._state.log.tip_at(feed.id.entry(receipt.end)) != receipt.tip:
+        if self._state.log.tip_at(receipt.feed.entry(receipt.end)) != receipt.tip:
+            return []
+        if receipt.first <= confirmed + 1:
+            return self._set(_CONFIRMED, receipt.feed, receipt.end)
+        return self._handle_gap(receipt, confirmed)
+
+    def _handle_gap(
+        self, receipt: ReceiptDatagram, confirmed: int
+    ) -> list[PersistCounter]:
+        feed = next((each for each in self._feeds() if each.id == receipt.feed), None)
+        if feed is None or feed.ranges.within(confirmed + 1, receipt.first - 1):
             return []
         changes = []
-        if receipt.first > confirmed + 1:
-            if feed.ranges.within(confirmed + 1, receipt.first - 1):
-                return []
-            if feed.floor > confirmed:
-                # The gap will disappear from receipts when the member's own retention
-                # passes it, so this is the only chance to notice.
-                changes += self._set(_LOST, feed.id, 1)
+        if feed.floor > confirmed:
+            # The gap will disappear from receipts when the member's own retention
+            # passes it, so this is the only chance to notice.
+            changes += self._set(_LOST, feed.id, 1)
         return changes + self._set(_CONFIRMED, feed.id, receipt.end)
 
     def _feeds(self) -> Iterator[Feed]:
@@ -102,5 +109,6 @@ class Copies:
         return [PersistCounter(what=name, value=value)]
 
 
+@lru_cache(maxsize=256)
 def _name(what: str, feed: FeedId) -> str:
     return f"{what} {feed.author.hex()}/{feed.epoch}"

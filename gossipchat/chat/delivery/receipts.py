@@ -379,7 +379,7 @@ class Receipts:
         effects: list[Effect] = [self._query(key, id) for key, id in queries]
         if self.tallies:
             effects += self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
-        return effects
+        return effects + self._schedule_copy_query()
 
     def _notify(self, tally: Tally) -> Notify:
         return Notify(events.ReceiptChanged(id=tally.id, receipt=self._receipt(tally)))
@@ -399,20 +399,21 @@ class Receipts:
     def expect_copies(self) -> list[Effect]:
         """Query members for a while, unless the local entries are confirmed first."""
         self._needs_copies = True
-        if len(self._members) == 1:
-            return []
         self._copy_queries_left = MAX_COPY_QUERIES
+        return self._schedule_copy_query()
+
+    def _schedule_copy_query(self) -> list[Effect]:
+        # While there are tallies, their queries serve the same purpose.
+        if self.tallies or len(self._members) == 1 or not self._copy_queries_left:
+            return []
+        self._needs_copies = bool(self.copies.unconfirmed())
+        if not self._needs_copies:
+            return []
         return self._state.call_later(COPY_QUERY_INTERVAL, self._repeat_copy_query)
 
     def _repeat_copy_query(self) -> list[Effect]:
-        self._needs_copies = bool(self.copies.unconfirmed())
-        if not self._needs_copies or not self._copy_queries_left:
-            return []
-        timer = self._state.call_later(COPY_QUERY_INTERVAL, self._repeat_copy_query)
-        if self.tallies:
-            return timer  # Their queries serve the same purpose.
         self._copy_queries_left -= 1
-        return self.ask_for_copies() + timer
+        return self.ask_for_copies() + self._schedule_copy_query()
 
     def _reachable(self) -> list[AuthorKey]:
         return [

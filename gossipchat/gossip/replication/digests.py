@@ -180,6 +180,7 @@ class DigestExchange:
         is_due: Whether the next flush should include a digest.
         force_next: Whether the next tick sends a digest even if nothing has changed.
         asked_at: When ``ask`` was last called.
+        owed_answer: The neighbor's question that the next digest answers, or 0.
         is_peer_fetching: Whether the neighbor's latest answer said ``is_fetching``.
         has_dropped_offers: Whether we have had to forget, since ``asked_at``, some of
             what the neighbor has advertised.
@@ -196,7 +197,7 @@ class DigestExchange:
         self._question = 0
         self._sent_question = 0
         self._last_answer = 0
-        self._owed_answer = 0
+        self.owed_answer = 0
         self._is_answer_partial = False
         self._is_first = True
         self._wants_reply = False
@@ -235,11 +236,6 @@ class DigestExchange:
         """Whether the neighbor has answered any question on this link."""
         return self._last_answer > 0
 
-    @property
-    def owes_answer(self) -> bool:
-        """Whether the next digest answers a question."""
-        return self._owed_answer > 0
-
     def is_ready(self, *, is_advertising: bool) -> bool:
         """
         Return whether to send a digest now.
@@ -262,11 +258,11 @@ class DigestExchange:
             wants_reply=self._wants_reply,
             day_hashes=self._buckets.by_day.hashes(count) if self._is_first else b"",
             question=self._question if self._question > self._sent_question else 0,
-            answer=self._owed_answer,
+            answer=self.owed_answer,
             is_fetching=is_fetching or self._is_answer_partial,
         )
         self._sent_question = self._question
-        self._owed_answer = 0
+        self.owed_answer = 0
         self._is_answer_partial = False
         self._is_first = False
         self.is_due = False
@@ -314,7 +310,7 @@ class DigestExchange:
 
     def _note_requests(self, theirs: Digest) -> None:
         self.is_due |= theirs.wants_reply or bool(theirs.question)
-        self._owed_answer = theirs.question or self._owed_answer
+        self.owed_answer = theirs.question or self.owed_answer
         if 0 < theirs.answer <= self._sent_question:
             self._last_answer = theirs.answer
             self.is_peer_fetching = theirs.is_fetching

@@ -902,7 +902,7 @@ class Replication:
             *pull.next_haves(self.state, neighbor),
         ]
         if neighbor.digests.is_ready(is_advertising=bool(neighbor.haves)):
-            is_answer = neighbor.digests.owes_answer
+            is_answer = neighbor.digests.owed_answer > 0
             is_fetching = is_answer and self.catch_up.is_fetching(neighbor, now)
             digest = neighbor.digests.take_digest(is_fetching=is_fetching)
             if self.state.history.is_wanted(now) and not neighbor.was_asked_for_history:

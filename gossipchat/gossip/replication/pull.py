@@ -82,7 +82,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
             # This node may be new too, and have learned of the feed only since.
             history_end = max(history_end, state.history.end_of(feed_id))
         ranges = inventory.sendable(feed_id)
-        if not neighbor.digests.owes_answer:
+        if not neighbor.digests.owed_answer:
             ranges = ranges.minus(neighbor.outbox.queued(feed_id))
             for waiting in (state.pacer.held, neighbor.unannounced, neighbor.deferred):
                 if feed_id in waiting:
