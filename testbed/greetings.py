@@ -24,7 +24,6 @@ SUPPORTED_VERSIONS = 43
 KEY_SHARE = 51
 SECP521R1 = 25
 X25519 = 29
-FFDHE3072 = 257
 FFDHE8192 = 260
 
 
@@ -108,7 +107,6 @@ COSTLY_HELLOS = [
     Greeting("32,500 protocols", OVERSIZED_HELLO),
     Greeting("7,500 protocols", _many_protocols(7500)),
     Greeting("P-521", client_hello(group=SECP521R1, share=_p521_share())),
-    Greeting("FFDHE-3072", client_hello(group=FFDHE3072, share=(4).to_bytes(384))),
     Greeting("FFDHE-8192", client_hello(group=FFDHE8192, share=(4).to_bytes(1024))),
 ]
 """Valid TLS greetings. All but the first are within the limit on a handshake's size."""

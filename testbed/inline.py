@@ -185,6 +185,13 @@ class CompleteLog:
     def links(self) -> list[AuthorKey]:
         return []
 
+    @property
+    def health(self) -> CompleteLog:
+        return self
+
+    def is_missing_entries_of(self, authors: object) -> bool:
+        return False
+
     def compared_since(self, since: float) -> set[AuthorKey]:
         return {AuthorKey(bytes(32))}
 

@@ -380,7 +380,9 @@ async def set_room_admin(
     """Appoint or dismiss one of a private room's admins."""
     person = caller.resolve_person(request.user)
     body = RoleChange(person=person.id, is_admin=request.admin)
-    return await _change_rules(caller, request, request.room, body)
+    return await _change_rules(
+        caller, request, request.room, body, out_of_date=request.out_of_date
+    )
 
 
 @HANDLERS.register

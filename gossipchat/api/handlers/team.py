@@ -223,7 +223,7 @@ async def _role(caller: Caller, request: schema.RoleRequest) -> schema.RosterRev
     if person.role is request.role:
         return schema.RosterReview(is_done=True)
     edit = RosterEdit(person=person.id, role=TeamRank[request.role.name])
-    return await _edit(caller, edit, request.keep)
+    return await _edit(caller, edit, request.keep, out_of_date=request.out_of_date)
 
 
 @HANDLERS.register
@@ -235,7 +235,13 @@ async def _primary_device(
     if device == _admin(caller).roster.people[person].primary:
         return schema.RosterReview(is_done=True)
     edit = RosterEdit(person=person, primary=device)
-    return await _edit(caller, edit, request.keep, request.recovery_key)
+    return await _edit(
+        caller,
+        edit,
+        request.keep,
+        request.recovery_key,
+        out_of_date=request.out_of_date,
+    )
 
 
 @HANDLERS.register
@@ -312,7 +318,7 @@ async def _edit(
     keep: tuple[str, ...] | None,
     recovery_key: str | None = None,
     *,
-    out_of_date: bool = False,
+    out_of_date: bool,
 ) -> schema.RosterReview:
     admin = _admin(caller)
     pending = await admin.edit(edit, keep, recovery_key, out_of_date=out_of_date)

@@ -295,6 +295,8 @@ class SetRoomAdminRequest(
     room: ConversationRef
     user: PersonRef
     admin: bool = True
+    out_of_date: bool = False
+    """Whether to dismiss although this node may not have caught up."""
 
 
 class KickRequest(WriteRequest, frozen=True, kw_only=True, tag="kick"):

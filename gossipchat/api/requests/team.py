@@ -104,9 +104,9 @@ class RosterReview(Result, frozen=True, kw_only=True):
     """In the preview of a device's removal, the webhooks that it added to servers. They
     keep working, so offer ``remove_webhook`` for each."""
     out_of_date: str = ""
-    """In the preview of a removal, what could be lost because this node has reached
-    nobody or is still fetching. Ask about this separately, and set ``out_of_date`` in
-    the request if the user agrees."""
+    """In the preview of a removal, what could be lost because this node has not caught
+    up. Ask about this separately, and set ``out_of_date`` in the request if the user
+    agrees."""
 
 
 class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"):
@@ -193,6 +193,8 @@ class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="r
     user: PersonRef
     role: Role
     keep: tuple[str, ...] | None = None
+    out_of_date: bool = False
+    """Whether to go ahead although this node may not have caught up."""
 
 
 class PrimaryDeviceRequest(
@@ -208,6 +210,8 @@ class PrimaryDeviceRequest(
     recovery_key: str | None = None
     """The contents of the recovery key's file. Changes to the owner require it."""
     keep: tuple[str, ...] | None = None
+    out_of_date: bool = False
+    """Whether to go ahead although this node may not have caught up."""
 
 
 class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="owner"):
@@ -220,7 +224,7 @@ class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="
     """The contents of the recovery key's file."""
     keep: tuple[str, ...] | None = None
     out_of_date: bool = False
-    """As for ``remove``, if the change removes the former owner."""
+    """Whether to go ahead although this node may not have caught up."""
 
 
 class RepeatChangeRequest(
@@ -237,7 +241,7 @@ class RepeatChangeRequest(
     change: str
     keep: tuple[str, ...] | None = None
     out_of_date: bool = False
-    """As for ``remove``, if the change is a removal."""
+    """Whether to go ahead although this node may not have caught up."""
 
 
 class DismissChangeRequest(

@@ -1,4 +1,4 @@
-"""Ask before a removal on a node that may lack some of the removed messages."""
+"""Ask before a change on a node that may lack something that the change discards."""
 
 import click
 
@@ -10,7 +10,7 @@ out_of_date_option = click.option(
     "--out-of-date",
     is_flag=True,
     help="Go ahead even if this computer has not caught up, which can discard"
-    " messages.",
+    " messages or devices.",
 )
 
 

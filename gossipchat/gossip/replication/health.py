@@ -17,6 +17,7 @@ A question lists the feeds that changed most recently. If the unconfirmed ones d
 all fit, as after a restart, the node first tries a digest of its whole inventory.
 """
 
+from collections.abc import Container
 from heapq import nsmallest
 from itertools import count
 from math import ceil
@@ -217,6 +218,21 @@ class DeliveryHealth:
         """Return the members with which messages are stuck, sorted by name."""
         found = filter(None, map(self._blockage, self._contacts.values()))
         return sorted(found, key=lambda blockage: blockage.name)
+
+    def is_missing_entries_of(self, authors: Container[AuthorKey]) -> bool:
+        """
+        Return whether a live member has entries by the authors that we may lack.
+
+        A question lists only some feeds, so any author's may be among stuck entries.
+        """
+        return any(
+            contact.incoming_seconds >= WARNING_DELAY
+            or any(
+                feed.author in authors for feed in self._missing(contact.wait.missing)
+            )
+            for contact in self._contacts.values()
+            if contact.wait is not None
+        )
 
     def _blockage(self, contact: _Contact) -> Blockage | None:
         if contact.seconds < WARNING_DELAY:

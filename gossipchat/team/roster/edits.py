@@ -164,6 +164,25 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             if roster.hosts.get(device, device) in devices
         }
 
+    def superseded_devices(self, edit: RosterEdit) -> set[AuthorKey]:
+        """
+        Return the computers whose roster changes an edit undoes unless it lists them.
+
+        Raises:
+            RefusedError: The edit is not allowed.
+        """
+        rank = self._signing_rank(edit)
+        if rank is None:
+            return set()
+        people = {edit.person}
+        if rank is TeamRank.ROOT:
+            people.update(filter(self._has_owner_role, self.roster.people))
+        return {
+            device
+            for device, person in self.roster.devices.items()
+            if person in people and device not in self.roster.hosts
+        }
+
     def deposed_owner(self, edit: RosterEdit) -> PersonId | None:
         """
         Return the current owner if an edit would replace and remove them, or else None.

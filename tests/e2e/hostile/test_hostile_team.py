@@ -136,7 +136,7 @@ def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budge
     (anna,) = lab.start_team(team, "anna")
 
     # An edit waits for any automatic removal that is in progress.
-    assert anna.request("role", user="bert", role="admin")["is_done"]
+    assert anna.request("role", user="bert", role="admin", out_of_date=True)["is_done"]
     assert len(anna.stream("team")[0]["leaving"]) == 14
     assert "roster is nearly full" in str(anna.request("status")["warnings"])
 

@@ -201,8 +201,12 @@ def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> No
         [bert, desktop], lambda node: node.stream("team")[0]["is_removed"]
     )
 
+    # No node lets a removed device catch up.
     review = desktop.request(
-        "owner", user="anna", recovery_key=format_recovery_key(team.recovery_key)
+        "owner",
+        user="anna",
+        recovery_key=format_recovery_key(team.recovery_key),
+        out_of_date=True,
     )
     by_thief = [
         change["id"]
@@ -211,7 +215,8 @@ def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> No
     ]
     assert len(by_thief) == 2
     discard = [f"--discard={change[:12]}" for change in by_thief]
-    succeed(desktop, "team", "owner", "anna", "--recovery-key", key, *discard)
+    options = ("--recovery-key", key, "--out-of-date", *discard)
+    succeed(desktop, "team", "owner", "anna", *options)
     succeed(desktop, "remove", "anna", "--device", "anna")
 
     roster["anna"] = ("owner", {"desktop"})

@@ -128,7 +128,7 @@ def test_hosted_people_sign_in_again_after_the_server_is_replaced(lab: Lab) -> N
     hub.destroy()
     review = anna.request("remove", user="hub", server=True, preview=True)
     assert "no other device: wren" in " ".join(review["consequences"])
-    run(anna, "server", "remove", "hub", "--yes")
+    run(anna, "server", "remove", "hub", "--yes", "--out-of-date")
     add_hub(anna, "spare")
 
     with open_link(run(anna, "phone", "--yes")) as phone:

@@ -108,7 +108,7 @@ def test_every_dialog_is_opened_traversed_and_closed_with_the_keyboard(
 
     # Only a device that is alone in its team can join another one.
     click(ui, "People", "Options for bert", "Remove from team", "Continue")
-    click(ui, "Confirm and remove")
+    click(ui, "Go ahead without catching up", "Confirm and remove")
     ui.wait_for(lambda: len(ui.texts(".person-row")) == 1, "Bert has been removed")
     ui.wait_for(lambda: ui.texts("dialog.people:focus"), "the dialog has the focus")
     close_dialogs(ui)

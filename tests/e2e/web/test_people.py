@@ -145,7 +145,13 @@ def test_devices_and_ownership_are_managed_from_a_persons_profile(
     ui.wait_for(lambda: len(ui.texts(".person-devices li")) == 2, "two devices")
     ui.assert_accessible_in_all_layouts()
     ui.click(".person-devices li:not(:has(.tag)) button")
-    click(ui, "Make primary", "Make primary")
+    click(
+        ui,
+        "Make primary",
+        "Make primary",
+        "Go ahead without catching up",
+        "Make primary",
+    )
     confirm_any_review(ui, "Confirm and make primary")
     assert bert() == {laptop: False, tablet: True}
     ui.wait_for(lambda: ui.texts(".person-devices .tag") == ["Primary"], "the tag")
@@ -162,7 +168,7 @@ def test_devices_and_ownership_are_managed_from_a_persons_profile(
     ui.wait_for_text("recovery key", "[role=alert]")
     ui.assert_accessible_in_all_layouts()
     fill(ui, "Recovery key", format_recovery_key(team.recovery_key).splitlines()[-1])
-    click(ui, "Make owner")
+    click(ui, "Make owner", "Go ahead without catching up", "Make owner")
     confirm_any_review(ui, "Confirm and make owner")
     wait_for_row(ui, "bert", "Owner")
     wait_for_row(ui, "anna", "Admin")

@@ -53,7 +53,7 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         click(ui, "Remove hub", "Continue")
         ui.wait_for_text("The team loses the server hub", "dialog.roster-change")
         ui.wait_for_text("cannot reach each other", "dialog.roster-change")
-        click(ui, "Confirm and remove")
+        click(ui, "Go ahead without catching up", "Confirm and remove")
         ui.wait_for_text("Your team has no server", "dialog")
         assert not ui.console_errors()
 

@@ -193,11 +193,14 @@ def promote(session: NodeSession, room: str, user: str) -> None:
 @command(ROOMS, example="gossipchat rooms demote '&family' bert")
 @room_argument
 @user_argument
+@out_of_date_option
 @pass_session
-def demote(session: NodeSession, room: str, user: str) -> None:
+def demote(session: NodeSession, room: str, user: str, out_of_date: bool) -> None:
     """Make an admin of a private room an ordinary member again."""
-    request = schema.SetRoomAdminRequest(room=room, user=user, admin=False)
-    result = session.client.request(request)
+    request = schema.SetRoomAdminRequest(
+        room=room, user=user, admin=False, out_of_date=out_of_date
+    )
+    result = _request_removal(session.client, request, may_ask=not session.as_json)
     session.print_result(result, escape_controls(f"{user} is not an admin of {room}."))
 
 

@@ -164,8 +164,8 @@ def remove(
     asked which of them to keep.
 
     Only the messages that this node has received from them stay visible, for everyone.
-    If this node has reached nobody or is still fetching, you are therefore asked
-    separately. Without a terminal, or with --yes, the removal then needs --out-of-date.
+    If this node cannot catch up, you are therefore asked separately. Without a
+    terminal, or with --yes, the removal then needs --out-of-date.
 
     The phones that a removed device signed in are signed out. Someone who has lost
     their only computer needs --keep-sign-ins to link another from their phone. The
@@ -226,15 +226,22 @@ def confirm_and_remove(
 @command(TEAM, example="gossipchat team role bert admin", aliases=["role"])
 @nick_argument
 @click.argument("role", type=click.Choice([Role.ADMIN.value, Role.MEMBER.value]))
+@out_of_date_option
 @review_options
 @pass_session
-def role(session: NodeSession, nick: str, role: str, options: ReviewOptions) -> None:
+def role(
+    session: NodeSession,
+    nick: str,
+    role: str,
+    out_of_date: bool,
+    options: ReviewOptions,
+) -> None:
     """
     Make a person an admin or a member.
 
     Admins invite and remove members. Only the team's owner can change roles.
     """
-    request = schema.RoleRequest(user=nick, role=Role(role))
+    request = schema.RoleRequest(user=nick, role=Role(role), out_of_date=out_of_date)
     noun = "an admin" if request.role is Role.ADMIN else "a member"
     _change(session, request, options, f"{nick} is now {noun}.")
 
@@ -242,12 +249,14 @@ def role(session: NodeSession, nick: str, role: str, options: ReviewOptions) -> 
 @command(TEAM, example="gossipchat team primary-device bert desktop")
 @click.argument("names", metavar="[NICK] NAME", nargs=-1, required=True)
 @recovery_key_option(required=False)
+@out_of_date_option
 @review_options
 @pass_session
 def primary_device(
     session: NodeSession,
     names: tuple[str, ...],
     recovery_key: Path | None,
+    out_of_date: bool,
     options: ReviewOptions,
 ) -> None:
     """
@@ -265,6 +274,7 @@ def primary_device(
     request = schema.PrimaryDeviceRequest(
         user=names[0] if len(names) == 2 else None,
         device=names[-1],
+        out_of_date=out_of_date,
         recovery_key=_read_key(recovery_key) if recovery_key else None,
     )
     outcome = f"{request.device} is now the primary device."
@@ -322,19 +332,20 @@ def _change(
 
     If the node needs confirmation first, prompt the user and send the request again.
     """
-    try:
-        result = session.client.request(request)
-    except ConfirmationNeededError as exc:
-        confirm_out_of_date(str(exc), may_ask=_can_ask(options))
-        request = replace(request, out_of_date=True)
-        result = session.client.request(request)
-    if not result.is_done and request.keep is None:
-        request = replace(request, keep=_review(result, options))
-        result = session.client.request(request)
-    while not result.is_done:
-        # The node has found that the change discards messages.
-        _confirm(result.warning, options)
-        result = session.client.request(request)
+    while True:
+        try:
+            result = session.client.request(request)
+        except ConfirmationNeededError as exc:
+            confirm_out_of_date(str(exc), may_ask=_can_ask(options))
+            request = replace(request, out_of_date=True)
+            continue
+        if result.is_done:
+            break
+        if request.keep is None:
+            request = replace(request, keep=_review(result, options))
+        else:
+            # The node has found that the change discards messages.
+            _confirm(result.warning, options)
     session.print_result(result, escape_controls(outcome))
 
 

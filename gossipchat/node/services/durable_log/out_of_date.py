@@ -1,13 +1,16 @@
 """
-Find out whether a removal would discard messages that other members have received.
+Find out whether this node is too far out of date for a change that can discard things.
 
 A removal from the team or from a private room keeps only the entries that its signer
-has, and cannot be undone. An open link does not show that this node is up to date: a
-laptop that has just woken still has the links that it had when it fell asleep. The node
-therefore asks its neighbors.
+has, and cannot be undone. Likewise, a new role or primary device keeps only those of a
+person's linked devices and invitations that its signer knows.
+
+An open link does not show that this node is up to date: a laptop that has just woken
+still has the links that it had when it fell asleep. The node therefore asks its
+neighbors, and heeds the members whose messages are not getting through.
 """
 
-from collections.abc import Iterable, Set
+from collections.abc import Set
 
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.wording import format_duration, join_with_and, pluralize
@@ -24,58 +27,67 @@ device can keep offering more, so this must not be long."""
 
 async def catch_up(
     member: RunningMember,
-    departing: Set[AuthorKey],
-    nodes: Iterable[AuthorKey],
     *,
-    sent: str,
+    departing: Set[AuthorKey] = frozenset(),
+    superseded: Set[AuthorKey] = frozenset(),
+    loss: str,
 ) -> str:
     """
-    Wait briefly for the entries of the devices that are about to be removed.
+    Wait briefly for whatever a change would discard if this node did not have it.
 
     Args:
         member: The running member.
-        departing: The devices.
-        nodes: The nodes that are expected to receive those devices' entries.
-        sent: Tells the user which messages are at stake, as in "you sent to &ops".
+        departing: The devices that the change removes.
+        superseded: The devices that stay, but whose earlier authority it replaces.
+        loss: A sentence that tells the user what is at stake.
 
     Returns:
-        A warning that says what the removal could lose, or an empty string if this node
-        has whatever its neighbors have from those devices.
+        A warning that includes ``loss``, or an empty string if this node is up to date.
     """
     replication = member.peer.replication
     started_at = member.reactor.seconds()
-    writers = _writers(member, departing)
-    has_witnesses = bool(_witnesses(member, departing, nodes))
-
-    def count_missing() -> int:
-        offered = replication.offered_feeds()
-        feeds = [feed for feed in offered if feed.author in departing]
-        return sum(replication.behind(feeds).values())
+    affected = {*departing, *superseded}
+    writers = _writers(member, affected)
 
     def is_unanswered() -> bool:
-        # Without witnesses, only the departing devices themselves can have more. They
-        # may be gone for good, so their silence is no reason to ask the user.
-        is_expected = has_witnesses or bool(replication.links())
+        # In a team, a neighbor answers only once we have its roster statements too.
         answered = replication.compared_since(started_at)
         # A departing device speaks only for itself. It may have been off for as long as
-        # this node, while its owner wrote from another device.
-        return is_expected and not (answered - departing or answered >= writers)
+        # this node, while its owner wrote from another device. If it is the only other
+        # device that we know, it may have linked one that we do not.
+        return not (answered - departing or answered >= writers)
+
+    def find_problem() -> str:
+        if writers and replication.health.is_missing_entries_of(affected):
+            return "is not getting some messages that other computers have"
+        if is_unanswered():
+            return "has reached nobody else, so it may be out of date"
+        feeds = [
+            feed for feed in replication.offered_feeds() if feed.author in affected
+        ]
+        if missing := sum(replication.behind(feeds).values()):
+            return f"is still fetching up to {pluralize(missing, 'message')}"
+        return ""
 
     def is_caught_up() -> bool:
         member.driver.feed(CompareLogs(since=started_at))  # A link may have opened.
-        return not is_unanswered() and not count_missing()
+        return not find_problem()
 
     await poll_until(member.reactor, is_caught_up, CATCH_UP_TIMEOUT)
-    if has_witnesses and is_unanswered():
-        state = "has reached nobody else, so it may be out of date"
-    elif missing := count_missing():
-        state = f"is still fetching up to {pluralize(missing, 'message')}"
-    else:
+    problem = find_problem()
+    if not problem:
         return ""
     return (
-        f"This computer {state}. Whatever {sent} and has not arrived here would be"
-        " permanently discarded for everyone, even if others have read it. If you can,"
-        " wait until this computer has caught up."
+        f"This computer {problem}. {loss} If you can, wait until this computer has"
+        " caught up."
+    )
+
+
+def describe_discarding(sent: str) -> str:
+    """Describe the loss of the messages that are named, as in "you sent to &ops"."""
+    return (
+        f"Whatever {sent} and has not arrived here would be permanently discarded for"
+        " everyone, even if others have read it."
     )
 
 
@@ -99,10 +111,10 @@ def describe_unreachable(
 
     # The devices that were online most recently are the most likely to have more.
     unreachable = sorted(
-        _witnesses(member, departing, member.team.roster.nodes) - live,
+        set(member.team.roster.nodes) - departing - live - {member.key},
         key=lambda device: (-lost_at.get(device, float("-inf")), device),
     )
-    if not unreachable:
+    if not unreachable or not _writers(member, departing):
         return ""
     return (
         f"This computer cannot reach {join_with_and(list(map(describe, unreachable)))}."
@@ -110,15 +122,6 @@ def describe_unreachable(
     )
 
 
-def _writers(member: RunningMember, departing: Set[AuthorKey]) -> set[AuthorKey]:
-    """Return the other nodes that run the departing devices."""
-    return set(map(member.peer.chat.people.devices.node_of, departing)) - {member.key}
-
-
-def _witnesses(
-    member: RunningMember, departing: Set[AuthorKey], nodes: Iterable[AuthorKey]
-) -> set[AuthorKey]:
-    """Return the remaining nodes that could have entries which this node lacks."""
-    if not _writers(member, departing):
-        return set()
-    return set(nodes) - departing - {member.key}
+def _writers(member: RunningMember, devices: Set[AuthorKey]) -> set[AuthorKey]:
+    """Return the other nodes that run the devices."""
+    return set(map(member.peer.chat.people.devices.node_of, devices)) - {member.key}

@@ -36,7 +36,10 @@ from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
 from gossipchat.chat.private_rooms.room_actions import changes_members
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member.running import RunningMember
-from gossipchat.node.services.durable_log.out_of_date import catch_up
+from gossipchat.node.services.durable_log.out_of_date import (
+    catch_up,
+    describe_discarding,
+)
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.store.messages.conversations import (
     count_room_members,
@@ -376,9 +379,8 @@ class RoomService:
                     if warning := await self._catch_up(room, person):
                         raise ConfirmationNeededError(warning)
                 case RoleChange(person=person, is_admin=False):
-                    # The room lists the changes that a demotion undoes, and offers to
-                    # repeat them, so there is no need to ask.
-                    await self._catch_up(room, person)
+                    if warning := await self._catch_up_with_admin(room, person):
+                        raise ConfirmationNeededError(warning)
             return await self._messages.send_once(request)
 
     @asynccontextmanager
@@ -407,12 +409,19 @@ class RoomService:
 
     async def _catch_up(self, room: PrivateRoom, id: PersonId) -> str:
         """Fetch what a departing member wrote, and return a warning if that fails."""
-        people = self._member.peer.chat.people
-        # A team's nodes carry each other's messages. Other nodes come and go.
-        team = people.roster
+        nick = self._member.peer.chat.people.get(id).nick
         return await catch_up(
             self._member,
-            self.access.devices_in(room, id),
-            self.access.member_nodes(room) if team is None else team.nodes,
-            sent=f"{people.get(id).nick} wrote in {room.name}",
+            departing=self.access.devices_in(room, id),
+            loss=describe_discarding(f"{nick} wrote in {room.name}"),
+        )
+
+    async def _catch_up_with_admin(self, room: PrivateRoom, id: PersonId) -> str:
+        """Do the same as ``_catch_up``, for an admin who is about to be dismissed."""
+        nick = self._member.peer.chat.people.get(id).nick
+        return await catch_up(
+            self._member,
+            superseded=self.access.devices_in(room, id),
+            loss=f"Invitations and removals that {nick} made in {room.name} and that"
+            " have not arrived here would be undone.",
         )

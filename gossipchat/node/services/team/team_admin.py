@@ -40,6 +40,7 @@ from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.out_of_date import (
     catch_up,
+    describe_discarding,
     describe_unreachable,
 )
 from gossipchat.node.services.people.directory import PeopleService
@@ -87,6 +88,11 @@ who ask to leave. Otherwise, the roster would gain a removal from every admin.""
 
 SPREAD_TIMEOUT = 5.0
 """Seconds to wait for another node to receive our own request to leave."""
+
+UNKNOWN_DEVICES_LOST = (
+    "Devices and people that were added since it was last in contact could be locked"
+    " out of the team."
+)
 
 
 class DescribedChange(NamedTuple):
@@ -278,8 +284,8 @@ class TeamAdmin:
             edit: The edit.
             keep: The IDs of the reviewed changes to keep, or None before the review.
             recovery_key: The contents of the recovery key's file.
-            out_of_date: Whether to remove devices although other nodes may have
-                messages from them that this node lacks.
+            out_of_date: Whether to go ahead although other nodes may have messages or
+                roster changes that this node lacks, and that the edit would discard.
 
         Returns:
             None if the edit has taken effect on this node and is on disk.
@@ -465,25 +471,44 @@ class TeamAdmin:
         keep: Collection[str] | None,
         root_key: Ed25519PrivateKey | None,
     ) -> str:
-        """Fetch the entries of any devices that an edit removes. See ``catch_up``."""
+        """Fetch what an edit could discard, and return a warning if that fails."""
+        roster = self.roster
+        warning = await self._catch_up_once(edit, keep, root_key)
+        if warning or self.roster is roster:
+            return warning
+        # We may just have learned of another device that the edit affects.
+        return await self._catch_up_once(edit, keep, root_key)
+
+    async def _catch_up_once(
+        self,
+        edit: RosterEdit,
+        keep: Collection[str] | None,
+        root_key: Ed25519PrivateKey | None,
+    ) -> str:
         editor = self._editor(root_key)
-        deposed = editor.deposed_owner(edit)
-        if not (edit.is_removal or edit.unlink or deposed):
-            return ""
         in_thread = self._member.transport.in_thread
         with self._explaining_refusal(edit):
+            superseded = editor.superseded_devices(edit)
             review: list[RosterStatement] = await in_thread(editor.review, edit)
         discard = set() if keep is None else _unapproved(review, keep)
-        removal = edit
-        if deposed is not None:
+        # A new role or primary device removes only the devices that the review rejects.
+        removal = RosterEdit(
+            person=edit.person, is_removal=edit.is_removal, unlink=edit.unlink
+        )
+        if deposed := editor.deposed_owner(edit):
             removal = RosterEdit(person=deposed, is_removal=True)
         devices_after = await in_thread(editor.devices_after, removal, discard)
         departing = editor.roster.devices.keys() - devices_after.keys()
+        losses = []
+        if departing:
+            losses.append(describe_discarding("was sent from the removed devices"))
+        if superseded and not edit.is_removal:
+            losses.append(UNKNOWN_DEVICES_LOST)
         return await catch_up(
             self._member,
-            departing,
-            editor.roster.nodes,
-            sent="was sent from the removed devices",
+            departing=departing,
+            superseded=superseded,
+            loss=" ".join(losses),
         )
 
     async def _apply(

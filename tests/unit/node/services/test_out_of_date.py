@@ -7,7 +7,11 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from gossipchat.gossip.wire.frames import Digest
+from gossipchat.base.types import Address, NodeName
+from gossipchat.gossip.effects import MemberIdentified
+from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
+from gossipchat.gossip.wire.datagrams import DeliveryQuestion
+from gossipchat.gossip.wire.frames import Digest, FeedRanges
 from gossipchat.node.services.durable_log.out_of_date import CATCH_UP_TIMEOUT, catch_up
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
@@ -22,6 +26,23 @@ from tests.unit.gossip.replication.builders import (
 DEPARTING = 5
 NEIGHBOR = 1
 ROOM = "&ops"
+
+
+def begin_removal(node: ReplicationHarness, clock: Clock) -> list[str]:
+    """Start to catch up, and return the list that will receive the warning."""
+    people = SimpleNamespace(devices=SimpleNamespace(node_of=lambda device: device))
+    member: Any = SimpleNamespace(
+        key=node.core.local_key,
+        reactor=clock,
+        peer=SimpleNamespace(
+            replication=node.core, chat=SimpleNamespace(people=people)
+        ),
+        driver=SimpleNamespace(feed=node.handle),
+    )
+    warnings: list[str] = []
+    waiting = catch_up(member, departing={author(DEPARTING).feed.author}, loss="")
+    Deferred.fromCoroutine(waiting).addCallback(warnings.append)
+    return warnings
 
 
 @pytest.mark.parametrize(
@@ -40,23 +61,9 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
     node = ReplicationHarness()
     node.open_link(NEIGHBOR)
     clock = Clock()
-    people = SimpleNamespace(devices=SimpleNamespace(node_of=lambda device: device))
-    member: Any = SimpleNamespace(
-        key=node.core.local_key,
-        reactor=clock,
-        peer=SimpleNamespace(
-            replication=node.core, chat=SimpleNamespace(people=people)
-        ),
-        driver=SimpleNamespace(feed=node.handle),
-    )
     batches = make_batches(offered_author, 2)
-    warnings: list[str] = []
 
-    departing = {author(DEPARTING).feed.author}
-    waiting = Deferred.fromCoroutine(
-        catch_up(member, departing, [key(NEIGHBOR)], sent="was sent")
-    )
-    waiting.addCallback(warnings.append)
+    warnings = begin_removal(node, clock)
     node.receive(NEIGHBOR, have(1, 2, feed=batches[0].feed))
     node.receive(NEIGHBOR, Digest(bytes(16), answer=1))
     clock.advance(1)
@@ -67,6 +74,40 @@ def test_removal_waits_only_for_the_entries_of_the_departing_device(
     (warning,) = warnings
     assert expected in warning
     assert bool(warning) == bool(expected)
+
+
+@pytest.mark.parametrize(
+    ("offered_author", "seconds", "is_out_of_date"),
+    [
+        pytest.param(DEPARTING, 0, True, id="theirs"),
+        pytest.param(DEPARTING + 1, 0, False, id="in-transit"),
+        pytest.param(DEPARTING + 1, 2 * WARNING_DELAY, True, id="stuck"),
+    ],
+)
+def test_neighbors_answer_does_not_excuse_entries_that_only_an_unlinked_member_has(
+    offered_author: int, seconds: float, is_out_of_date: bool
+) -> None:
+    node = ReplicationHarness()
+    node.open_link(NEIGHBOR)
+    hub = key(NEIGHBOR + 1)
+    address = Address("192.0.2.1", 7946)
+    health = node.core.health
+    health.member_changed(
+        MemberIdentified(name=NodeName("hub"), key=hub, address=address)
+    )
+    offer = FeedRanges.of(author(offered_author).feed, ((1, 10),))
+    health.receive_question(hub, DeliveryQuestion(session=1, serial=1, offers=(offer,)))
+    for check in range(round(seconds / CHECK_INTERVAL)):
+        health.check(check * CHECK_INTERVAL)
+    clock = Clock()
+
+    warnings = begin_removal(node, clock)
+    node.receive(NEIGHBOR, Digest(bytes(16)))
+    clock.pump([1, CATCH_UP_TIMEOUT])
+
+    (warning,) = warnings
+    assert ("is not getting some messages" in warning) == is_out_of_date
+    assert bool(warning) == is_out_of_date
 
 
 def team_with_missed_note(*absent: str) -> InlineTeam:
@@ -145,13 +186,15 @@ def test_message_behind_a_removal_is_sent_after_it_and_withheld_from_the_removed
     assert "she is gone" not in [each.text for each in team["cara"].stored_messages]
 
 
-def test_demotion_waits_for_missing_entries_but_needs_no_confirmation() -> None:
+def test_demotion_in_a_room_needs_a_confirmation_if_the_node_has_reached_nobody() -> (
+    None
+):
     team = team_with_missed_note("anna")
-    anna = team["anna"].api
-    anna.call("set_room_admin", room=ROOM, user="cara")
+    team["anna"].api.call("set_room_admin", room=ROOM, user="cara")
+    demotion = {"room": ROOM, "user": "cara", "admin": False}
 
-    assert anna.request(1, "set_room_admin", room=ROOM, user="cara", admin=False) == []
-    team.run(CATCH_UP_TIMEOUT + 1)
+    refusal = team.ask("anna", "set_room_admin", **demotion)["error"]
 
-    (response,) = anna.receive()
-    assert "ok" in response
+    assert refusal["kind"] == "confirmation_needed"
+    assert "that cara made in &ops" in refusal["text"]
+    assert "ok" in team.ask("anna", "set_room_admin", out_of_date=True, **demotion)

@@ -65,6 +65,43 @@ def test_node_that_reaches_nobody_removes_a_person_only_after_a_confirmation() -
     assert removal.person not in admin.roster.people
 
 
+@pytest.mark.parametrize(
+    "change", ["removal", "unlinking", "promotion", "demotion", "primary", "handover"]
+)
+def test_every_change_to_the_only_colleague_waits_for_contact_with_them(
+    change: str,
+) -> None:
+    """Bert may have linked a device that Anna does not know, and would lock out."""
+    builder = TeamBuilder.of("anna", "bert", admins=["bert"] * (change == "demotion"))
+    if change == "primary":
+        builder.link("laptop", to="bert")
+    team = AdministeredTeam(builder)
+    bert = builder.person("bert")
+    device = builder.device("laptop" if change == "primary" else "bert")
+    edit = {
+        "removal": RosterEdit(person=bert, is_removal=True),
+        "unlinking": RosterEdit(person=bert, unlink=frozenset([device])),
+        "promotion": RosterEdit(person=bert, role=TeamRank.ADMIN),
+        "demotion": RosterEdit(person=bert, role=TeamRank.MEMBER),
+        "primary": RosterEdit(person=bert, primary=device),
+        "handover": RosterEdit(person=bert, role=TeamRank.OWNER),
+    }[change]
+    key = format_recovery_key(builder.recovery_key)
+    admin = team.admin("anna")
+    statements = list(builder.statements)
+
+    team.disconnect("anna")
+    with pytest.raises(ConfirmationNeededError, match="has reached nobody"):
+        team.wait(admin.edit(edit, None, key))
+    assert builder.statements == statements
+
+    team.connect("anna", "bert")
+    if review := team.wait(admin.edit(edit, None, key)):
+        keep = [each.statement.id.hex() for each in review.changes]
+        team.wait(admin.edit(edit, keep, key))
+    assert builder.statements != statements
+
+
 def test_device_is_found_only_by_a_name_or_id_that_fits_no_other() -> None:
     builder = TeamBuilder.of("anna")
     for name in ("laptop-lost", "laptop-new", "impostor"):

@@ -32,6 +32,19 @@ export function removeFromRoom(room, user) {
   return removeOrAsk((out_of_date) => request("kick", { room, user, out_of_date }));
 }
 
+/**
+ * Appoint or dismiss an admin. Dismissing one undoes their changes that have not arrived.
+ *
+ * @param {string} room
+ * @param {string} user
+ * @param {boolean} admin
+ */
+export function setRoomAdmin(room, user, admin) {
+  return removeOrAsk((out_of_date) =>
+    request("set_room_admin", { room, user, admin, out_of_date }),
+  );
+}
+
 /** @param {string} room */
 export function leaveRoom(room) {
   return removeOrAsk((out_of_date) => request("leave_room", { room, out_of_date }));

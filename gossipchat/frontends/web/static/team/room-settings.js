@@ -15,7 +15,7 @@ import { Menu, MenuItem } from "../ui/menu.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 import { openPerson } from "./person.js";
-import { leaveRoom, removeFromRoom } from "./room-removal.js";
+import { leaveRoom, removeFromRoom, setRoomAdmin } from "./room-removal.js";
 import { RoomWebhooks } from "./webhooks.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo, RoomMemberInfo } from "../api/schema.js" */
@@ -247,7 +247,7 @@ function MemberRow({ person, note, tags, actions }) {
  * @param {boolean} isRoomAdmin
  */
 function adminItem({ room, change }, personId, isRoomAdmin) {
-  const toggle = () => request("set_room_admin", { room, user: personId, admin: !isRoomAdmin });
+  const toggle = () => setRoomAdmin(room, personId, !isRoomAdmin);
   return html`<${MenuItem} icon="shield" onSelect=${() => change(toggle)}>
     ${isRoomAdmin ? "Dismiss as room admin" : "Make room admin"}
   <//>`;

@@ -93,7 +93,7 @@ export function changeRole(person, role) {
       ? "Admins can invite people and remove members."
       : "They will no longer be able to invite or remove people.",
     action: isPromotion ? "Make admin" : "Make member",
-    send: ({ keep }) => request("role", { user: person.id, role, keep }),
+    send: ({ keep, out_of_date }) => request("role", { user: person.id, role, keep, out_of_date }),
   });
 }
 
@@ -107,8 +107,14 @@ export function makePrimary(person, device) {
     explanation: "Only a person’s primary device can link other devices and change the team.",
     action: "Make primary",
     needsRecoveryKey: person.role === "owner",
-    send: ({ keep, recovery_key }) =>
-      request("primary_device", { user: person.id, device: device.id, keep, recovery_key }),
+    send: ({ keep, recovery_key, out_of_date }) =>
+      request("primary_device", {
+        user: person.id,
+        device: device.id,
+        keep,
+        recovery_key,
+        out_of_date,
+      }),
   });
 }
 
