@@ -153,10 +153,10 @@ def test_person_with_too_many_feeds_is_removed_after_a_warning(lab: Lab) -> None
         team.statements.append(evil.device_list([evil.invent_former_device(feeds)]))
     (anna,) = lab.start_team(team, "anna")
 
-    assert not anna.request("remove", user="evil", keep=[])["is_done"]
+    assert not anna.request("remove", user="evil", keep=[], out_of_date=True)["is_done"]
     assert "evil" in nicks_on(anna)
 
-    result = anna.run_in_process("remove", "evil")
+    result = anna.run_in_process("remove", "evil", "--out-of-date")
     assert "would discard up to" in result.stderr
     assert nicks_on(anna) == {"anna"}
 

@@ -97,7 +97,7 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
 
 
 def test_removing_a_person_interactively_requires_confirmation(lab: Lab) -> None:
-    (anna,) = lab.start_team(TeamBuilder.of("anna", "bert"), "anna")
+    anna, _ = lab.start_team(TeamBuilder.of("anna", "bert"))
 
     def remove_bert(answer: str) -> int:
         command = ("gossipchat", "remove", "bert", "--data", str(anna.data_dir))

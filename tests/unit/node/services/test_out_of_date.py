@@ -96,7 +96,9 @@ def test_neighbors_answer_does_not_excuse_entries_that_only_an_unlinked_member_h
         MemberIdentified(name=NodeName("hub"), key=hub, address=address)
     )
     offer = FeedRanges.of(author(offered_author).feed, ((1, 10),))
-    health.receive_question(hub, DeliveryQuestion(session=1, serial=1, offers=(offer,)))
+    health.receive_question(
+        hub, DeliveryQuestion(session=1, serial=1, digest=b"", offers=(offer,))
+    )
     for check in range(round(seconds / CHECK_INTERVAL)):
         health.check(check * CHECK_INTERVAL)
     clock = Clock()
