@@ -104,7 +104,7 @@ def test_neighbors_answer_does_not_excuse_entries_that_only_an_unlinked_member_h
     clock = Clock()
 
     warnings = begin_removal(node, clock)
-    node.receive(NEIGHBOR, Digest(bytes(16)))
+    node.receive(NEIGHBOR, Digest(bytes(16), answer=1))
     clock.pump([1, CATCH_UP_TIMEOUT])
 
     (warning,) = warnings
