@@ -92,7 +92,7 @@ def run_job(lab: NatLab, *, count: int, size: int, ending: str) -> Program:
     arguments = (lab.host_of("receiver"), str(count), str(size), ending)
     job = Program(lab, "job", (sys.executable, "-uc", PRELUDE + JOB, *arguments))
     job.launch()
-    job.process.wait(TIMEOUT)
+    lab.wait_for(lambda: job.process.poll() is not None, timeout=TIMEOUT)
     return job
 
 

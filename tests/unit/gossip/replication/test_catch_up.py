@@ -33,10 +33,10 @@ def says_it_is_fetching(node: ReplicationHarness) -> bool:
     return answer.is_fetching
 
 
-def answer(node: ReplicationHarness, link: int, **fields: bool) -> None:
+def answer(node: ReplicationHarness, link: int, *, is_fetching: bool = False) -> None:
     """Answer the first question that the node has asked on a link."""
     node.drain_all()
-    node.receive(link, Digest(MISMATCH, answer=1, **fields))
+    node.receive(link, Digest(MISMATCH, answer=1, is_fetching=is_fetching))
 
 
 def test_node_is_fetching_until_it_has_what_its_other_neighbors_have() -> None:
