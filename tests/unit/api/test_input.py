@@ -275,7 +275,7 @@ def test_archived_room_is_unlisted_until_it_is_restored(typist: Typist) -> None:
         (["/nick anna"], "known as anna"),
         (["/name Alice Jones", "/who alice"], "alice (Alice Jones) is online"),
         (["/away tea", "/whois alice"], "Away: tea"),
-        (["/who"], "Online in #lobby: alice, bob"),
+        (["/who"], "Online in #lobby: alice and bob"),
         (["/private a", "/invite bob", "/promote bob", "/who"], "bob, admin"),
         (["/mute", "/ignore bob"], "Muted: #lobby, @bob"),
         (["/mute bob", "/unignore bob"], "No rooms or people"),
