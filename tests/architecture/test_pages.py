@@ -80,6 +80,7 @@ def test_promises_page_matches_the_markers_on_the_tests() -> None:
     assert read(DOCS / "reference" / "promises.md") == render_promises_page()
 
 
+@pytest.mark.full
 def test_every_promise_has_a_test_and_every_marker_names_a_promise() -> None:
     assert set(find_marked_tests()) == {*FAULTS, *ATTACKS}
 

@@ -31,12 +31,14 @@ def module(path: str, text: str) -> Source:
     return Source(path=f"gossipchat/{path}", text=text)
 
 
+@pytest.mark.full
 def test_modules_do_not_bypass_the_layers_through_the_top_of_the_package() -> None:
     assert violations(library_imports, *PACKAGE) == []
     bypass = module("gossip/wire/frames.py", "from gossipchat import Cluster")
     assert len(violations(library_imports, bypass)) == 1
 
 
+@pytest.mark.full
 def test_protocol_core_and_simulator_do_no_io() -> None:
     """
     A simulation is reproducible only if it uses no real clock, file or randomness.
@@ -44,10 +46,12 @@ def test_protocol_core_and_simulator_do_no_io() -> None:
     assert violations(io_violations, *PACKAGE, *SIMULATOR) == []
 
 
+@pytest.mark.full
 def test_layers_below_the_node_do_not_use_the_global_reactor() -> None:
     assert violations(reactor_violations, *PACKAGE) == []
 
 
+@pytest.mark.full
 def test_public_class_names_are_unique() -> None:
     assert list(duplicate_class_names(PACKAGE)) == []
 

@@ -13,6 +13,7 @@ from testbed.network.interfaces import delay_unavailable_reason
 from testbed.network.namespaces import namespaces_unavailable_reason
 
 
+@pytest.mark.full
 def test_simulated_packet_loss_is_reported_in_a_row_of_its_own() -> None:
     job = Job(size=4, scenario="loss", level=10, seed=1, seconds=9)
 

@@ -1,10 +1,13 @@
 """Tests for the partition-recovery benchmark."""
 
+import pytest
+
 from bench.harness.systems import REPOSITORY_ROOT
 from bench.partition_recovery import Job, format_table, simulate
 from bench.real import partition_recovery as real
 
 
+@pytest.mark.full
 def test_simulated_cluster_recovers_from_a_partition_without_false_positives() -> None:
     job = Job(size=4, shape="half", duration=10.0, seed=3)
 

@@ -69,6 +69,7 @@ def test_scale_benchmark_simulates_startup() -> None:
     assert metrics["false_positives"] == 0
 
 
+@pytest.mark.full
 def test_scale_benchmark_simulates_failures_and_the_recovery_from_a_partition() -> None:
     job = scale.Job(scenario="faults", size=9, seed=0, idle_time=1)
 

@@ -7,6 +7,7 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from twisted.application.service import MultiService
 from twisted.internet.defer import gatherResults
 
@@ -181,6 +182,7 @@ class MessagingTests(IntegrationTestCase):
             await alice.event("deploy", bytes(5000))
         self.assertEqual(os.listdir(directory), [])
 
+    @pytest.mark.full
     async def test_restarted_member_receives_missed_events_only_with_replay(
         self,
     ) -> None:
@@ -248,6 +250,7 @@ class MessagingTests(IntegrationTestCase):
         self.assertLess(first.seq, second.seq)
         self.assertGreaterEqual(status.uptime_s, MAX_JOIN_WAIT)
 
+    @pytest.mark.full
     async def test_broadcasts_reach_a_late_joiner_once_and_in_order(self) -> None:
         """History arrives newest first, and only ``since=0`` asks for it."""
         alice = await self.start_member("alice", chat=True, data=self.make_directory())

@@ -124,6 +124,7 @@ class FileTests(NodeTestCase):
         on_disk = b"".join(bytes(path) + path.read_bytes() for path in paths)
         self.assertEqual([secret for secret in secrets if secret in on_disk], [])
 
+    @pytest.mark.full
     @pytest.mark.promise("files")
     async def test_corrupt_copy_is_repaired_and_deletion_reaches_an_offline_node(
         self,
@@ -154,6 +155,7 @@ class FileTests(NodeTestCase):
         )
         await wait_until(lambda: not files_on(cara))
 
+    @pytest.mark.full
     async def test_linked_device_reads_and_deletes_a_file_sent_in_a_direct_message(
         self,
     ) -> None:

@@ -137,6 +137,7 @@ class InviteTests(NodeTestCase):
             await request
         self.assertIn(text, str(caught.exception))
 
+    @pytest.mark.full
     async def test_server_is_added_even_if_its_confirmation_never_arrives(self) -> None:
         """A server whose disk is slow confirms only after the admin's timeout."""
         anna = await self.start_device(TeamBuilder(), "anna")
@@ -258,6 +259,7 @@ class InviteTests(NodeTestCase):
         self.assertEqual(sum(is_success for is_success, _ in results), 1)
         self.assertEqual(len(anna.node.member.team.roster.people), 2)
 
+    @pytest.mark.full
     async def test_joining_a_team_can_be_retried_after_both_sides_crash_before_saving(
         self,
     ) -> None:
@@ -284,6 +286,7 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(set(anna.node.member.team.roster.devices), admitted)
 
+    @pytest.mark.full
     async def test_node_joining_a_team_keeps_its_owner_and_sessions_but_no_messages(
         self,
     ) -> None:
@@ -306,6 +309,7 @@ class InviteTests(NodeTestCase):
         await wait_until(lambda: anna.node.people.table.get(owner).name == "Bert Berg")
         self.assertEqual(anna.node.people.table.get(owner).nick, "bertie")
 
+    @pytest.mark.full
     async def test_joiner_waits_for_an_offline_inviter_and_can_cancel(self) -> None:
         team = TeamBuilder.of("anna", "hub")
         hub = await self.start_device(team, "hub")
@@ -330,6 +334,7 @@ class InviteTests(NodeTestCase):
         await self.restart(anna)
         self.assertEqual(await joining, "Joined Lab as bert.")
 
+    @pytest.mark.full
     async def test_member_not_linked_to_the_inviter_forwards_a_join_request_to_a_relay(
         self,
     ) -> None:
@@ -365,6 +370,7 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(await join(bert.team_services(), code), "Joined Lab as bert.")
 
+    @pytest.mark.full
     async def test_host_request_reaches_a_node_that_accepts_no_connections(
         self,
     ) -> None:
@@ -431,6 +437,7 @@ class InviteTests(NodeTestCase):
         with self.assertRaises(RefusedError):
             await node.enrollment.create_team("")
 
+    @pytest.mark.full
     async def test_member_of_another_team_must_run_leave_team_to_join_even_if_removed(
         self,
     ) -> None:

@@ -613,6 +613,7 @@ class AckTests(LinkTestCase):
 
 
 class FlowControlTests(LinkTestCase):
+    @pytest.mark.full
     def test_sending_frames_writes_immediately_and_reports_when_the_buffer_is_full(
         self,
     ) -> None:
@@ -639,6 +640,7 @@ class FlowControlTests(LinkTestCase):
         client.transport.resumeProducing()
         self.assertEqual(bob.wait_for(Drained, 3), [Drained(link)] * 3)
 
+    @pytest.mark.full
     @pytest.mark.promise("relays")
     def test_routed_frames_for_stalled_links_are_limited_per_link_and_in_total(
         self,
@@ -667,6 +669,7 @@ class FlowControlTests(LinkTestCase):
         self.assertLess(max(accepted), MAX_ROUTED_BACKLOG + 2000)
         self.assertLess(sum(accepted), MAX_TOTAL_ROUTED_BACKLOG + 2000)
 
+    @pytest.mark.full
     def test_flooding_link_is_throttled_and_does_not_starve_other_links(self) -> None:
         bob, quiet_client, _ = self.connect_client()
         LinkClient(bob, encode_frames(*MANY_FRAMES))
@@ -749,6 +752,7 @@ class FlowControlTests(LinkTestCase):
             [ONE_BATCH, SMALL_FRAME, SMALL_FRAME], interval=1.1 / BUSY_RATE
         )
 
+    @pytest.mark.full
     def test_reading_from_links_does_not_pause_during_backfill(self) -> None:
         self.assert_reading_never_pauses([ONE_BATCH] * MAX_COST_PER_TURN, interval=0)
 

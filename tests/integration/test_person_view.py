@@ -5,6 +5,8 @@ from inspect import getmembers, isawaitable, ismethod
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.base.types import EntryId, Reference, RoomName
@@ -91,6 +93,7 @@ class ViewTestCase(NodeTestCase):
 
 
 class CountTests(ViewTestCase):
+    @pytest.mark.full
     async def test_mention_is_cleared_when_it_is_edited_out_or_its_message_is_deleted(
         self,
     ) -> None:
@@ -118,6 +121,7 @@ class CountTests(ViewTestCase):
         await bert.sending.delete(sent)
         await sidebar.shows(anna.names.direct(bert.id), unread=0, mentions=0)
 
+    @pytest.mark.full
     async def test_mute_follows_the_person_and_not_the_nick(self) -> None:
         annas_node, berts_node = await self.start_pair()
         anna = owner_of(annas_node)
@@ -220,6 +224,7 @@ class CountTests(ViewTestCase):
 
 
 class IdentityTests(ViewTestCase):
+    @pytest.mark.full
     async def test_rename_and_restart_preserve_conversations_and_mutes_and_authorship(
         self,
     ) -> None:
@@ -486,6 +491,7 @@ class Eavesdropper:
 
 
 class AccessTests(ViewTestCase):
+    @pytest.mark.full
     async def test_taking_a_persons_former_nick_does_not_reveal_their_direct_messages(
         self,
     ) -> None:

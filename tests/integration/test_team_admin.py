@@ -2,6 +2,7 @@
 
 from threading import Event
 
+import pytest
 from twisted.internet.defer import ensureDeferred
 
 from gossipchat.team.roster.edits import RosterEdit
@@ -33,6 +34,7 @@ class TeamAdminTests(NodeTestCase):
 
         self.assertEqual(order[:2], ["write", "removal"])
 
+    @pytest.mark.full
     async def test_person_is_told_of_a_device_that_was_added_elsewhere(self) -> None:
         team = TeamBuilder.of("anna", "bert")
         team.link("desktop", to="bert")
@@ -60,6 +62,7 @@ class TeamAdminTests(NodeTestCase):
         self.assertEqual(await devices_reported_on("bert"), [])  # It was linked there.
         self.assertEqual(await devices_reported_on("anna"), [])
 
+    @pytest.mark.full
     async def test_removing_a_stolen_device_restores_what_it_unlinked(self) -> None:
         """A thief with Bert's laptop unlinks his phone, and keeps none of its log."""
         team = TeamBuilder.of("anna", "bert")

@@ -241,6 +241,7 @@ def test_removal_discards_messages_when_a_failed_attempt_is_retried() -> None:
     assert cat.texts(LOBBY) == ["one", "two"]
 
 
+@pytest.mark.full
 def test_demoted_admins_earlier_actions_stand_and_concurrent_ones_do_not() -> None:
     office = Office("ann hide one; ann restrict; sync; ann hide two; ann unrestrict")
 
@@ -307,6 +308,7 @@ def test_action_that_counted_stays_while_the_entries_up_to_its_cutoff_are_missin
 # --- Removals and retention -----------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-members")
 @pytest.mark.parametrize("has_expired", [False, True])
 def test_removal_undoes_discarded_actions(
@@ -387,6 +389,7 @@ def test_expired_rules_survive_a_handover_whose_statements_arrive_separately() -
     assert rules_of(node) == RoomRules(is_archived=True, is_restricted=True)
 
 
+@pytest.mark.full
 def test_flood_of_rules_is_judged_in_steps_and_leaves_nothing_once_discarded() -> None:
     office = Office()
     node = office["cat"]
@@ -467,6 +470,7 @@ def test_only_a_private_rooms_admins_can_hide_and_unhide_its_messages() -> None:
     assert office["ann"].texts() == ["secret"]
 
 
+@pytest.mark.full
 def test_demoted_private_admins_concurrent_actions_are_void_but_messages_stay() -> None:
     office = Office()
     nodes = office.nodes.values()
@@ -481,6 +485,7 @@ def test_demoted_private_admins_concurrent_actions_are_void_but_messages_stay() 
         assert not office[name].chat.rules.for_room(ROOM).is_archived
 
 
+@pytest.mark.full
 def test_demoted_private_admins_action_counts_only_once_its_cutoff_is_proven() -> None:
     """Until the cutoff's batch arrives, the action could be in a fork of Ann's feed."""
     office = Office()

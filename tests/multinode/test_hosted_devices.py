@@ -126,6 +126,7 @@ def test_message_is_not_delivered_while_the_only_host_of_a_person_has_quit(
     assert stop_and_count_recipients(team, "hub") == 4
 
 
+@pytest.mark.full
 def test_receipt_counts_a_second_computer_and_a_server_that_have_quit(
     builder: TeamBuilder,
 ) -> None:
@@ -236,6 +237,7 @@ def test_hosted_device_cannot_be_passed_off_as_a_computer(builder: TeamBuilder) 
         )
 
 
+@pytest.mark.full
 @pytest.mark.promise("removal")
 def test_removing_a_host_removes_its_devices_and_keeps_their_messages(
     builder: TeamBuilder,
@@ -420,6 +422,7 @@ def test_admin_cannot_moderate_a_room_from_a_hosted_device(
     assert "only on your own computer" in reason
 
 
+@pytest.mark.full
 @pytest.mark.promise("restarts")
 def test_hosted_device_writes_on_after_its_host_restarts(builder: TeamBuilder) -> None:
     team = InlineTeam(builder)
@@ -435,6 +438,7 @@ def test_hosted_device_writes_on_after_its_host_restarts(builder: TeamBuilder) -
     assert team["anna"].texts("@bert") == team["bert"].texts("@anna") == ["one", "two"]
 
 
+@pytest.mark.full
 def test_hosted_device_of_an_admin_cannot_make_host_requests(
     builder: TeamBuilder,
 ) -> None:
@@ -452,6 +456,7 @@ def test_hosted_device_of_an_admin_cannot_make_host_requests(
     assert isinstance(result(team, asked), RefusedError)
 
 
+@pytest.mark.full
 def test_signing_out_reaches_the_second_host_while_the_first_is_offline(
     builder: TeamBuilder,
 ) -> None:
@@ -482,6 +487,7 @@ def test_hosted_key_stays_without_rank_if_someone_lists_it_as_a_computer(
     assert admins_of(builder.roster)[grant].hosted == (builder.device("phone"),)
 
 
+@pytest.mark.full
 def test_host_cannot_use_a_hosted_persons_nick_as_a_bot(builder: TeamBuilder) -> None:
     team = InlineTeam(builder)
     team.host("phone", on="hub", to="bert")
@@ -490,6 +496,7 @@ def test_host_cannot_use_a_hosted_persons_nick_as_a_bot(builder: TeamBuilder) ->
         team["hub"].people.bot("bert")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_kept", [False, True])
 def test_sessions_end_with_the_computer_that_asked_for_their_link(
     builder: TeamBuilder, is_kept: bool
@@ -515,6 +522,7 @@ def test_sessions_end_with_the_computer_that_asked_for_their_link(
     assert not works(team, thiefs)
 
 
+@pytest.mark.full
 @pytest.mark.promise("revocation")
 def test_sessions_end_with_the_browser_that_asked_for_their_link(
     builder: TeamBuilder,
@@ -541,6 +549,7 @@ def test_sessions_end_with_the_browser_that_asked_for_their_link(
     assert works(team, berts)
 
 
+@pytest.mark.full
 @pytest.mark.promise("revocation")
 @pytest.mark.parametrize("fault", ["crash", "full disk"])
 def test_host_that_fails_to_save_the_end_of_a_session_ends_it_when_it_starts(
@@ -567,6 +576,7 @@ def test_host_that_fails_to_save_the_end_of_a_session_ends_it_when_it_starts(
     assert works(team, berts)
 
 
+@pytest.mark.full
 def test_member_cannot_revoke_a_session_of_another_device(builder: TeamBuilder) -> None:
     team = InlineTeam(builder)
     team.host("phone", on="hub", to="bert")
@@ -581,6 +591,7 @@ def test_member_cannot_revoke_a_session_of_another_device(builder: TeamBuilder) 
     assert works(team, token)
 
 
+@pytest.mark.full
 def test_sessions_from_a_browser_also_end_with_its_computer(
     builder: TeamBuilder,
 ) -> None:
@@ -595,6 +606,7 @@ def test_sessions_from_a_browser_also_end_with_its_computer(
     assert not works(team, thiefs)
 
 
+@pytest.mark.full
 def test_first_link_ends_with_the_admins_session_only_until_it_is_used(
     builder: TeamBuilder,
 ) -> None:

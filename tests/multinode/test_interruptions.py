@@ -79,6 +79,7 @@ def shown(node: TeamNode) -> list[tuple[str, list[str]]]:
     return [(each["code"], each["rooms"]) for each in warnings]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("status", [Status.DEAD, Status.LEFT])
 def test_lost_server_is_shown_after_seconds_and_notifies_once_after_a_minute(
     team: InlineTeam, status: Status
@@ -102,6 +103,7 @@ def test_lost_server_is_shown_after_seconds_and_notifies_once_after_a_minute(
     assert shown(bert) == [("server_unreachable", ["#ops"])]
 
 
+@pytest.mark.full
 def test_laptop_that_is_offline_or_asleep_notifies_nobody_but_a_lone_server_does(
     team: InlineTeam,
 ) -> None:
@@ -135,6 +137,7 @@ def test_lone_laptop_on_its_usual_network_notifies_the_first_client_that_connect
     assert Phone(bert).after() == []
 
 
+@pytest.mark.full
 def test_notification_is_retried_only_while_the_outage_lasts(team: InlineTeam) -> None:
     phone = Phone(team["bert"])
     for status, expected in [(Status.ALIVE, []), (Status.DEAD, [LOST])]:
@@ -146,6 +149,7 @@ def test_notification_is_retried_only_while_the_outage_lasts(team: InlineTeam) -
         assert phone.after(100) == expected
 
 
+@pytest.mark.full
 def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see(
     team: InlineTeam,
 ) -> None:
@@ -170,6 +174,7 @@ def test_webhook_on_a_lost_laptop_is_only_shown_in_rooms_that_the_person_can_see
     assert shown(bert) == [("webhook_host_unreachable", ["&board"])]
 
 
+@pytest.mark.full
 def test_open_client_is_told_of_a_warning_that_only_its_person_can_see(
     team: InlineTeam, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -251,6 +256,7 @@ def test_node_says_that_colleagues_went_offline_only_if_it_saw_them_go(
     assert shown_later(hub) == expected
 
 
+@pytest.mark.full
 def test_cut_cable_gives_one_warning_and_one_notification(team: InlineTeam) -> None:
     anna, bert, hub, monitor = team.nodes.values()
     phone = Phone(bert)
@@ -280,6 +286,7 @@ def test_laptop_that_wakes_and_reaches_nobody_has_one_warning_for_all_lost_alert
     assert shown_later(bert) == [("server_unreachable", ["#lobby", "#ops"])]
 
 
+@pytest.mark.full
 def test_quick_restart_of_a_relay_gives_no_warning_about_those_behind_it(
     team: InlineTeam,
 ) -> None:
@@ -339,6 +346,7 @@ def test_phone_gets_advice_for_a_phone_and_hears_nothing_of_clocks(
     assert "tell whoever runs the server" in on_phone.advice
 
 
+@pytest.mark.full
 def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) -> None:
     client = team["anna"].api
     for number in range(MAX_WEBHOOKS_PER_BOT):
@@ -373,6 +381,7 @@ def test_delivery_to_servers_and_computers_with_webhooks_is_checked_in_every_rou
         assert health.alert_hosts == {anna.key, monitor.key}
 
 
+@pytest.mark.full
 def test_warning_for_one_person_notifies_nobody_else_on_their_node(
     team: InlineTeam,
 ) -> None:

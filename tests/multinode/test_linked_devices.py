@@ -97,6 +97,7 @@ def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
     return [derive_deletion_key(secret, id, order_key) for secret in secrets]
 
 
+@pytest.mark.full
 def test_restarting_devices_writes_nothing_to_the_log(team: Devices) -> None:
     laptop, bert = team.laptop, team.bert
     phone = team.link("phone")
@@ -344,6 +345,7 @@ def test_keys_of_a_bot_are_not_shared_with_a_linked_device(
 # --- Editing and deleting -------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_linked_device_can_edit_unreact_and_delete_while_the_sender_is_offline(
     team: Devices,
 ) -> None:
@@ -571,6 +573,7 @@ def test_deletion_secret_is_not_reused_after_a_device_removal_is_undone(
     assert lost.entry(message).is_erased
 
 
+@pytest.mark.full
 def test_linked_device_shares_only_the_deletion_secrets_of_its_own_time(
     team: Devices,
 ) -> None:
@@ -593,6 +596,7 @@ def test_linked_device_shares_only_the_deletion_secrets_of_its_own_time(
 # --- Conversation state ---------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_others(
     team: Devices,
 ) -> None:
@@ -623,6 +627,7 @@ def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_other
     assert (state.unread, state.read) == (0, state.newest)
 
 
+@pytest.mark.full
 def test_late_mention_reopens_a_room_that_was_closed_on_another_device(
     team: Devices,
 ) -> None:
@@ -767,6 +772,7 @@ def test_restored_device_adopts_its_own_later_choices_instead_of_undoing_them(
     assert laptop.owner.mutes.all() == phone.owner.mutes.all() == [LOBBY]
 
 
+@pytest.mark.full
 def test_reading_a_busy_room_writes_few_log_entries_to_sync_read_markers(
     team: Devices,
 ) -> None:

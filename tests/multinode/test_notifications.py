@@ -83,6 +83,7 @@ def test_private_text_is_quoted_only_for_a_recipient_that_asked_for_it(
     assert discreet.after() == [("bob in #ops", "@alice in public")]
 
 
+@pytest.mark.full
 def test_message_that_is_read_or_deleted_in_time_causes_no_notification(
     node: FakeNode, api: InMemoryClient
 ) -> None:
@@ -118,6 +119,7 @@ def test_only_reading_in_another_client_delays_a_notification(node: FakeNode) ->
     assert phone.after(20) == [("bob", "two")]
 
 
+@pytest.mark.full
 def test_reading_on_a_laptop_delays_or_cancels_a_hosted_devices_notification() -> None:
     builder = TeamBuilder.of("anna", "bert")
     builder.add_server("hub")
@@ -139,6 +141,7 @@ def test_reading_on_a_laptop_delays_or_cancels_a_hosted_devices_notification() -
     assert phone.after(20) == [("anna", "never read")]
 
 
+@pytest.mark.full
 def test_backfill_causes_one_summary() -> None:
     team = InlineTeam(TeamBuilder.of("anna", "bert", "cara"))
     phone = Phone(team["bert"])
@@ -154,6 +157,7 @@ def test_backfill_causes_one_summary() -> None:
     ]
 
 
+@pytest.mark.full
 def test_message_in_a_duplicate_of_a_group_notifies() -> None:
     """Both sides of a partition start the group, and the two rooms show as one."""
     team = InlineTeam(TeamBuilder.of("anna", "bert", "cara"))
@@ -194,6 +198,7 @@ def test_first_message_notifies_at_once_and_the_next_ones_are_combined(
     assert phone.after(600) == []
 
 
+@pytest.mark.full
 def test_earlier_alerts_never_silence_a_later_one(
     node: FakeNode, api: InMemoryClient
 ) -> None:
@@ -204,6 +209,7 @@ def test_earlier_alerts_never_silence_a_later_one(
         assert phone.after(20) == [("monitor in #lobby", text)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("level", ["all", "mentions"])
 def test_more_alerts_than_are_counted_hide_neither_the_first_nor_a_mention_by_name(
     node: FakeNode, api: InMemoryClient, level: str

@@ -83,6 +83,7 @@ def test_restarts_continue_the_feed_and_a_restore_begins_one_more() -> None:
     assert revoked_on(ann) == set("abcd")
 
 
+@pytest.mark.full
 def test_restored_founder_relearns_a_kick_and_a_demotion_after_retention() -> None:
     ann, bob, cat, *_ = family("ann promote bob; sync")
     restored = snapshot_of(ann)

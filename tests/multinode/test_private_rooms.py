@@ -127,6 +127,7 @@ def test_unauthorized_action_is_rejected_with_a_reason(step: str, reason: str) -
         play(step, *nodes)
 
 
+@pytest.mark.full
 def test_modified_node_cannot_gain_privileges() -> None:
     ann, bob, cat, dan, _ = family("ann promote bob; sync")
     creation = ann.access.known(ROOM).roster.members[ann.owner]
@@ -158,6 +159,7 @@ def test_modified_node_cannot_gain_privileges() -> None:
     assert not ann.chat.rules.for_room(ROOM).is_archived
 
 
+@pytest.mark.full
 def test_message_is_encrypted_for_the_members_at_the_time_of_sending() -> None:
     ann, bob, cat, *_ = family()
     ann.feed(
@@ -185,6 +187,7 @@ def test_room_key_that_was_not_persisted_is_not_used() -> None:
     assert ann.texts() == ["two"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_messages_are_held_until_their_missing_key_arrives(
     is_killed: bool,
@@ -208,6 +211,7 @@ def test_messages_are_held_until_their_missing_key_arrives(
     assert not startup.read_state(ann.database, WALL, 0).has_due_room_messages
 
 
+@pytest.mark.full
 def test_every_missing_key_is_requested_while_a_feed_is_fetched_backward() -> None:
     ann, bob, *_ = family()
     before = len(bob.batches())
@@ -334,6 +338,7 @@ def test_backdated_entries_from_a_removed_member_are_rejected(
         assert not {"without bob", "cat knows"} & set(node.delivered_texts())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("orders", [15, pytest.param(2000, marks=pytest.mark.soak)])
 def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> None:
     (ann, _, cat, *_), forged = removed_admin_attack()
@@ -349,6 +354,7 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
         assert node.texts() == HONEST
 
 
+@pytest.mark.full
 def test_member_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
     """
     Bob invited Dan, whom the founder then promoted, so Dan stays when Bob is kicked.
@@ -360,6 +366,7 @@ def test_member_promoted_by_the_founder_survives_removal_of_the_inviter() -> Non
     assert ann.members() == cat.members() == "ann cat dan"
 
 
+@pytest.mark.full
 def test_demoted_admin_cannot_remove_more_members() -> None:
     nodes = family("ann promote bob; ann invite dan; sync; bob kick cat")
     ann, *_ = nodes
@@ -367,6 +374,7 @@ def test_demoted_admin_cannot_remove_more_members() -> None:
     assert ann.members() == "ann bob dan"
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_actions_are_valid_only_if_taken_before_the_member_left_the_room() -> None:
     ann, bob, cat, _, eve = family(
@@ -379,6 +387,7 @@ def test_actions_are_valid_only_if_taken_before_the_member_left_the_room() -> No
     assert cat.texts() == ["goodbye"]
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_member_who_left_gets_no_new_keys_even_if_no_admin_is_online() -> None:
     _, bob, cat, *_ = family("bob say hello; cat say hi; sync")
@@ -390,6 +399,7 @@ def test_member_who_left_gets_no_new_keys_even_if_no_admin_is_online() -> None:
     assert bob.texts() == ["hello", "hi"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("role", ["demote", "promote"])
 def test_member_who_has_left_can_be_invited_back_as_a_plain_member(role: str) -> None:
     nodes = family(f"ann {role} bob; ann promote cat; sync; bob say one; bob leave")
@@ -406,6 +416,7 @@ def test_member_who_has_left_can_be_invited_back_as_a_plain_member(role: str) ->
     assert bob.texts() == ["one", "three"]
 
 
+@pytest.mark.full
 def test_admin_who_left_cannot_be_invited_back_until_the_founder_has_seen_it() -> None:
     _, bob, cat, *_ = family("ann promote bob; ann promote cat; sync")
 
@@ -423,11 +434,13 @@ def test_person_without_a_known_encryption_key_cannot_be_invited() -> None:
         ann.chat.room_actions.check_invitable(ann.owner, stranger)
 
 
+@pytest.mark.full
 def test_promotion_does_not_bring_back_a_member_who_has_left_meanwhile() -> None:
     ann, _, cat, *_ = family("bob leave; ann promote bob; sync")
     assert ann.members() == cat.members() == "ann cat"
 
 
+@pytest.mark.full
 def test_admins_can_invite_and_kick_but_not_promote_after_founder_leaves() -> None:
     nodes = family(
         "ann promote bob; ann leave; sync; bob invite dan; bob kick cat; sync"
@@ -485,6 +498,7 @@ def test_departure_covers_more_feeds_than_fit_in_one_statement(
     assert len(standing.cutoffs or ()) > 2500
 
 
+@pytest.mark.full
 def test_member_with_too_many_feeds_is_kicked_after_a_warning() -> None:
     ann, bob, *_ = family()
     give_feeds(bob, 7500, ann)
@@ -525,6 +539,7 @@ def test_member_cannot_keep_writing_after_leaving() -> None:
     assert ann.texts() == []
 
 
+@pytest.mark.full
 def test_actions_before_leaving_a_room_stay_valid_even_if_the_leave_arrives_first() -> (
     None
 ):
@@ -536,6 +551,7 @@ def test_actions_before_leaving_a_room_stay_valid_even_if_the_leave_arrives_firs
     assert ann.texts() == ["goodbye"]
 
 
+@pytest.mark.full
 def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
     ann, bob, *_ = family("ann promote bob; sync")
     bob.add_bot("granny")
@@ -561,6 +577,7 @@ def test_inviter_cannot_forge_a_new_topic_for_an_existing_invitation() -> None:
     assert bob.access.snapshot_topic(ROOM)[1] == ""
 
 
+@pytest.mark.full
 def test_reinvited_member_cannot_read_messages_sent_while_removed() -> None:
     ann, bob, *_ = family("ann kick bob; bob say too late; ann say between")
     play("ann invite bob; sync; bob say back; sync", ann, bob)
@@ -568,6 +585,7 @@ def test_reinvited_member_cannot_read_messages_sent_while_removed() -> None:
     assert bob.texts() == ["back"]
 
 
+@pytest.mark.full
 def test_room_name_is_never_reassigned_to_another_room() -> None:
     _, bob, _, _, eve = family("bob leave; eve found; eve invite bob")
     sync(bob, eve)
@@ -576,6 +594,7 @@ def test_room_name_is_never_reassigned_to_another_room() -> None:
         bob.perform("say", "a secret")
 
 
+@pytest.mark.full
 def test_member_list_survives_retention_and_reaches_new_members() -> None:
     ann, bob, cat, *_ = family("ann promote bob; ann kick cat; sync")
     for node in (ann, bob):
@@ -685,6 +704,7 @@ def test_twenty_years_of_one_admins_changes_survive_the_admins_removal() -> None
 # --- People ---------------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_renames_and_restarts_do_not_affect_ranks_or_room_membership() -> None:
     """Dan takes over Bob's old handle, and must not inherit anything."""
     nodes = family("ann promote bob; sync")
@@ -703,6 +723,7 @@ def test_renames_and_restarts_do_not_affect_ranks_or_room_membership() -> None:
         play("bob say I am the new bob", *nodes)
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("clock_offset_hours", [0, -2])
 @pytest.mark.parametrize("shares_history", [False, True])
@@ -754,6 +775,7 @@ def test_removed_account_immediately_loses_its_rights(action: str, text: str) ->
     assert ann.access.view(ROOM, carl) is None
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_node_stops_receiving_room_keys_once_it_hosts_no_member_of_the_room() -> None:
     ann, _, _, dan, _ = family()
@@ -792,6 +814,7 @@ def test_node_owner_cannot_read_the_private_room_of_a_hosted_account() -> None:
     assert ann.access.readable_rooms(ann.owner) == []
 
 
+@pytest.mark.full
 def test_kicked_node_owner_cannot_read_a_room_that_a_hosted_account_is_still_in() -> (
     None
 ):
@@ -806,6 +829,7 @@ def test_kicked_node_owner_cannot_read_a_room_that_a_hosted_account_is_still_in(
     assert not bob.access.may_read(ROOM, bob.owner)
 
 
+@pytest.mark.full
 def test_archived_room_refuses_messages_and_invitations_until_it_is_restored() -> None:
     nodes = family("ann promote bob; ann archive; sync")
     ann, bob, *_ = nodes
@@ -864,6 +888,7 @@ def test_reinviting_an_existing_member_cannot_change_their_copy_of_the_topic(
         assert node.access.snapshot_topic(ROOM)[1] == ""
 
 
+@pytest.mark.full
 def test_topic_in_an_invitation_with_the_highest_order_key_sorts_first() -> None:
     ann, bob, _, dan, _ = family("ann promote bob; sync")
     dan.receive([bob.forge(*invitation_with_topic(bob, dan, MAX_ORDER_KEY))])
@@ -871,6 +896,7 @@ def test_topic_in_an_invitation_with_the_highest_order_key_sorts_first() -> None
     assert dan.access.snapshot_topic(ROOM) == (0, "lie")
 
 
+@pytest.mark.full
 def test_forged_second_invitation_does_not_hide_an_existing_members_messages() -> None:
     ann, bob, _, dan, _ = family("ann promote bob; ann invite dan; sync; dan join")
     ann.perform("kick", "bob")
@@ -944,6 +970,7 @@ def test_admin_cannot_forge_a_leave_with_the_invitation_of_another_member() -> N
     assert ann.members() == "ann bob cat"
 
 
+@pytest.mark.full
 def test_admin_cannot_hide_the_founders_messages_with_a_removal() -> None:
     ann, bob, cat, *_ = family("ann promote bob; ann say hello; sync")
     cat.receive([bob.forge(bob.change(ann, None))])
@@ -973,6 +1000,7 @@ def test_admin_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> None:
     assert not cat.access.known(ROOM).roster.roster.void
 
 
+@pytest.mark.full
 def test_membership_change_too_large_to_republish_is_ignored() -> None:
     ann, bob, *_ = family("ann promote bob; sync")
     hashes = (bytes(32),) * (MAX_CHANGE_BYTES // 34)
@@ -982,6 +1010,7 @@ def test_membership_change_too_large_to_republish_is_ignored() -> None:
     assert ann.members() == "ann bob cat"
 
 
+@pytest.mark.full
 def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
     """
     Bob republishes his own removal. The new member never receives Bob's copy, so Ann
@@ -1021,6 +1050,7 @@ def test_messages_are_not_sent_to_a_strangers_room_with_the_same_name() -> None:
     play("bob join; bob say I mean it", bob)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_corrupt", [False, True])
 def test_member_list_survives_a_database_rebuild(
     tmp_path: Path, is_corrupt: bool
@@ -1049,6 +1079,7 @@ def test_member_list_survives_a_database_rebuild(
     assert member_ids(ann) == member_ids(new) == {ann.owner, bob.owner, new.owner}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("damage", ["seq = 0", "body = x'c1'"])
 def test_corrupt_key_is_left_out_of_a_rebuilt_database(
     tmp_path: Path, damage: str
@@ -1132,6 +1163,7 @@ def test_work_of_loading_a_room_grows_linearly_and_that_of_starting_does_not_gro
     assert loads[0] < loads[1] < 2.1 * loads[0]
 
 
+@pytest.mark.full
 def test_restarted_node_lists_its_rooms_without_loading_them() -> None:
     ann, bob, *_ = family("ann topic lunch; ann promote bob; sync; bob join; sync")
     before = bob.view()
@@ -1202,6 +1234,7 @@ def test_new_room_that_cannot_be_read_from_disk_is_not_mistaken_for_another() ->
             ann.chat.private_rooms.room_created_by(done.result)
 
 
+@pytest.mark.full
 def test_no_keys_are_shared_while_a_rooms_members_cannot_be_read_from_disk() -> None:
     """The invitee may have been kicked since the store began to look for the keys."""
     ann, _, _, dan, _ = family("bob say one; sync")
@@ -1311,6 +1344,7 @@ def test_room_whose_name_cannot_be_reserved_gets_a_unique_one_and_keeps_it() -> 
     assert list(bob.chat.private_rooms.by_name) == [f"{ROOM.name}~{suffix}"]
 
 
+@pytest.mark.full
 def test_large_room_is_loaded_over_several_turns_but_completely_before_sending() -> (
     None
 ):
@@ -1355,6 +1389,7 @@ def grant_of(node: Node, room: PrivateRoom = ROOM) -> RoomStatement:
     return node.access.known(room).roster.members[node.owner]
 
 
+@pytest.mark.full
 def test_answers_do_not_depend_on_which_rooms_are_cached() -> None:
     nodes = family()
     ann, bob, cat, dan, _ = nodes
@@ -1388,6 +1423,7 @@ def test_room_without_local_members_is_not_loaded_into_memory() -> None:
     assert ann.chat.private_rooms.memory_usage() == before
 
 
+@pytest.mark.full
 def test_node_loads_earlier_kicks_from_disk_when_it_is_invited_to_a_room() -> None:
     nodes = family("ann kick bob; sync")
     ann, *_, dan, _ = nodes
@@ -1423,6 +1459,7 @@ def test_flood_in_a_room_does_not_stop_its_admins_from_removing_members(
     assert dan.access.known(ROOM).size < 0.55 * MAX_STATEMENT_BYTES
 
 
+@pytest.mark.full
 def test_flood_of_invitations_displaces_nobody_elses_invitation() -> None:
     ann, bob, *_, eve = family()
     rooms = bob.chat.private_rooms
@@ -1442,6 +1479,7 @@ def test_flood_of_invitations_displaces_nobody_elses_invitation() -> None:
     assert bob.access.readable_rooms(bob.owner) == listed
 
 
+@pytest.mark.full
 def test_nothing_is_sent_while_some_of_an_admins_changes_cannot_be_loaded() -> None:
     """One of those changes could be a removal."""
     ann, bob, *_ = family("ann promote bob; ann say before; sync")
@@ -1454,6 +1492,7 @@ def test_nothing_is_sent_while_some_of_an_admins_changes_cannot_be_loaded() -> N
     assert ann.texts() == ["before", "after"]
 
 
+@pytest.mark.full
 def test_admin_who_can_add_no_more_members_can_still_remove_them() -> None:
     _, bob, *_ = family("ann promote bob; sync")
     flood(bob, bob, grant_of(bob), count=63)

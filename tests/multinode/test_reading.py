@@ -85,6 +85,7 @@ def moments(device: Device, conversation: Conversation = LOBBY) -> list[str]:
 # --- Read means seen ------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_only_seen_messages_are_read_on_either_device_even_after_a_restart(
     team: Devices,
 ) -> None:
@@ -107,6 +108,7 @@ def test_only_seen_messages_are_read_on_either_device_even_after_a_restart(
     assert laptop.state(LOBBY).unread == 2
 
 
+@pytest.mark.full
 def test_message_that_is_marked_as_unread_is_so_on_both_devices_until_it_is_seen(
     team: Devices,
 ) -> None:
@@ -130,6 +132,7 @@ def test_message_that_is_marked_as_unread_is_so_on_both_devices_until_it_is_seen
     assert unread(laptop) == []
 
 
+@pytest.mark.full
 def test_history_from_before_joining_is_not_unread_on_any_device_however_late_it_comes(
     team: Devices,
 ) -> None:
@@ -339,6 +342,7 @@ def test_prompt_messages_are_not_delayed_even_if_their_device_still_seems_dead(
     assert delayed(laptop) == ["held up"]
 
 
+@pytest.mark.full
 def test_irc_client_is_told_of_a_partition_once(team: Devices) -> None:
     server = Server(team.laptop)
     password = server.new_password("anna")
@@ -403,6 +407,7 @@ def test_crash_is_attributed_to_the_server_and_not_to_its_guests(team: Devices) 
     assert moments(laptop)[0].endswith("hub (crashed) and wren")
 
 
+@pytest.mark.full
 def test_notice_stays_until_its_messages_have_been_read_on_any_device(
     team: Devices,
 ) -> None:

@@ -182,6 +182,7 @@ def test_node_stores_no_new_entries_from_a_device_after_its_removal(
     assert anna.closed_links == []
 
 
+@pytest.mark.full
 @pytest.mark.promise("removal")
 def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_removal(
     team: InlineTeam,
@@ -261,6 +262,7 @@ def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
     assert team["bert"].texts() == ["hello", *kept]
 
 
+@pytest.mark.full
 def test_sync_ends_even_if_nodes_store_different_entries_of_a_removed_device(
     team: InlineTeam,
 ) -> None:
@@ -302,6 +304,7 @@ def test_removal_that_names_a_nonexistent_entry_causes_no_endless_requests(
     assert team["bert"].texts() == ["hello"]
 
 
+@pytest.mark.full
 def test_entries_of_a_newcomer_are_fetched_as_soon_as_their_admission_arrives(
     team: InlineTeam,
 ) -> None:
@@ -375,6 +378,7 @@ def test_nodes_agree_on_a_removed_devices_history_despite_forgeries(
         assert digest_of(team[name]) == digest_of(team["anna"])
 
 
+@pytest.mark.full
 @pytest.mark.promise("removal")
 @pytest.mark.parametrize(
     ("shared", "only_dora", "only_adam"), [(3, 0, 2), (3, 4, 4), (3, 9, 2), (0, 2, 5)]
@@ -480,6 +484,7 @@ def test_two_removals_keep_what_both_admins_had_even_if_later_entries_are_lost(
     assert len({tuple(node.texts()) for node in team.nodes.values()}) == 1
 
 
+@pytest.mark.full
 @pytest.mark.promise("admins")
 def test_removed_device_that_an_admin_makes_primary_gets_no_earlier_messages(
     team: InlineTeam,
@@ -610,6 +615,7 @@ def test_removal_discards_later_entries_everywhere_and_after_a_restart(
     )
 
 
+@pytest.mark.full
 def test_startup_applies_a_pending_removal_and_discards_the_persons_later_entries(
     vandalized: InlineTeam,
 ) -> None:
@@ -621,6 +627,7 @@ def test_startup_applies_a_pending_removal_and_discards_the_persons_later_entrie
     assert visible_state(bert, vandalized) == UNDONE
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("restarts", [False, True])
 def test_discarded_entries_reappear_when_their_authors_removal_is_undone(
     vandalized: InlineTeam, restarts: bool
@@ -646,6 +653,7 @@ def test_discarded_entries_reappear_when_their_authors_removal_is_undone(
     assert erik.texts() == bert.texts()
 
 
+@pytest.mark.full
 def test_person_and_their_messages_are_discarded_if_their_invitation_is_undone(
     team: InlineTeam,
 ) -> None:
@@ -679,6 +687,7 @@ def test_message_that_depends_on_a_discarded_one_appears_without_delay() -> None
     assert "late" not in answer
 
 
+@pytest.mark.full
 def test_private_room_message_sent_after_its_authors_removal_is_discarded(
     team: InlineTeam,
 ) -> None:
@@ -720,6 +729,7 @@ def test_message_flood_from_a_removed_device_is_discarded_in_small_steps(
     assert team["bert"].texts() == ["hello"]
 
 
+@pytest.mark.full
 def test_forged_private_room_entry_is_discarded_but_the_real_one_with_its_id_is_not(
     team: InlineTeam,
 ) -> None:
@@ -741,6 +751,7 @@ def test_forged_private_room_entry_is_discarded_but_the_real_one_with_its_id_is_
     assert discards(records_in(real) + records_in(forged)) == [False, True]
 
 
+@pytest.mark.full
 def test_removed_device_with_only_valid_branches_does_not_make_rooms_load_at_start(
     team: InlineTeam,
 ) -> None:
@@ -832,6 +843,7 @@ def test_erased_message_has_a_placeholder_only_while_its_deletion_counts(
 # --- Live clients ---------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_terminal_drops_a_discarded_message_and_irc_client_is_warned(
     team: InlineTeam,
 ) -> None:

@@ -84,6 +84,7 @@ def restored_from(node: Node, snapshot: sqlite3.Connection) -> Node:
 # --- How long a key lasts -------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_key_outlives_restarts_until_the_members_change() -> None:
     ann, bob, cat, *_ = family("bob say one; sync")
     for text in ("two", "three"):
@@ -121,6 +122,7 @@ def test_restart_does_not_revive_a_key_that_an_unlinked_device_has_received() ->
     assert phone.texts() == ["one"]
 
 
+@pytest.mark.full
 def test_changes_to_people_outside_a_room_need_no_new_key() -> None:
     office = Office("bob say one; sync")
     office.link("phone", to="dan")
@@ -132,6 +134,7 @@ def test_changes_to_people_outside_a_room_need_no_new_key() -> None:
     assert key_count(office["bob"]) == 1
 
 
+@pytest.mark.full
 def test_new_feed_gets_a_new_key() -> None:
     ann, bob, *_ = family("bob say one; sync")
     bob.start(continues_feed=False)
@@ -140,6 +143,7 @@ def test_new_feed_gets_a_new_key() -> None:
     assert ann.texts() == ["one", "two"]
 
 
+@pytest.mark.full
 def test_keys_with_the_same_id_in_several_branches_each_decrypt_their_messages() -> (
     None
 ):
@@ -210,6 +214,7 @@ def test_sharing_resumes_after_a_crash_and_is_not_repeated_afterward() -> None:
     assert len(written(ann, EntryKind.ROOM_HISTORY)) == count
 
 
+@pytest.mark.full
 def test_sharing_is_retried_after_a_failed_write() -> None:
     ann, _, _, dan, _ = family("bob say one; sync")
     ann.key_searches_left = 0
@@ -228,6 +233,7 @@ def test_sharing_is_retried_after_a_failed_write() -> None:
     assert dan.texts() == ["one"]
 
 
+@pytest.mark.full
 def test_sharing_goes_on_without_an_entry_after_a_step_that_finds_no_keys() -> None:
     ann, _, _, dan, _ = family("bob say one; sync")
     ann.key_searches_left = 0
@@ -243,6 +249,7 @@ def test_sharing_goes_on_without_an_entry_after_a_step_that_finds_no_keys() -> N
     assert len(written(ann, EntryKind.ROOM_HISTORY)) == 1
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("error_ms", [-YEAR_MS, 0, YEAR_MS])
 @pytest.mark.parametrize("change", ["", "bob kick cat"])
 def test_invitee_gets_what_a_member_wrote_before_hearing_of_the_invitation(
@@ -281,6 +288,7 @@ def invite_strangers(admin: Node, count: int) -> None:
         )
 
 
+@pytest.mark.full
 def test_invitee_gets_history_from_a_partition_with_many_membership_changes() -> None:
     ann, bob, _, dan, _ = family("ann promote bob; sync")
     play("ann invite dan history; sync", ann, dan)
@@ -292,6 +300,7 @@ def test_invitee_gets_history_from_a_partition_with_many_membership_changes() ->
     assert dan.texts() == ["elsewhere"]
 
 
+@pytest.mark.full
 def test_nothing_is_sent_while_a_room_has_too_many_devices_for_a_key() -> None:
     ann = Node("ann")
     ann.perform("found")
@@ -313,6 +322,7 @@ def test_inviter_withholds_the_keys_after_a_concurrent_invitation_and_kick() -> 
     assert dan.texts() == []
 
 
+@pytest.mark.full
 def test_invitee_who_returns_gets_late_messages_from_the_time_of_their_absence() -> (
     None
 ):
@@ -326,6 +336,7 @@ def test_invitee_who_returns_gets_late_messages_from_the_time_of_their_absence()
     assert cat.texts() == ["offline"]
 
 
+@pytest.mark.full
 def test_keys_that_were_encrypted_for_the_invitee_are_not_sent_again() -> None:
     nodes = family("bob say one; sync; ann invite dan history; sync")
     count = len(written(nodes[0], EntryKind.ROOM_HISTORY))
@@ -362,6 +373,7 @@ def expire_until_now(node: Node, then: Callable[[], None]) -> None:
     node.start()
 
 
+@pytest.mark.full
 def test_history_includes_the_messages_whose_key_entry_has_expired() -> None:
     """Dan and Eve are new nodes, which never saw the entry that published Bob's key."""
     ann, bob, *_ = family("bob say expired; sync")
@@ -448,6 +460,7 @@ def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
     assert ann.texts() == ["one", "two"]
 
 
+@pytest.mark.full
 def test_keys_that_are_found_after_the_invitee_was_kicked_are_not_sent() -> None:
     ann, _, _, dan, _ = family("bob say one; sync")
     ann.key_searches_left = 0
@@ -533,6 +546,7 @@ def test_replacement_device_gets_all_keys_from_a_device_that_was_itself_sent_the
     assert not written(tablet, EntryKind.ROOM_HISTORY)
 
 
+@pytest.mark.full
 def test_new_device_is_not_told_that_it_has_everything_before_the_room_keys() -> None:
     office = Office("bob say one; sync")
     laptop = office["ann"]
@@ -552,6 +566,7 @@ def test_new_device_is_not_told_that_it_has_everything_before_the_room_keys() ->
 # --- Keys on disk ---------------------------------------------------------------------
 
 
+@pytest.mark.full
 def test_loading_a_room_reads_one_key_per_sender_however_many_there_are() -> None:
     ann, bob, *_ = family("bob join; sync")
     ann.receive(write_with_new_keys(bob, 50)[0])
@@ -563,6 +578,7 @@ def test_loading_a_room_reads_one_key_per_sender_however_many_there_are() -> Non
     assert len(list(keys)) == 1
 
 
+@pytest.mark.full
 def test_key_that_is_not_in_the_cache_is_read_from_disk() -> None:
     ann, bob, *_ = family("bob say first; sync")
     ann.chat.private_rooms.keys.cache.limit = 0
@@ -575,6 +591,7 @@ def test_key_that_is_not_in_the_cache_is_read_from_disk() -> None:
     assert ann.delivered_texts() == ann.texts()
 
 
+@pytest.mark.full
 def test_room_state_and_kicks_do_not_depend_on_cached_keys() -> None:
     ann, bob, cat, *_ = family("bob say first; sync")
     ann.chat.private_rooms.keys.cache.limit = 0
@@ -587,6 +604,7 @@ def test_room_state_and_kicks_do_not_depend_on_cached_keys() -> None:
     assert cat.texts() == ["first", "displaces the key"]
 
 
+@pytest.mark.full
 def test_late_key_rereads_only_its_own_messages() -> None:
     ann, bob, *_ = family("bob join")
     first_key = bob.batches()[-1]
@@ -603,6 +621,7 @@ def test_late_key_rereads_only_its_own_messages() -> None:
     assert ann.delivered_texts() == ["early"]
 
 
+@pytest.mark.full
 def test_restart_decrypts_no_message_again() -> None:
     ann, *_ = family("bob say one; cat say two; sync; ann kick cat")
     ann.effects.clear()
@@ -612,6 +631,7 @@ def test_restart_decrypts_no_message_again() -> None:
     assert not any(isinstance(each, events.Reread) for each in ann.effects)
 
 
+@pytest.mark.full
 def test_removal_voids_messages_even_if_the_node_crashes_before_rereading() -> None:
     ann, bob, cat, *_ = family("bob say honest; sync; ann kick bob; bob say late")
     cat.receive(bob.batches())
@@ -637,6 +657,7 @@ def test_kick_voids_messages_when_a_failed_reread_is_retried() -> None:
     assert cat.texts() == ["honest"]
 
 
+@pytest.mark.full
 def test_late_key_decrypts_long_messages_in_steps_of_limited_size() -> None:
     ann, bob, *_ = family("bob join")
     key = bob.batches()[-1]

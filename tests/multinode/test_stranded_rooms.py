@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.events import CreateRoomRequest
 from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
@@ -80,6 +82,7 @@ def sidebar(node: TeamNode) -> dict[str, str]:
     }
 
 
+@pytest.mark.full
 def test_sidebar_shows_one_room_unless_someone_still_writes_in_the_old_one() -> None:
     team = team_with_room()
     bert, carl = team["bert"], team["carl"]
@@ -114,6 +117,7 @@ def said(node: TeamNode, room: str) -> list[str]:
     return texts
 
 
+@pytest.mark.full
 def test_no_message_is_lost_if_two_members_each_create_a_successor_room() -> None:
     team = team_with_room()
     bert, carl = team["bert"], team["carl"]
@@ -133,6 +137,7 @@ def test_no_message_is_lost_if_two_members_each_create_a_successor_room() -> Non
     assert info(carl, berts)["continues"] == OLD
 
 
+@pytest.mark.full
 def test_room_that_has_its_founder_cannot_be_continued_even_by_a_modified_node() -> (
     None
 ):
@@ -170,6 +175,7 @@ def claim_to_continue(team: InlineTeam, name: str) -> str:
     return "&fake"
 
 
+@pytest.mark.full
 def test_continued_room_keeps_its_admins_and_outlives_its_own_founder() -> None:
     team = team_with_room()
     carl = team["carl"]
@@ -187,6 +193,7 @@ def test_continued_room_keeps_its_admins_and_outlives_its_own_founder() -> None:
     assert said(carl, newest) == ["late"]
 
 
+@pytest.mark.full
 def test_founder_is_warned_before_leaving_and_an_admin_before_removing_them() -> None:
     team = team_with_room()
     fay = team["fay"]
@@ -206,6 +213,7 @@ def test_founder_is_warned_before_leaving_and_an_admin_before_removing_them() ->
     assert MEMBERSHIP_NOTICE in created["lines"]
 
 
+@pytest.mark.full
 def test_repeated_request_and_webhook_both_find_the_continued_room() -> None:
     team = team_with_room()
     bert = team["bert"]

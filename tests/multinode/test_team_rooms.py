@@ -43,6 +43,7 @@ def snapshot_entry(snapshot: RoomKey, by: bytes | None = None) -> EntryDraft:
     return EntryDraft(EntryKind.ROOM_SNAPSHOT, msgpack.encode(named))
 
 
+@pytest.mark.full
 def test_linked_device_gets_the_room_with_its_history_and_acts_for_the_person() -> None:
     office = Office("ann say one; bob say two; sync")
 
@@ -72,6 +73,7 @@ def test_linked_device_can_read_exactly_the_messages_that_its_person_can_read(
     assert phone.texts() == (["before", "after"] if shares_history else ["after"])
 
 
+@pytest.mark.full
 def test_new_device_gets_a_missing_room_key_from_a_device_of_the_same_person() -> None:
     """Bob has not learned of Ann's new phone, so he does not encrypt his key for it."""
     office = Office()
@@ -86,6 +88,7 @@ def test_new_device_gets_a_missing_room_key_from_a_device_of_the_same_person() -
     assert phone.texts() == ["from behind a partition"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "failing"),
     [
@@ -116,6 +119,7 @@ def test_linked_device_gets_its_history_when_failed_work_is_retried(
     assert sorted(phone.delivered_texts()) == ["direct", "in the room"]
 
 
+@pytest.mark.full
 def test_one_persons_devices_share_a_limit_on_the_snapshots_that_are_loaded() -> None:
     office = Office()
     bob = office["bob"]
@@ -167,6 +171,7 @@ def test_linked_device_gets_nothing_that_only_a_bot_may_read() -> None:
     assert phone.texts() == ["for both"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_member_writes_a_snapshot_for_a_new_device_only_if_the_inviters_is_lost(
     is_lost: bool,
@@ -192,6 +197,7 @@ def test_member_writes_a_snapshot_for_a_new_device_only_if_the_inviters_is_lost(
     assert [each.envelope.is_for(phone.key) for each in snapshots] == [True] * is_lost
 
 
+@pytest.mark.full
 def test_device_linked_after_all_messages_have_expired_still_gets_the_room() -> None:
     office = Office("ann kick cat; bob join; sync")
     for node in office.nodes.values():
@@ -224,6 +230,7 @@ def test_private_room_keys_change_when_a_device_is_removed_from_the_team() -> No
     assert phone.texts() == ["one"]
 
 
+@pytest.mark.full
 def test_removal_from_the_team_removes_a_person_and_their_bots_from_rooms() -> None:
     office = Office()
     office.team.set_role("bob", TeamRank.ADMIN)
@@ -240,6 +247,7 @@ def test_removal_from_the_team_removes_a_person_and_their_bots_from_rooms() -> N
     assert bob.texts() == ["one"]
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("arrives_first", [False, True])
 def test_removing_a_stolen_device_undoes_the_thiefs_room_changes(
@@ -280,6 +288,7 @@ def test_removing_a_stolen_device_undoes_the_thiefs_room_changes(
     assert dan.texts() == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_trimmed", [False, True])
 def test_admins_can_invite_after_the_founder_has_left_the_team(
     is_trimmed: bool,
@@ -320,6 +329,7 @@ def test_room_survives_when_its_founder_creates_a_team() -> None:
 # --- Attacks that use removals from the team ------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize(
     ("before", "kick"),
@@ -352,6 +362,7 @@ def test_team_admin_cannot_undo_a_kick_by_removing_the_device_that_signed_it(
         cat.start()
 
 
+@pytest.mark.full
 def test_members_are_told_whom_a_removed_device_had_invited() -> None:
     office = Office()
     office.link("phone", to="ann")
@@ -366,6 +377,7 @@ def test_members_are_told_whom_a_removed_device_had_invited() -> None:
     assert not bob.view().invited_by_removed
 
 
+@pytest.mark.full
 def test_room_whose_creation_is_discarded_is_closed() -> None:
     """Cat never accepted her invitation, so the room disappears from her node."""
     office = Office(
@@ -384,6 +396,7 @@ def test_room_whose_creation_is_discarded_is_closed() -> None:
         office.play("bob say three")
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("inviter", ["ann", "phone"])
 def test_discarded_invitation_ends_a_membership_and_discards_its_messages(
@@ -420,6 +433,7 @@ def test_discarded_invitation_ends_a_membership_and_discards_its_messages(
     assert "secret" not in dan.texts()
 
 
+@pytest.mark.full
 def test_messages_under_a_discarded_promotion_remain_but_its_rules_do_not() -> None:
     office = Office()
     tips = office.tips_of("ann")
@@ -435,6 +449,7 @@ def test_messages_under_a_discarded_promotion_remain_but_its_rules_do_not() -> N
         assert not office[name].chat.rules.for_room(ROOM).is_archived
 
 
+@pytest.mark.full
 def test_discarded_kick_cannot_hide_what_the_member_had_written() -> None:
     """Ann's modified node signs a kick that lists none of Bob's messages."""
     office = Office("ann promote cat; cat join; bob say hello; sync")
@@ -449,6 +464,7 @@ def test_discarded_kick_cannot_hide_what_the_member_had_written() -> None:
     assert cat.texts() == ["hello"]
 
 
+@pytest.mark.full
 def test_admin_signs_a_kick_again_if_newcomers_cannot_fetch_the_original() -> None:
     office = Office("ann promote cat; sync")
     tips = office.tips_of("ann")
@@ -465,6 +481,7 @@ def test_admin_signs_a_kick_again_if_newcomers_cannot_fetch_the_original() -> No
     assert new.members() == cat.members() == "bob cat dan"
 
 
+@pytest.mark.full
 def test_repeated_kick_discards_what_an_admin_signed_after_the_first_kick() -> None:
     """
     A team admin removes the phone from which the founder kicked Bob, so the kick is
@@ -491,6 +508,7 @@ def test_repeated_kick_discards_what_an_admin_signed_after_the_first_kick() -> N
         assert not office[name].access.known(ROOM).roster.lapsed_endings
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_leaving_a_room_cannot_be_undone_by_unlinking_the_device_used_to_leave() -> (
     None
@@ -508,6 +526,7 @@ def test_leaving_a_room_cannot_be_undone_by_unlinking_the_device_used_to_leave()
     assert {office[name].members() for name in ("ann", "cat")} == {"ann cat"}
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_kicked_admin_cannot_undo_earlier_changes_by_unlinking_a_device() -> None:
     office = Office("ann promote bob")
@@ -525,6 +544,7 @@ def test_kicked_admin_cannot_undo_earlier_changes_by_unlinking_a_device() -> Non
         office["ann"].start()
 
 
+@pytest.mark.full
 def test_newcomer_gets_ratified_changes_whose_entries_were_discarded() -> None:
     office = Office("ann promote bob")
     office.link("phone", to="bob")
@@ -563,6 +583,7 @@ def test_bot_on_a_removed_device_stays_out_of_rooms_if_the_device_is_relinked() 
     assert phone.key not in office["ann"].access.member_nodes(ROOM)
 
 
+@pytest.mark.full
 def test_kicked_admin_cannot_forge_room_details_for_an_existing_invitation() -> None:
     """
     After being kicked, Bob tries to set the topic that Cat sees by forging a *room
@@ -616,6 +637,7 @@ def test_non_admin_cannot_make_a_new_member_accept_a_forged_invitation(
         dan.start()
 
 
+@pytest.mark.full
 @pytest.mark.promise("private-rooms")
 def test_forged_room_details_from_a_stranger_do_not_block_the_real_invitation() -> None:
     """

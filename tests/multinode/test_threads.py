@@ -172,6 +172,7 @@ def test_dismissing_a_thread_leaves_the_other_threads_unread(team: Devices) -> N
     assert anna.state(LOBBY).unread_threads == {}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["seen", "dismissed"])
 def test_unseen_reply_is_unread_once_an_edit_mentions_the_person(
     team: Devices, way: str
@@ -204,6 +205,7 @@ def follow(device: Device, first: EntryId, *, is_followed: bool) -> None:
     result_of(device.owner.reading.set_following(found, is_followed=is_followed))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["following", "mention"])
 def test_old_replies_are_unread_for_someone_who_comes_to_follow_their_thread(
     team: Devices, way: str
@@ -228,6 +230,7 @@ def test_old_replies_are_unread_for_someone_who_comes_to_follow_their_thread(
     assert listed(laptop) == listed(phone) == [(old, 2)]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", ["writing", "mention", "late mention"])
 def test_unfollowed_thread_is_quiet_on_all_devices_until_it_concerns_the_person(
     team: Devices, way: str
@@ -335,6 +338,7 @@ def test_thread_continues_without_its_first_message(team: Devices, fate: str) ->
     assert listed(anna) == [(first, 1)]
 
 
+@pytest.mark.full
 def test_thread_continues_after_a_kick_voids_its_first_message(team: Devices) -> None:
     """Bert writes, and Cara answers, before either has heard that he was kicked."""
     anna, bert, cara = team.all

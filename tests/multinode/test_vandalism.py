@@ -369,6 +369,7 @@ def write_discarded_entry(team: InlineTeam, write: Callable[[], Any]) -> None:
     team.announce("anna", "bert")
 
 
+@pytest.mark.full
 def test_newcomer_reads_a_kicked_members_messages_that_a_removal_keeps() -> None:
     team = team_with_laptop()
     bert = team["bert"].api
@@ -388,6 +389,7 @@ def test_newcomer_reads_a_kicked_members_messages_that_a_removal_keeps() -> None
     assert "discarded" not in erik.texts()
 
 
+@pytest.mark.full
 def test_newcomer_applies_a_former_admins_actions_that_a_removal_keeps() -> None:
     team = team_with_laptop(admins=["carl"])
     first, second = map(team["bert"].say, ["first", "second"])
@@ -410,6 +412,7 @@ def hide_from(node: TeamNode, user: str, since_ms: int, **fields: Any) -> View:
     return result
 
 
+@pytest.mark.full
 @pytest.mark.promise("theft")
 def test_hide_from_selects_by_arrival_whatever_an_entry_claims() -> None:
     team = team_with_laptop()

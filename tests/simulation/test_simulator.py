@@ -33,6 +33,7 @@ def test_examples_in_the_documentation_run_as_written(
     assert capsys.readouterr().out.startswith("Recovered in ")
 
 
+@pytest.mark.full
 def test_cluster_that_starts_converged_stays_converged_and_idle() -> None:
     """Each member sends about two datagrams per second: one ping and one ack."""
     size = 48
@@ -48,6 +49,7 @@ def test_cluster_that_starts_converged_stays_converged_and_idle() -> None:
     assert harness.traffic().since(before).packets <= 2.3 * size * seconds
 
 
+@pytest.mark.full
 def test_cluster_that_starts_converged_opens_links_and_delivers_messages() -> None:
     cluster = SimulatedCluster(5)
     names = cluster.start_converged(24)
@@ -78,6 +80,7 @@ def run_short_scenario(cluster: SimulatedCluster) -> object:
     return cluster.notifications
 
 
+@pytest.mark.full
 def test_simulation_trace_records_every_kind_of_step_without_changing_the_outcome() -> (
     None
 ):

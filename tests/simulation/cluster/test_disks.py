@@ -92,6 +92,7 @@ def test_messages_are_not_acknowledged_or_sent_until_a_slow_disk_commits() -> No
     assert [message.text for message in receiver.delivered[-2:]] == ["first", "second"]
 
 
+@pytest.mark.full
 @seeds(5)
 def test_corrupt_batches_and_an_erased_disk_are_restored_from_peers(seed: int) -> None:
     """Repaired messages keep their arrival numbers and are not delivered again."""
@@ -121,6 +122,7 @@ def test_corrupt_batches_and_an_erased_disk_are_restored_from_peers(seed: int) -
     )
 
 
+@pytest.mark.full
 @seeds(4)
 def test_messages_deleted_by_retention_are_not_fetched_again(seed: int) -> None:
     """

@@ -25,6 +25,7 @@ from tests.simulation.builders import (
 )
 
 
+@pytest.mark.full
 @seeds(4)
 def test_nodes_that_join_through_one_seed_converge_within_three_seconds(
     seed: int,
@@ -73,6 +74,7 @@ def test_node_that_leaves_is_marked_as_left_and_never_as_dead(seed: int) -> None
     assert not members_reported_as(cluster, DEAD, since=started_at)
 
 
+@pytest.mark.full
 @seeds(2)
 @pytest.mark.parametrize("downtime", [0.5, 40.0])
 def test_restarted_node_rejoins_under_the_same_name(seed: int, downtime: float) -> None:
@@ -111,6 +113,7 @@ def test_restart_of_one_node_does_not_make_the_other_members_refute(seed: int) -
     assert len(refuted) <= 2
 
 
+@pytest.mark.full
 @seeds(2)
 def test_one_way_partition_between_two_nodes_is_routed_around(seed: int) -> None:
     cluster = start_cluster(seed)
@@ -125,6 +128,7 @@ def test_one_way_partition_between_two_nodes_is_routed_around(seed: int) -> None
     assert cluster.membership_converged()
 
 
+@pytest.mark.full
 @seeds(2)
 @pytest.mark.parametrize(
     ("seconds", "is_declared_dead"), [(1, False), (3, False), (8, False), (30, True)]
@@ -148,6 +152,7 @@ def test_paused_node_catches_up_and_does_not_suspect_healthy_members(
     assert bool(dead) == is_declared_dead
 
 
+@pytest.mark.full
 @seeds(2)
 def test_crash_is_detected_in_a_cluster_with_encryption_and_a_label(seed: int) -> None:
     """
@@ -198,6 +203,7 @@ def test_new_node_takes_over_the_name_of_a_crashed_node(seed: int) -> None:
     assert cluster.run_until(lambda: owns_its_name(namesake), timeout=5)
 
 
+@pytest.mark.full
 @seeds(3)
 @pytest.mark.parametrize(("size", "name"), [(5, "n2"), (1, "n0"), (2, "n0"), (5, "n0")])
 def test_node_that_joins_with_a_taken_name_uses_a_fallback_until_the_holder_dies(
@@ -232,6 +238,7 @@ def test_node_that_joins_with_a_taken_name_uses_a_fallback_until_the_holder_dies
     assert cluster.running_nodes[0].status_of(fallback) is None
 
 
+@pytest.mark.full
 @pytest.mark.promise("key-holders")
 @seeds(3)
 def test_forged_leave_message_does_not_release_a_name(seed: int) -> None:
@@ -251,6 +258,7 @@ def test_forged_leave_message_does_not_release_a_name(seed: int) -> None:
     assert owns_its_name(owner)
 
 
+@pytest.mark.full
 @pytest.mark.promise("names")
 @seeds(3)
 def test_name_conflict_after_a_partition_is_resolved_in_favor_of_the_majority(
@@ -275,6 +283,7 @@ def test_name_conflict_after_a_partition_is_resolved_in_favor_of_the_majority(
     assert owns_its_name(namesake)
 
 
+@pytest.mark.full
 @seeds(1)
 def test_false_death_reports_cause_no_storm_of_probes_behind_a_firewall(
     seed: int,

@@ -64,6 +64,7 @@ def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
                 assert texts.index(parent) < texts.index(reply)
 
 
+@pytest.mark.full
 @pytest.mark.promise("replies")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
@@ -95,6 +96,7 @@ def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
     assert [message.text for message in joiner.disk.messages] == thread
 
 
+@pytest.mark.full
 @pytest.mark.promise("clocks")
 @pytest.mark.parametrize("error_hours", [-48, 50 * 365 * 24])
 def test_conversation_keeps_its_order_while_most_clocks_are_wrong_and_afterward(

@@ -32,6 +32,7 @@ def check_that_clusters_stay_apart(cluster: SimulatedCluster) -> None:
     assert set(cluster.nodes["n0"].statuses()) == {"n0", "n1", "n2"}
 
 
+@pytest.mark.full
 @seeds(2)
 @pytest.mark.parametrize("restarts", [False, True])
 def test_cluster_does_not_merge_with_a_stranger_at_a_lost_members_address(
@@ -49,6 +50,7 @@ def test_cluster_does_not_merge_with_a_stranger_at_a_lost_members_address(
     check_that_clusters_stay_apart(cluster)
 
 
+@pytest.mark.full
 @seeds(24, in_ci=6)
 def test_node_that_slept_while_an_address_was_reused_does_not_merge_the_clusters(
     seed: int,

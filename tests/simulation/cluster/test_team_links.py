@@ -85,6 +85,7 @@ def test_new_devices_that_join_during_a_heal_never_announce_a_private_address() 
     assert not was_listed_at_own_address(cluster, "linked")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_forgotten_laptop_that_restarts_behind_nat_never_announces_its_private_address(
     seed: int,
@@ -103,6 +104,7 @@ def test_forgotten_laptop_that_restarts_behind_nat_never_announces_its_private_a
     assert not was_listed_at_own_address(cluster, "n3")
 
 
+@pytest.mark.full
 def test_members_behind_nat_survive_the_removal_of_one_of_their_relays() -> None:
     team = settled_team(4)
     cluster = team.cluster

@@ -110,6 +110,7 @@ def is_accusation_of_a_member(event: object) -> bool:
     return event.member.status in (SUSPECT, DEAD)
 
 
+@pytest.mark.full
 @seeds(2)
 def test_groups_that_each_heard_that_the_other_has_left_find_each_other(
     seed: int,
@@ -170,6 +171,7 @@ def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
     assert linked_to(team, "n3") == linked_to(team, "n7") == []
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-recovery")
 @seeds(3)
 def test_removed_device_rejoins_if_its_remover_was_concurrently_removed(
@@ -213,6 +215,7 @@ def test_device_that_was_offline_through_three_removals_is_back_within_5_seconds
     )
 
 
+@pytest.mark.full
 @seeds(2)
 def test_returning_laptop_learns_of_its_phones_removal_before_it_takes_any_entry(
     seed: int,
@@ -248,6 +251,7 @@ def test_returning_laptop_learns_of_its_phones_removal_before_it_takes_any_entry
     assert set(was_phone_on_roster) == {False}
 
 
+@pytest.mark.full
 @seeds(2)
 def test_new_device_behind_nat_gets_the_roster_and_learns_of_a_later_removal(
     seed: int,
@@ -313,6 +317,7 @@ def test_attacker_cannot_cause_false_positives_by_repeatedly_changing_the_cluste
     assert_settles(team, within=1)
 
 
+@pytest.mark.full
 def test_message_that_a_removed_device_sent_in_a_partition_ends_up_discarded() -> None:
     team = start_team(1, size=6, admins=())
     cluster = team.cluster

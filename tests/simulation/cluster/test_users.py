@@ -55,6 +55,7 @@ def online_count(node: SimulatedNode) -> int:
     return len(node.running_peer.chat.presence.all())
 
 
+@pytest.mark.full
 def test_remote_node_tracks_500_users_through_login_restart_and_logout() -> None:
     cluster, local, remote = start_two_nodes()
     assert cluster.run_until(cluster.membership_converged, timeout=20)
@@ -149,6 +150,7 @@ def test_nick_change_on_a_full_disk_is_published_once_space_is_freed() -> None:
     ]
 
 
+@pytest.mark.full
 @pytest.mark.promise("impostors")
 def test_nick_taken_on_both_sides_of_a_partition_gets_consistent_suffixes() -> None:
     cluster = SimulatedCluster(1)
@@ -193,6 +195,7 @@ def test_new_node_learns_nicks_even_after_retention_has_trimmed_the_log() -> Non
     )
 
 
+@pytest.mark.full
 def test_idle_node_does_not_republish_the_name_of_its_owner_after_a_restart() -> None:
     cluster, local, _ = start_two_nodes()
     cluster.run(5)

@@ -126,6 +126,7 @@ def test_nodes_that_are_short_of_cpu_time_detect_a_partition_and_recover() -> No
     assert not members_reported_as(cluster, DEAD, since=cluster.scheduler.now - 5)
 
 
+@pytest.mark.full
 def test_paused_member_is_not_pinged_by_every_node_in_every_period() -> None:
     """A member that is merely overloaded would never catch up with those pings."""
     cluster = SimulatedCluster(1)

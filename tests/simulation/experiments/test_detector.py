@@ -37,6 +37,7 @@ def test_unresponsive_member_is_declared_dead_within_five_seconds(
     assert members_declared_dead(harness) == {"n3"}
 
 
+@pytest.mark.full
 @seeds(2)
 def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
     """
@@ -55,6 +56,7 @@ def test_three_simultaneous_host_failures_are_all_detected(seed: int) -> None:
         assert harness.all_consider(DEAD, name)
 
 
+@pytest.mark.full
 @seeds(2)
 def test_member_unreachable_for_just_under_two_seconds_is_not_declared_dead(
     seed: int,
@@ -84,6 +86,7 @@ def test_heavy_packet_loss_causes_no_false_positives(seed: int, loss: float) -> 
     assert not members_declared_dead(harness)
 
 
+@pytest.mark.full
 @seeds(2)
 def test_isolated_member_rejoins_within_two_periods_after_the_partition_ends(
     seed: int,
@@ -133,6 +136,7 @@ def test_members_that_stall_repeatedly_cause_no_false_positives(
     assert harness.count_alarms().verdicts == 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [1, 2])
 def test_firewall_between_two_members_causes_no_false_positives(seed: int) -> None:
     detection = measure_firewall(size=8, seed=seed)

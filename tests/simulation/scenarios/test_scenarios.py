@@ -274,6 +274,7 @@ def test_warning_lasts_while_a_newcomer_sends_other_entries() -> None:
     assert_no_violations(BlockedTeamScenario(87002))
 
 
+@pytest.mark.full
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 

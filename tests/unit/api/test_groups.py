@@ -24,6 +24,7 @@ def groups(node: TeamNode) -> dict[str, JsonObject]:
     }
 
 
+@pytest.mark.full
 def test_same_people_share_one_group_in_which_every_message_alerts_them(
     team: InlineTeam,
 ) -> None:
@@ -41,6 +42,7 @@ def test_same_people_share_one_group_in_which_every_message_alerts_them(
     assert "cannot be changed" in error
 
 
+@pytest.mark.full
 def test_group_that_both_sides_of_a_partition_start_is_shown_as_one(
     team: InlineTeam,
 ) -> None:
@@ -116,6 +118,7 @@ def test_group_is_not_started_unless_everyone_can_be_invited(
     assert groups(team["anna"]) == {}
 
 
+@pytest.mark.full
 def test_everyone_in_a_group_follows_its_threads(team: InlineTeam) -> None:
     first = team["anna"].say("lunch?", room="@bert,@carl")
     team["anna"].api.call("reply", target=first, text="at noon", thread=True)
@@ -124,6 +127,7 @@ def test_everyone_in_a_group_follows_its_threads(team: InlineTeam) -> None:
     assert groups(team["bert"])["@anna,@carl"]["unread_threads"] == {first: 1}
 
 
+@pytest.mark.full
 def test_person_who_started_a_group_cannot_moderate_it(team: InlineTeam) -> None:
     anna = team["anna"]
     anna.say("hello", room="@bert,@carl")
@@ -147,6 +151,7 @@ def test_person_who_started_a_group_cannot_moderate_it(team: InlineTeam) -> None
     team["bert"].say("still here", room="@anna,@carl")
 
 
+@pytest.mark.full
 def test_moved_nick_needs_confirming_even_if_its_new_holder_started_the_group(
     team: InlineTeam,
 ) -> None:
@@ -173,6 +178,7 @@ def test_list_of_only_one_other_person_means_the_direct_conversation(
     assert groups(team["anna"]) == {}
 
 
+@pytest.mark.full
 def test_muted_group_does_not_count_the_unread_messages_of_its_duplicate(
     team: InlineTeam,
 ) -> None:

@@ -389,6 +389,7 @@ def test_request_reveals_nothing_about_another_persons_private_conversations(
             assert outcome(responses, aim.real) == outcome(decoy, aim.decoy), fields
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "name",
     [
@@ -439,6 +440,7 @@ def test_private_activity_does_not_affect_another_persons_lists_or_streams(
     assert sum(conversation["mentions"] for conversation in before[0]) == 0
 
 
+@pytest.mark.full
 def test_reusing_someones_former_nick_or_room_name_gives_no_access_to_their_data() -> (
     None
 ):
@@ -455,6 +457,7 @@ def test_reusing_someones_former_nick_or_room_name_gives_no_access_to_their_data
     assert client.items_of("search", words=SECRET_WORD) == []
 
 
+@pytest.mark.full
 def test_removed_account_can_no_longer_read_its_own_conversations() -> None:
     scene = Scene()
     scene.victim.request(1, "tail", follow=True)

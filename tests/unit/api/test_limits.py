@@ -42,6 +42,7 @@ def test_pipelined_requests_are_answered_in_order_over_several_reactor_turns() -
     assert client.transport.producerState == "producing"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("do", "fields"),
     [
@@ -77,6 +78,7 @@ def test_search_results_reloaded_for_a_slow_client_still_mark_the_matches() -> N
     assert [result["spans"][1]["type"] for result in results] == ["match"] * 10
 
 
+@pytest.mark.full
 def test_message_deleted_while_queued_for_a_slow_client_is_sent_without_text() -> None:
     node = node_with_messages(*LARGE_TEXTS)
     client = InMemoryClient(node)
@@ -104,6 +106,7 @@ def test_message_queued_without_its_text_is_reloaded_from_the_store() -> None:
     assert reading.result == replace(stored, news_number=1)
 
 
+@pytest.mark.full
 def test_stalled_clients_share_one_memory_limit_and_miss_no_messages() -> None:
     node = node_with_messages()
     totals = MessageTotals("test")

@@ -24,6 +24,7 @@ def team() -> InlineTeam:
     return InlineTeam(builder)
 
 
+@pytest.mark.full
 def test_people_list_shows_roles_and_device_names_even_for_devices_never_seen_online(
     team: InlineTeam,
 ) -> None:
@@ -72,6 +73,7 @@ def test_removed_device_refuses_to_send_messages(team: InlineTeam) -> None:
     assert team["carl"].texts() == []
 
 
+@pytest.mark.full
 def test_hidden_message_names_its_moderator_until_it_is_unhidden(
     team: InlineTeam,
 ) -> None:
@@ -101,6 +103,7 @@ def test_hidden_message_names_its_moderator_until_it_is_unhidden(
     assert "not hidden" in anna.error("unhide", target=target)
 
 
+@pytest.mark.full
 def test_private_room_member_list_shows_who_hosts_a_person(
     team: InlineTeam,
 ) -> None:

@@ -17,6 +17,7 @@ def pins(node: TeamNode, room: str = "#lobby") -> list[tuple[str, str]]:
     return [(message["text"], message["pinned_by"]) for message in messages]
 
 
+@pytest.mark.full
 def test_pins_made_on_both_sides_of_a_partition_converge(team: InlineTeam) -> None:
     first = team["anna"].say("first")
     second = team["anna"].say("second")
@@ -35,6 +36,7 @@ def test_pins_made_on_both_sides_of_a_partition_converge(team: InlineTeam) -> No
         assert pins(node) == [("second, edited", "bert")]
 
 
+@pytest.mark.full
 def test_deleted_or_hidden_message_is_not_pinned(team: InlineTeam) -> None:
     deleted = team["bert"].say("deleted")
     hidden = team["bert"].say("hidden")

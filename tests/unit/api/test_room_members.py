@@ -28,6 +28,7 @@ def listed(node: TeamNode, room: str = "#ops") -> dict[str, Any]:
     return info
 
 
+@pytest.mark.full
 def test_people_are_in_a_room_once_they_join_write_or_are_added(
     team: InlineTeam,
 ) -> None:
@@ -67,6 +68,7 @@ def test_everyone_starts_in_the_lobby_and_leaves_it_on_all_devices(
     assert not listed(team["bert"], "#lobby")["is_joined"]
 
 
+@pytest.mark.full
 def test_follower_learns_of_joins_leaves_and_removals(team: InlineTeam) -> None:
     client = team["anna"].api
     client.request(1, "room_members", room="#ops", follow=True)
@@ -86,6 +88,7 @@ def test_follower_learns_of_joins_leaves_and_removals(team: InlineTeam) -> None:
     assert changes() == {bert: False, carl: False}
 
 
+@pytest.mark.full
 def test_here_mentions_only_the_people_in_the_room(team: InlineTeam) -> None:
     team["bert"].api.call("join", room="#ops")
     first = team["anna"].say("@here the disk is full", "#ops")
@@ -100,6 +103,7 @@ def test_here_mentions_only_the_people_in_the_room(team: InlineTeam) -> None:
         assert message.get("is_mention", False) == bool(count)
 
 
+@pytest.mark.full
 def test_mention_by_name_reaches_an_outsider_without_adding_them(
     team: InlineTeam,
 ) -> None:
@@ -111,6 +115,7 @@ def test_mention_by_name_reaches_an_outsider_without_adding_them(
     assert members(team["carl"]) == ["anna"]
 
 
+@pytest.mark.full
 def test_members_can_only_join_react_and_delete_in_a_restricted_room(
     team: InlineTeam,
 ) -> None:

@@ -36,6 +36,7 @@ def test_tail_returns_the_last_20_messages_by_default() -> None:
     assert end == {"id": 1, "end": True}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("count", [1, PAGE_SIZE, 2 * PAGE_SIZE + 1])
 def test_tail_with_since_returns_all_later_messages_across_pages(count: int) -> None:
     sent = numbered_texts(count + 2)

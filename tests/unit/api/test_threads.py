@@ -45,6 +45,7 @@ def test_public_thread_on_a_missing_private_message_does_not_attract_its_replies
     assert "not found" in anna.error("reply", target=secret, text="tulip", thread=True)
 
 
+@pytest.mark.full
 def test_removal_undoes_discarded_replies_mentions_and_pins(team: InlineTeam) -> None:
     anna, bert, carl = team["anna"].api, team["bert"].api, team["carl"].api
     first = team["bert"].say("the runbook")

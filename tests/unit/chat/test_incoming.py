@@ -218,6 +218,7 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
     assert [message.text for message in ann.delivered] == [text] * 100 + ["other"]
 
 
+@pytest.mark.full
 def test_backlog_is_written_in_groups_while_it_is_being_decoded() -> None:
     """Small writes are expensive, but messages must not wait for the whole backlog."""
     ann = chat_node()

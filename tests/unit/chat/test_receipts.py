@@ -1,5 +1,6 @@
 """Tests for receipts, which report the nodes that have an entry on disk."""
 
+import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName, Reference
@@ -266,6 +267,7 @@ def test_receipt_request_queries_unresponsive_members_three_times() -> None:
     assert node.advance(2) == []
 
 
+@pytest.mark.full
 def test_all_nodes_of_a_large_cluster_agree_on_which_64_members_send_receipts() -> None:
     node = node_in_cluster(80)
     feed = node.author.feed

@@ -46,6 +46,7 @@ def forge_changes(vandal: Forger, body: Replacing, rng: Random) -> None:
         vandal.sign(replace(body, replaces=rng.choice([None, *ids])), order_key=key)
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-members")
 @pytest.mark.parametrize("seed", range(4))
 def test_later_change_wins_over_forged_order_keys_on_every_node(seed: int) -> None:
@@ -87,6 +88,7 @@ def test_later_change_wins_over_forged_order_keys_on_every_node(seed: int) -> No
         assert not any(state.values()), state
 
 
+@pytest.mark.full
 def test_changes_on_both_sides_of_a_partition_merge_rule_by_rule() -> None:
     office = Office("ann topic left; ann restrict; bob topic right; bob archive")
 

@@ -172,6 +172,7 @@ def test_continuous_guessing_barely_delays_an_honest_login() -> None:
         assert port.is_served_within(0.2, port.connect(COLLEAGUE), "carl")
 
 
+@pytest.mark.full
 def test_queued_password_guesses_barely_delay_a_login_from_the_same_address() -> None:
     """The honest login and the guesses are for the same account."""
     port = Port()

@@ -175,6 +175,7 @@ def test_subscription_yields_items_in_order_until_it_is_stopped() -> None:
     assert len(consumer.source) == 0
 
 
+@pytest.mark.full
 def test_discarded_subscription_ends_unless_a_reader_is_waiting() -> None:
     source = Watchers[int]()
     received: list[int] = []

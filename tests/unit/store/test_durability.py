@@ -67,6 +67,7 @@ def test_batch_is_synced_before_it_is_reported_as_stored(
     assert synced_wal == [True] * 5
 
 
+@pytest.mark.full
 @requires_strace
 def test_failed_sync_rejects_the_write_and_forces_a_checkpoint(tmp_path: Path) -> None:
     """The kernel reports a failed sync only once, and may then drop the dirty pages."""
@@ -153,6 +154,7 @@ except StoreError as exc:
 """
 
 
+@pytest.mark.full
 @requires_other_users
 @pytest.mark.parametrize("file_mode", [None, 0o600, 0o644])
 def test_opening_the_store_fails_without_write_permission(

@@ -82,6 +82,7 @@ def salvaged_batches(path: Path | None) -> list[Batch]:
     return list(chain(*salvage(path))) if path else []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("seq", "corrupt_value"),
     [
@@ -142,6 +143,7 @@ def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
     assert salvaged_batches(store.state.salvage_from) == batches
 
 
+@pytest.mark.full
 def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
     store: BlockingStore, batches: list[Batch]
 ) -> None:
@@ -345,6 +347,7 @@ def test_truncated_database_is_replaced(
     assert store.texts() == ["new"]
 
 
+@pytest.mark.full
 def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
     store: BlockingStore, batches: list[Batch]
 ) -> None:

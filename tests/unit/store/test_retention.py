@@ -149,6 +149,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     )
 
 
+@pytest.mark.full
 @pytest.mark.promise("limits")
 def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
     store: BlockingStore,

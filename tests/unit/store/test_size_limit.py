@@ -93,6 +93,7 @@ def files_containing(directory: Path, text: str) -> list[str]:
 # --- The size of the database ---------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("limits")
 def test_store_reports_when_permanent_data_exceeds_max_bytes(
     store: BlockingStore,
@@ -107,6 +108,7 @@ def test_store_reports_when_permanent_data_exceeds_max_bytes(
     assert not store.raw.trimmer.is_limit_too_low
 
 
+@pytest.mark.full
 def test_database_file_shrinks_to_max_bytes_and_no_further(
     store: BlockingStore,
 ) -> None:
@@ -158,6 +160,7 @@ def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None
 # --- Statements that grant or revoke access -------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("limits")
 def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
     store: BlockingStore,

@@ -147,6 +147,7 @@ def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
     assert state.counters == {"clock": 2**64 - 1}
 
 
+@pytest.mark.full
 def test_stored_members_are_limited_to_those_seen_most_recently(
     store: BlockingStore,
 ) -> None:

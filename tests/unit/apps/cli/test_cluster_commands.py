@@ -80,6 +80,7 @@ async def test_member_filters_match_entire_values_as_in_serf(
     assert "--name (" in invalid.error_line
 
 
+@pytest.mark.full
 async def test_members_command_with_follow_prints_the_list_and_then_each_change(
     served: ServedNode,
 ) -> None:
@@ -237,6 +238,7 @@ async def test_event_command_sends_an_optional_payload(served: ServedNode) -> No
     assert served.node.received_events[1].payload == b""
 
 
+@pytest.mark.full
 async def test_events_command_lists_past_events_or_follows_new_ones(
     served: ServedNode,
 ) -> None:

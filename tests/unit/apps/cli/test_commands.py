@@ -223,6 +223,7 @@ async def test_web_fails_if_the_web_ui_is_disabled(served: ServedNode) -> None:
     assert "the web UI is disabled" in command.error_line
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("options", [["--link"], []], ids=["link", "no display"])
 async def test_web_prints_only_a_sign_in_link_on_standard_output(
     served: ServedNode, options: list[str]
@@ -253,6 +254,7 @@ main()
 """
 
 
+@pytest.mark.full
 async def test_status_does_not_import_twisted_or_other_heavy_modules(
     served: ServedNode,
 ) -> None:

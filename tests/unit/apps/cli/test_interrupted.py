@@ -46,6 +46,7 @@ def test_ctrl_c_during_an_import_exits_with_status_130() -> None:
     assert (result.returncode, result.stdout, result.stderr) == (130, b"", b"")
 
 
+@pytest.mark.full
 def test_output_to_a_full_disk_fails_with_a_one_line_error() -> None:
     with Path("/dev/full").open("wb") as full:
         result = subprocess.run(
@@ -57,6 +58,7 @@ def test_output_to_a_full_disk_fails_with_a_one_line_error() -> None:
     assert result.stderr.count(b"\n") == 1
 
 
+@pytest.mark.full
 async def test_chat_with_output_to_a_full_disk_exits_with_status_1(
     served: ServedNode,
 ) -> None:
@@ -66,6 +68,7 @@ async def test_chat_with_output_to_a_full_disk_exits_with_status_1(
     assert command.error_line.startswith("gossipchat: ")
 
 
+@pytest.mark.full
 async def test_chat_with_closed_stdin_and_stdout_exits_cleanly(
     served: ServedNode,
 ) -> None:
@@ -75,6 +78,7 @@ async def test_chat_with_closed_stdin_and_stdout_exits_cleanly(
     assert command.errors == b""
 
 
+@pytest.mark.full
 async def test_declining_a_confirmation_prompt_exits_with_status_1(
     served: ServedNode,
 ) -> None:
@@ -94,6 +98,7 @@ async def test_declining_a_confirmation_prompt_exits_with_status_1(
     assert served.node.restarts == 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("closed_fd", [STDOUT_FD, STDERR_FD])
 def test_closed_output_stream_behaves_like_dev_null(closed_fd: int) -> None:
     argv = (*redirected(f"{closed_fd}>&-"), "status", "--data", "/nowhere")

@@ -26,6 +26,7 @@ def stored_ids(served: ServedNode) -> list[str]:
 # --- Sending standard input -----------------------------------------------------------
 
 
+@pytest.mark.full
 async def test_say_sends_each_input_line_without_waiting_for_the_next(
     served: ServedNode,
 ) -> None:
@@ -89,6 +90,7 @@ async def test_say_retries_rate_limited_lines_without_reordering_or_duplicates(
     assert stored_texts(served) == texts
 
 
+@pytest.mark.full
 async def test_say_stops_at_a_refused_line_and_reports_its_number(
     served: ServedNode,
 ) -> None:
@@ -104,6 +106,7 @@ async def test_say_stops_at_a_refused_line_and_reports_its_number(
     assert len(command.rows) == 1
 
 
+@pytest.mark.full
 async def test_say_replaces_invalid_utf8_in_its_input(served: ServedNode) -> None:
     command = start_on(served, "say", "lobby", "-")
 
@@ -114,6 +117,7 @@ async def test_say_replaces_invalid_utf8_in_its_input(served: ServedNode) -> Non
     assert stored_texts(served) == ["gr\ufffd\ufffde"]
 
 
+@pytest.mark.full
 async def test_say_rejects_an_overlong_line_without_waiting_for_the_newline(
     served: ServedNode,
 ) -> None:
@@ -128,6 +132,7 @@ async def test_say_rejects_an_overlong_line_without_waiting_for_the_newline(
 # --- Following and exiting early ------------------------------------------------------
 
 
+@pytest.mark.full
 async def test_idle_follow_command_exits_silently_when_its_output_is_closed(
     served: ServedNode,
 ) -> None:
@@ -186,6 +191,7 @@ async def test_follow_command_prints_stored_and_new_messages_exactly_once(
     await follower.interrupt()
 
 
+@pytest.mark.full
 @pytest.mark.promise("restarts")
 async def test_follow_command_resumes_without_gaps_or_duplicates_after_a_restart(
     served: ServedNode,
@@ -208,6 +214,7 @@ async def test_follow_command_resumes_without_gaps_or_duplicates_after_a_restart
     assert b"replaced" not in follower.errors
 
 
+@pytest.mark.full
 async def test_follow_command_warns_about_a_number_from_a_replaced_database(
     served: ServedNode,
 ) -> None:

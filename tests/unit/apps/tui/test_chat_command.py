@@ -71,6 +71,7 @@ async def test_plain_mode_shows_the_backlog_and_sends_and_receives_messages(
     assert served.node.watchers == 0
 
 
+@pytest.mark.full
 async def test_incoming_message_is_printed_above_the_partially_typed_line(
     served: ServedNode,
 ) -> None:
@@ -86,6 +87,7 @@ async def test_incoming_message_is_printed_above_the_partially_typed_line(
     assert await terminal.ended == 0
 
 
+@pytest.mark.full
 async def test_ctrl_c_prints_the_draft_and_exits_with_status_130(
     served: ServedNode,
 ) -> None:
@@ -135,6 +137,7 @@ async def test_every_piped_line_is_sent_before_the_command_exits(
     assert [message.text for message in served.node.stored_messages] == texts
 
 
+@pytest.mark.full
 @pytest.mark.promise("restarts")
 async def test_chat_survives_a_node_restart_without_losing_or_repeating_messages(
     served: ServedNode,
@@ -161,6 +164,7 @@ async def test_chat_survives_a_node_restart_without_losing_or_repeating_messages
     assert await terminal.ended == 0
 
 
+@pytest.mark.full
 async def test_user_can_quit_while_waiting_to_reconnect(served: ServedNode) -> None:
     terminal = open_chat(*data_option(served))
     await terminal.wait_for("#lobby> ")

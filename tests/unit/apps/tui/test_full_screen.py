@@ -443,6 +443,7 @@ def test_scrolling_through_a_long_history_skips_no_messages() -> None:
     assert ui.body[-1] == "<bob> message 899"
 
 
+@pytest.mark.full
 def test_new_message_does_not_move_the_view_when_scrolled_up() -> None:
     """The message also stays unread until the user scrolls down to it."""
     ui = ScreenDriver(node_with_read_history(*numbered_texts(100)))
@@ -460,6 +461,7 @@ def test_new_message_does_not_move_the_view_when_scrolled_up() -> None:
     assert "#lobby 1" not in ui.status_bar
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("keys", [("meta u",), ("esc", "u")], ids=["alt", "escape"])
 def test_room_opens_at_the_first_unread_message_and_alt_u_goes_to_the_next(
     keys: tuple[str, ...],

@@ -71,6 +71,7 @@ def test_messages_from_before_the_node_started_are_not_labeled_as_late(
     assert "<cara> older" in ui.body
 
 
+@pytest.mark.full
 def test_bar_steps_through_late_messages_and_the_notice_opens_them(
     team: Devices,
 ) -> None:
@@ -153,6 +154,7 @@ def test_message_that_is_marked_as_unread_stays_so_until_the_next_visit(
     assert team.laptop.state(LOBBY).unread == 0
 
 
+@pytest.mark.full
 def test_people_who_each_started_the_same_group_end_up_in_one_with_their_drafts(
     team: Devices,
 ) -> None:
@@ -175,6 +177,7 @@ def test_people_who_each_started_the_same_group_end_up_in_one_with_their_drafts(
         assert ui.session.current.unread == 0
 
 
+@pytest.mark.full
 def test_link_and_pin_open_a_reply_in_its_thread(team: Devices) -> None:
     owner = team.laptop.owner
     first = team.laptop.say(LOBBY, "how?")
@@ -196,6 +199,7 @@ def test_link_and_pin_open_a_reply_in_its_thread(team: Devices) -> None:
     assert "<anna> like this (pinned)" in ui.body
 
 
+@pytest.mark.full
 def test_thread_is_started_counted_and_opened_from_the_list_and_from_search(
     team: Devices,
 ) -> None:

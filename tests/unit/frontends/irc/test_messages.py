@@ -143,6 +143,7 @@ def test_history_does_not_pass_an_edited_text_off_as_the_original(
     ]
 
 
+@pytest.mark.full
 def test_rate_limit_slows_a_paste_down_without_losing_or_reordering_it(
     server: Server,
 ) -> None:

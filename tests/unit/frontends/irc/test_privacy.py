@@ -122,6 +122,7 @@ def private_messages(server: Server, secrets: Secrets) -> list[EntryId]:
     ]
 
 
+@pytest.mark.full
 def test_privacy_test_requests_return_the_secrets_when_a_participant_sends_them(
     server: Server,
 ) -> None:

@@ -158,6 +158,7 @@ async def test_file_link_is_unforgeable_and_expires_with_its_message_or_session(
     await deferToThread(check)
 
 
+@pytest.mark.full
 async def test_stalled_downloads_count_toward_the_limit_on_concurrent_transfers(
     tab: Tab,
 ) -> None:

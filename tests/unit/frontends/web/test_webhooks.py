@@ -136,6 +136,7 @@ async def test_posts_over_the_rate_limit_get_429_until_retry_after_has_passed(
     assert "one too many" not in [each["text"] for each in hooks.history()]
 
 
+@pytest.mark.full
 @pytest.mark.promise("clients")
 async def test_bad_requests_get_an_error_and_no_secret_is_logged_or_stored(
     hooks: Hooks,

@@ -194,6 +194,7 @@ def test_arbitrary_bytes_are_either_rejected_or_decoded_losslessly(
             assert Batch.parse(encoded).encoded == encoded
 
 
+@pytest.mark.full
 def test_batch_with_any_flipped_bit_or_a_changed_length_is_rejected() -> None:
     size = len(BATCH.encoded)
     as_integer = int.from_bytes(BATCH.encoded)

@@ -78,6 +78,7 @@ def test_entry_body_cannot_be_omitted_from_a_batch_without_its_deletion_key(
         verify_batch(forged)
 
 
+@pytest.mark.full
 def test_erased_batch_with_any_flipped_bit_is_rejected() -> None:
     encoded = compose(ERASABLE).erase(KEYS).encoded
     size = len(encoded)

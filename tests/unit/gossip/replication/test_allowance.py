@@ -208,6 +208,7 @@ def test_node_that_paused_a_flooder_still_fetches_what_the_removal_keeps() -> No
     assert bert.refusals() == []
 
 
+@pytest.mark.full
 def test_usage_survives_a_restart_and_removing_the_flooder_ends_the_refusal() -> None:
     team = InlineTeam(
         TeamBuilder.of("anna", "bert", "evil"),

@@ -77,6 +77,7 @@ def count_until_last_of(wanted: Iterable[Batch], arrived: list[Batch]) -> int:
     return 1 + max(map(arrived.index, wanted))
 
 
+@pytest.mark.full
 def test_feeds_of_former_members_wait_for_the_current_conversation() -> None:
     former = [write(number, range(number, 20 * DAY, DAY)) for number in range(1, 41)]
     current = [write(number, range(90 * DAY, TODAY, 500)) for number in range(41, 45)]
@@ -87,6 +88,7 @@ def test_feeds_of_former_members_wait_for_the_current_conversation() -> None:
     assert count_until_last_of(recent, arrived) < len(recent) + 100
 
 
+@pytest.mark.full
 def test_last_day_of_a_prolific_author_does_not_wait_for_older_history() -> None:
     quiet = [write(number, range(number, TODAY, DAY)) for number in range(1, 11)]
     prolific = write(11, range(TODAY - DAY, TODAY, 4))
@@ -109,6 +111,7 @@ def test_history_of_authors_with_different_paces_arrives_roughly_by_age() -> Non
         assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
 
 
+@pytest.mark.full
 def test_history_arrives_roughly_by_age_after_the_order_key_has_jumped() -> None:
     """The slow author has written only one page since the jump."""
 
@@ -124,6 +127,7 @@ def test_history_arrives_roughly_by_age_after_the_order_key_has_jumped() -> None
     assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
 
 
+@pytest.mark.full
 def test_news_arrives_roughly_by_time_after_the_latest_page_of_each_feed() -> None:
     paces = (200, 500, 1000, 2000, 5000)
     feeds = [write(n, range(0, TODAY, pace)) for n, pace in enumerate(paces, 1)]

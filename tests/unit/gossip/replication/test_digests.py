@@ -104,6 +104,7 @@ def test_digest_exchange_lets_each_side_discover_every_entry_that_it_lacks(
     assert right.core.behind() == entries_missing(right_feeds, left_feeds)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("differences", [0, 1, 50])
 def test_digest_traffic_depends_on_the_differences_not_the_number_of_feeds(
     differences: int,
@@ -145,6 +146,7 @@ def bytes_to_catch_up(idle_feeds: int) -> int:
     return sum(len(encode_frame(frame)) for frame in frames)
 
 
+@pytest.mark.full
 def test_feeds_of_former_devices_add_little_to_the_traffic_of_a_reconnection() -> None:
     """A team of 200 leaves about 2,100 idle feeds behind in ten years."""
     assert bytes_to_catch_up(idle_feeds=2100) < 1.3 * bytes_to_catch_up(idle_feeds=0)

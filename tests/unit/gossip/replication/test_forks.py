@@ -411,6 +411,7 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
 
 
+@pytest.mark.full
 def test_branch_over_the_fork_limit_is_not_fetched_again() -> None:
     chains = make_chains(shared=0, length=3, count=MAX_BRANCHES + 1)
     *stored, refused = [batches[-1] for batches in chains]
@@ -447,6 +448,7 @@ def test_provisional_branch_does_not_replace_a_feed_that_already_has_its_id() ->
     assert node.core.entries == 10
 
 
+@pytest.mark.full
 def test_number_of_batches_that_wait_for_a_disk_read_is_limited() -> None:
     node = ReplicationHarness(1, feeds=[Feed(FEED, [Segment.of_run(LEFT)])])
 
@@ -491,6 +493,7 @@ def test_batches_that_waited_for_a_disk_read_are_compared_over_several_events() 
     assert max(counts) <= MAX_COMPARISONS_PER_EVENT
 
 
+@pytest.mark.full
 def test_fetching_older_entries_of_a_long_branch_does_not_change_its_id_each_time() -> (
     None
 ):

@@ -79,6 +79,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     assert (digest(node) == digest_of_all) == (persisted_count == len(batches))
 
 
+@pytest.mark.full
 @pytest.mark.promise("limits")
 @pytest.mark.parametrize(
     ("batches", "settings", "reason"),
@@ -240,6 +241,7 @@ def test_feed_with_too_many_branches_gets_no_new_ones_but_everything_else_flows(
     assert node.batches_sent(2) == later
 
 
+@pytest.mark.full
 @pytest.mark.promise("restores")
 def test_device_that_forks_in_each_of_its_feeds_loses_nothing() -> None:
     """A snapshot is restored every month for ten years, and the user writes offline."""
@@ -363,6 +365,7 @@ def test_feed_counts_as_caught_up_only_while_no_neighbor_offers_more_of_it() -> 
     assert not node.core.is_caught_up(FEED, node.now + 60)
 
 
+@pytest.mark.full
 def test_new_node_fetches_every_range_of_a_feed_that_has_hundreds_of_gaps() -> None:
     stored = make_batches(1, 2 * 300)[::2]
     sender = node_with(stored)

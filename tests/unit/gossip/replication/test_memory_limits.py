@@ -108,6 +108,7 @@ def test_state_stops_growing_when_a_neighbor_floods_frames_and_never_reads(
     assert sizes[2] <= max(sizes[:2]) + 20, sizes
 
 
+@pytest.mark.full
 @pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("kind", ["haves", "announcements", "wants"])
 def test_flooding_over_more_links_does_not_use_more_memory(kind: str) -> None:

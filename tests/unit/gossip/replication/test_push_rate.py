@@ -69,6 +69,7 @@ def test_pushes_of_other_nodes_lengthen_the_interval_once_per_frame() -> None:
     assert node.core.time_until_push(node.now) == pytest.approx(1.1 * INTERVAL)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("authors", "rate"), [(1, 10), (16, 35), (24, 45)])
 def test_total_rate_of_pushes_grows_with_square_root_of_author_count(
     authors: int, rate: int

@@ -85,6 +85,7 @@ def test_relay_that_ignores_keepalives_is_replaced() -> None:
     assert output.dials() == ["spare"]
 
 
+@pytest.mark.full
 def test_offline_node_keeps_dialing_dead_members_at_a_limited_rate() -> None:
     node = RoutingHarness(Reachable.NO)
     node.learn(*(reachable(f"n{number}", Status.DEAD) for number in range(50)))

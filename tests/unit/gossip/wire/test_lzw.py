@@ -12,6 +12,7 @@ A = ord("a")
 B = ord("b")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("alphabet_size", [1, 2, 256])
 def test_compressed_data_round_trips_and_trailing_bytes_are_ignored(
     alphabet_size: int,

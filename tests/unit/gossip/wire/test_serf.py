@@ -134,6 +134,7 @@ def test_rejecting_a_large_state_uses_less_than_five_times_its_size_in_memory(
         assert peak < 5 * len(raw)
 
 
+@pytest.mark.full
 def test_serf_state_with_the_maximum_number_of_members_and_events_round_trips() -> None:
     ltimes = {NodeName(f"n{number}"): number for number in range(MAX_NODES)}
     events = (("e", b"x"),) * (serf.MAX_EVENTS // serf.EVENT_SLOTS)

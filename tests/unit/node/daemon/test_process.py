@@ -25,10 +25,12 @@ def run(code: str) -> tuple[int, bytes, bytes]:
     return result.returncode, result.stdout, result.stderr
 
 
+@pytest.mark.full
 def test_foreground_startup_failure_prints_the_error_and_exits_with_1() -> None:
     assert run("raise reporter.failed('disk is full')") == (1, b"", b"disk is full\n")
 
 
+@pytest.mark.full
 def test_parent_process_prints_a_daemons_startup_error_even_if_it_is_not_utf8() -> None:
     code = r"""
         if os.fork() == 0:
@@ -38,6 +40,7 @@ def test_parent_process_prints_a_daemons_startup_error_even_if_it_is_not_utf8() 
     assert run(code) == (1, b"", b"/\xe9\n")
 
 
+@pytest.mark.full
 def test_parent_process_continues_once_the_daemon_has_started() -> None:
     code = """
         if os.fork() == 0:
@@ -47,6 +50,7 @@ def test_parent_process_continues_once_the_daemon_has_started() -> None:
     assert run(code) == (0, b"continued\n", b"")
 
 
+@pytest.mark.full
 def test_parent_process_prints_a_daemons_output_and_warnings() -> None:
     code = """
         if os.fork() == 0:
@@ -66,6 +70,7 @@ def test_parent_process_fails_if_the_daemon_exits_without_reporting_its_status()
     assert run(code) == (1, b"", b"the node exited during startup\n")
 
 
+@pytest.mark.full
 def test_fork_after_startup_is_not_treated_as_daemonizing() -> None:
     code = """
         reporter.succeeded()
@@ -75,6 +80,7 @@ def test_fork_after_startup_is_not_treated_as_daemonizing() -> None:
     assert run(code) == (0, b"continued\n", b"")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("number", "expected_runs"), [(signal.SIGHUP, 2), (signal.SIGTERM, 1)]
 )

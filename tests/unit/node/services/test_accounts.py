@@ -358,6 +358,7 @@ def test_server_and_person_on_another_node_get_no_sign_in_link(host: Host) -> No
     assert str(refusal.value) == IS_A_SERVER
 
 
+@pytest.mark.full
 def test_sign_in_link_of_a_removed_person_is_invalid_even_before_it_is_revoked(
     host: Host,
 ) -> None:

@@ -81,6 +81,7 @@ def test_entry_with_an_oversized_reaction_emoji_or_moderation_reason_is_ignored(
     assert [message.text for message in node.stored_messages] == ["next"]
 
 
+@pytest.mark.full
 def test_page_size_limit_also_counts_message_fields_other_than_the_text() -> None:
     body = Say(text="hi", mentions={f"{i:0900}": SOMEONE for i in range(MAX_MENTIONS)})
     node = FakeNode()

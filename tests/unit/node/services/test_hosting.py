@@ -138,6 +138,7 @@ def test_admin_can_name_a_person_only_until_they_can_sign_in(
     assert people.get(bert).name == ""
 
 
+@pytest.mark.full
 def test_host_holds_a_limited_number_of_devices(team: AdministeredTeam) -> None:
     hub: Any = team["hub"]
     devices = [
@@ -155,6 +156,7 @@ def test_host_holds_a_limited_number_of_devices(team: AdministeredTeam) -> None:
         ask(team, "anna", "hub", request)
 
 
+@pytest.mark.full
 def test_host_confirms_an_erasure_only_once_the_keys_are_off_its_disk(
     team: AdministeredTeam,
 ) -> None:
@@ -194,6 +196,7 @@ def test_server_gets_keys_only_with_consent_from_a_primary_device(
     assert saved_keys(team) == []
 
 
+@pytest.mark.full
 def test_hosted_device_counts_toward_the_limit_on_devices(
     team: AdministeredTeam,
 ) -> None:
@@ -275,6 +278,7 @@ def test_request_to_a_device_outside_the_team_is_refused(
         ask(team, "bert", "unknown", OfferDevice())
 
 
+@pytest.mark.full
 def test_only_the_primary_device_of_an_admin_adds_a_person_with_a_free_nick() -> None:
     builder = TeamBuilder.of("anna", "bert")
     builder.add_server("hub")

@@ -59,6 +59,7 @@ def color_at(image: Image.Image, x: float, y: float) -> object:
     return pytest.approx(pixel, abs=12)
 
 
+@pytest.mark.full
 @pytest.mark.promise("files")
 @pytest.mark.parametrize(
     ("image_format", "orientation", "size"),
@@ -104,6 +105,7 @@ def test_image_sent_as_an_original_is_unchanged_but_gets_an_upright_thumbnail(
     assert Image.open(io.BytesIO(thumbnail)).size == (360, 720)
 
 
+@pytest.mark.full
 def test_animation_keeps_its_frames_and_timing_but_not_its_comment(
     node: FakeNode,
 ) -> None:
@@ -183,6 +185,7 @@ def test_removing_metadata_changes_no_pixel_and_tolerates_truncation(
         assert PLACE.encode() not in without_metadata(original[:length], image_format)
 
 
+@pytest.mark.full
 @pytest.mark.promise("files")
 def test_huge_image_is_sent_without_a_preview(node: FakeNode) -> None:
     bomb = decompression_bomb()

@@ -156,6 +156,7 @@ def test_bot_can_be_removed() -> None:
     assert team.node.people.table.get(bot.id).is_removed
 
 
+@pytest.mark.full
 def test_reaction_beyond_the_limit_on_reactions_is_refused() -> None:
     team = Team()
     id = team.wait(team.alice.sending.send(LOBBY, Say(text="shipped")))

@@ -151,6 +151,7 @@ def test_removal_from_a_room_waits_for_messages_that_colleagues_have_read(
     assert "note" in team["bert"].texts(ROOM)
 
 
+@pytest.mark.full
 def test_departing_device_answers_only_for_its_own_messages() -> None:
     team = team_with_missed_note("anna", "cara")
     team.connect("anna", "cara")
@@ -162,6 +163,7 @@ def test_departing_device_answers_only_for_its_own_messages() -> None:
     assert "note" in team["anna"].texts(ROOM)
 
 
+@pytest.mark.full
 def test_message_behind_an_unconfirmed_removal_is_not_sent() -> None:
     """Its author did not mean the member who is still in the room to read it."""
     team = team_with_missed_note("anna")
@@ -174,6 +176,7 @@ def test_message_behind_an_unconfirmed_removal_is_not_sent() -> None:
     team["anna"].say("she is gone", ROOM)
 
 
+@pytest.mark.full
 def test_message_behind_a_removal_is_sent_after_it_and_withheld_from_the_removed() -> (
     None
 ):

@@ -11,6 +11,7 @@ from testbed.team_builder import TeamBuilder
 from tests.unit.node.services.administered_team import AdministeredTeam
 
 
+@pytest.mark.full
 def test_edit_that_needs_more_authority_is_refused_with_an_explanation() -> None:
     builder = TeamBuilder.of("anna", "bert", "cleo", admins=["bert"])
     builder.link("laptop", to="bert")
@@ -102,6 +103,7 @@ def test_every_change_to_the_only_colleague_waits_for_contact_with_them(
     assert builder.statements != statements
 
 
+@pytest.mark.full
 def test_device_is_found_only_by_a_name_or_id_that_fits_no_other() -> None:
     builder = TeamBuilder.of("anna")
     for name in ("laptop-lost", "laptop-new", "impostor"):
@@ -188,6 +190,7 @@ def test_person_who_asks_to_leave_is_removed_unless_there_is_an_obstacle(
         assert team["anna"].texts() == ["goodbye"]
 
 
+@pytest.mark.full
 def test_preview_of_a_removal_names_everyone_affected_and_changes_nothing() -> None:
     builder = TeamBuilder.of("anna", "bert", admins=["bert"])
     builder.invite("cleo", by="bert")

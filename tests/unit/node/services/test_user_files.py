@@ -203,6 +203,7 @@ def test_choice_about_an_unknown_private_room_is_refused(tmp_path: Path) -> None
     assert choices.items() == []
 
 
+@pytest.mark.full
 def test_choice_beyond_the_limit_evicts_the_one_that_changed_longest_ago(
     tmp_path: Path,
 ) -> None:

@@ -106,6 +106,7 @@ def test_copy_of_a_running_node_begins_a_new_feed_and_the_original_does_not(
     assert store.restart().local_end == FeedEnd.of(batch)
 
 
+@pytest.mark.full
 def test_marker_that_changes_between_all_runs_stops_causing_new_feeds(
     tmp_path: Path,
 ) -> None:

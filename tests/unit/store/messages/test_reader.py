@@ -233,6 +233,7 @@ def all_messages(
     return messages
 
 
+@pytest.mark.full
 def test_pages_by_arrival_number_are_slices_of_all_messages(
     store: BlockingStore, all_messages: list[ChatMessage]
 ) -> None:
@@ -511,6 +512,7 @@ def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
     assert store.message(FIRST_ID).reactions == (("+", (BOB_ID,)),)
 
 
+@pytest.mark.full
 def test_number_of_edits_and_reactions_loaded_per_message_is_limited(
     store: BlockingStore,
 ) -> None:
@@ -574,6 +576,7 @@ def test_search_finds_a_file_by_name_even_after_its_caption_is_edited(
     assert store.search("draft") == []
 
 
+@pytest.mark.full
 def test_search_returns_the_newest_matches_in_chronological_order(
     store: BlockingStore,
 ) -> None:
@@ -591,6 +594,7 @@ def test_search_returns_the_newest_matches_in_chronological_order(
         store.wait_for_index()
 
 
+@pytest.mark.full
 def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
     store: BlockingStore,
 ) -> None:
@@ -665,6 +669,7 @@ def test_search_with_no_words_or_too_many_is_rejected(
         store.search(words)
 
 
+@pytest.mark.full
 def test_text_of_messages_beyond_the_size_limit_of_a_page_is_omitted(
     store: BlockingStore,
 ) -> None:

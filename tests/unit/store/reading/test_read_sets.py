@@ -125,6 +125,7 @@ def test_range_covers_only_the_branch_that_was_read(
     assert devices.unread_on_phone() == {"restored"}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_devices_agree_on_any_set_of_messages_and_filling_the_gaps_joins_the_ranges(
     devices: Devices, seed: int

@@ -129,6 +129,7 @@ def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidde
     assert unread.messages[-1] == 1
 
 
+@pytest.mark.full
 def test_incremental_unread_count_does_not_examine_muted_messages_again(
     store: BlockingStore,
 ) -> None:
@@ -213,6 +214,7 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
             assert first == in_display_order(expected)[:limit]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_updated_unread_count_equals_a_full_count(
     store: BlockingStore, seed: int
@@ -248,6 +250,7 @@ def test_updating_an_unread_count_examines_only_the_new_messages(
     assert 10 * update_steps < len(steps)
 
 
+@pytest.mark.full
 def test_finding_the_first_unread_message_does_not_examine_the_others(
     store: BlockingStore,
 ) -> None:

@@ -462,6 +462,7 @@ def test_accepting_a_key_by_handle_is_refused_if_the_handle_has_two_new_keys(
 # --- Limits ---------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("people_per_device", [1, 200, 10_000])
 def test_flood_of_invented_people_is_bounded_and_displaces_nobody_known_earlier(
@@ -484,6 +485,7 @@ def test_flood_of_invented_people_is_bounded_and_displaces_nobody_known_earlier(
     assert all(person in node.people for person in [*team, newcomer])
 
 
+@pytest.mark.full
 def test_years_of_removed_bots_displace_nobody_who_is_still_there(node: Node) -> None:
     regular = node.hear(1, "regular", BOT, account=1)
 
@@ -496,6 +498,7 @@ def test_years_of_removed_bots_displace_nobody_who_is_still_there(node: Node) ->
     assert not node.people.records.memory_usage().is_exhausted
 
 
+@pytest.mark.full
 def test_person_who_does_not_fit_in_the_table_cannot_pose_as_someone_in_it(
     node: Node,
 ) -> None:

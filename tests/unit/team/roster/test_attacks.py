@@ -599,6 +599,7 @@ def test_known_weakness_owner_can_approve_a_role_change_with_a_forged_signer(
     assert team.roster().people[intruder.person].grant == forgery.id
 
 
+@pytest.mark.full
 def test_known_weakness_admin_can_undo_their_removal_of_a_member_by_flooding(
     team: FakeTeam,
 ) -> None:

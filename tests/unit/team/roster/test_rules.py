@@ -344,6 +344,7 @@ def test_admin_with_too_many_feeds_cannot_be_demoted(team: FakeTeam) -> None:
     assert team.roster().people[admin.person].role is MEMBER
 
 
+@pytest.mark.full
 def test_removal_keeps_the_cutoffs_of_all_earlier_devices(team: FakeTeam) -> None:
     laptop = team.invite(team.owner, MEMBER)
     for _ in range(60):

@@ -176,6 +176,7 @@ def test_signed_cluster_key_is_valid_only_in_its_team_and_cannot_be_altered() ->
             ClusterKey.parse(team.team, bytes(altered))
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-members")
 def test_flood_of_ever_higher_priority_cluster_keys_causes_limited_work() -> None:
     """
@@ -201,6 +202,7 @@ def test_flood_of_ever_higher_priority_cluster_keys_causes_limited_work() -> Non
     assert anna.machine.keys == bert.machine.keys == (keys[-1].secret,)
 
 
+@pytest.mark.full
 @pytest.mark.promise("team-members")
 def test_member_who_keeps_forcing_key_rotations_can_still_be_removed() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")

@@ -229,6 +229,7 @@ def test_statement_of_unknown_signer_is_fetched_once_the_signer_is_admitted() ->
     assert bert.has(invitation)
 
 
+@pytest.mark.full
 def test_roster_too_large_for_one_request_is_transferred_in_bounded_pages() -> None:
     team = TeamBuilder.of("anna", "bert")
     shared = list(team.statements)
@@ -523,6 +524,7 @@ def test_statements_by_a_removed_admin_do_not_use_up_the_memory_budget_for_admin
     assert all(statement.id in roster.counting for statement in honest)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(10))
 def test_devices_that_got_different_parts_of_a_roster_flood_still_converge(
     seed: int,

@@ -87,6 +87,7 @@ def test_single_latency_spike_is_removed_by_the_median_filter() -> None:
     assert coordinate_after(0.01, 0.01, 9.0) == coordinate_after(0.01, 0.01, 0.01)
 
 
+@pytest.mark.full
 def test_coordinates_converge_so_that_distances_approximate_round_trip_times() -> None:
     """Five sites on a plane ping each other in turn."""
     sites = [(0, 0), (30, 0), (0, 40), (50, 60), (80, 10)]

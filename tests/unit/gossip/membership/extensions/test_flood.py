@@ -86,6 +86,7 @@ def test_claims_are_gossiped_as_well_if_the_links_do_not_reach_everyone(
     assert signed_alive(BOB, incarnation=2) in node.advance(1).sent(Alive)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("stalls", "slowdown"), [(False, 1), (True, 3)])
 def test_rate_of_frames_has_a_ceiling_that_falls_when_the_node_runs_late(
     stalls: bool, slowdown: int

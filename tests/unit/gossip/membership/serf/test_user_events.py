@@ -155,6 +155,7 @@ def test_full_event_buffer_evicts_old_events_and_does_not_deliver_them_again() -
     assert delivered(node, *messages) == []
 
 
+@pytest.mark.full
 def test_burst_of_local_events_waits_and_is_refused_beyond_a_limit() -> None:
     node = b.idle_node(BOB)
 
@@ -203,6 +204,7 @@ def test_local_event_that_does_not_fit_in_the_buffer_is_rejected() -> None:
     assert not node.advance(5).serf_sent(UserEventMessage)
 
 
+@pytest.mark.full
 def test_serf_state_omits_the_oldest_events_after_a_flood_of_events() -> None:
     """
     The state must stay small enough to decode, because a new node that cannot decode it

@@ -138,6 +138,7 @@ def test_address_change_resets_the_local_health_score() -> None:
     assert node.membership.state.health_score == 0
 
 
+@pytest.mark.full
 @pytest.mark.promise("names")
 def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_address() -> (
     None

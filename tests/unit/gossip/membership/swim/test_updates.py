@@ -305,6 +305,7 @@ def test_dead_and_departed_members_are_reaped_after_their_respective_timeouts(
     assert node.status(BOB) is None
 
 
+@pytest.mark.full
 def test_live_members_are_persisted_periodically_but_dead_members_are_not() -> None:
     """Otherwise, a long-running member would look long gone after a restart."""
     config = b.quiet_config(reap_interval=15.0, persist_interval=100.0)
