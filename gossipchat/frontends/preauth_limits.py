@@ -179,7 +179,7 @@ class FrontendTLSFactory(TLSMemoryBIOFactory):
     protocol = _PacedTLSProtocol
 
     def __init__(
-        self, options: Any, wrapped: Factory, pacer: Pacer, clock: IReactorTime
+        self, options: Any, wrapped: Any, pacer: Pacer, clock: IReactorTime
     ) -> None:
         super().__init__(options, isClient=False, wrappedFactory=wrapped, clock=clock)
         self.pacer = pacer

@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 import websocket
 
 from testbed.greetings import Greeting
+from testbed.lab import DEFAULT_TIMEOUT
 from testbed.lab.invites import found_team
-from testbed.lab.lab import DEFAULT_TIMEOUT
 from testbed.lab.lab_process import LabProcess
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.node import NodeProcess

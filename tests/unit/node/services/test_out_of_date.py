@@ -191,6 +191,7 @@ def test_message_behind_a_removal_is_sent_after_it_and_withheld_from_the_removed
     assert "she is gone" not in [each.text for each in team["cara"].stored_messages]
 
 
+@pytest.mark.full
 def test_demotion_in_a_room_needs_a_confirmation_if_the_node_has_reached_nobody() -> (
     None
 ):

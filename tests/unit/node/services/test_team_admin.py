@@ -66,6 +66,7 @@ def test_node_that_reaches_nobody_removes_a_person_only_after_a_confirmation() -
     assert removal.person not in admin.roster.people
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "change", ["removal", "unlinking", "promotion", "demotion", "primary", "handover"]
 )
