@@ -91,7 +91,7 @@ setup(
     },
     entry_points={"console_scripts": ["gossipchat=gossipchat.apps.cli.main:main"]},
     classifiers=[
-        "Development Status :: 4 - Beta",
+        "Development Status :: 5 - Production/Stable",
         "Framework :: Twisted",
         "Operating System :: MacOS",
         "Operating System :: Microsoft :: Windows",

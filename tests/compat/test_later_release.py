@@ -72,6 +72,9 @@ class MixedTeam:
         items = self.phone.request("history", room=room).get("items", [])
         return [each["text"] for each in items]
 
+    def phone_shows(self, text: str, room: str) -> bool:
+        return text in self.phone_texts(room)
+
     def switch(self, node: NodeProcess, *, to_later: bool) -> None:
         """Upgrade a node, or roll it back."""
         assert node.stop() == 0
@@ -118,9 +121,7 @@ def check_old_nodes_show_polls(team: MixedTeam) -> None:
             assert bert.request("message", target=id)["is_mention"]
             assert "now?" in bert.run_in_process("search", f"failover{index}").stdout
             assert f"failover{index}" in _export(bert, berts_name)
-            lab.wait_for(
-                lambda room=berts_name, text=text: text in team.phone_texts(room)
-            )
+            lab.wait_for(partial(team.phone_shows, text, berts_name))
 
     unread = {each["name"]: each.get("unread") for each in bert.stream("conversations")}
     assert [unread[name] for name in CONVERSATIONS.values()] == [1, 1, 1]
