@@ -68,6 +68,10 @@ class NatLab(NamespaceLab):
         address = router.attach(self.namespace_of(name), HOST_INTERFACE)
         self._private_addresses[name] = address
 
+    def unplug(self, name: str) -> None:
+        """Take away a host's network and its routes, until ``place`` is called."""
+        ip("-n", self.namespace_of(name), "address", "flush", "dev", HOST_INTERFACE)
+
     def host_of(self, name: str) -> str:
         """Return the named host's own IP address, creating a public host if needed."""
         return self._private_addresses.get(name) or super().host_of(name)

@@ -261,12 +261,27 @@ class Receipts:
         part = self._persisted_range(entry)
         if part is None:
             return SendDatagram(to, ReceiptDatagram(feed, first=0, end=0, tip=b""))
-        receipt = ReceiptDatagram(feed, first=part.first, end=part.last, tip=part.tip)
+        receipt = ReceiptDatagram(
+            feed,
+            first=part.first,
+            end=part.last,
+            tip=part.tip,
+            is_rest_expired=self._has_expired_before(feed.entry(part.first)),
+        )
         if part.first <= their_end < part.last:
             tip = self._state.log.tip_at(feed.entry(their_end))
             if tip is not None:
                 receipt = replace(receipt, end=their_end, tip=tip)
         return SendDatagram(to, receipt)
+
+    def _has_expired_before(self, entry: EntryId) -> bool:
+        """Return whether no neighbor can pass on the entries that precede one."""
+        log = self._state.log
+        last = entry.seq - 1
+        if not last or not log.has_expired_elsewhere(entry.feed.entry(last)):
+            return False
+        offered = log.obtainable(log.signed_feed(entry.feed)).within(1, last)
+        return not offered.minus(log.persisted(entry.feed))
 
     # --- Checking receipts ------------------------------------------------------------
 
@@ -279,7 +294,8 @@ class Receipts:
         """Return whether a receipt covers an entry, or None if we cannot tell."""
         if receipt.feed != id.feed:
             return None
-        if id.seq > receipt.end or receipt.first > self._first_required(id):
+        first_required = id.seq if receipt.is_rest_expired else self._first_required(id)
+        if id.seq > receipt.end or receipt.first > first_required:
             return False
         tip = self._state.log.tip_at(id.feed.entry(receipt.end))
         return None if tip is None else tip == receipt.tip

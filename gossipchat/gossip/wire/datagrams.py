@@ -73,6 +73,9 @@ class ReceiptDatagram(_FeedDatagram, frozen=True, tag=2):
     tip: Annotated[bytes, Meta(max_length=32)]
     """The hash of the batch that ends at ``end``. It shows which side of a fork the
     sender has, even if neither node knows yet that the feed has forked."""
+    is_rest_expired: bool = False
+    """Whether the sender cannot get the entries before ``first``, because retention has
+    deleted them on the way."""
 
 
 class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):

@@ -5,6 +5,8 @@ from collections.abc import Iterable
 import pytest
 
 from gossipchat.base.types import NodeName
+from gossipchat.chat.core.events import Receipt, ReceiptRequest
+from gossipchat.gossip.effects import RequestCompleted
 from gossipchat.gossip.membership.events import SendPacket
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.replication.events import AlertHostsChanged, LinkFault
@@ -305,6 +307,25 @@ def test_entries_that_the_only_relay_has_deleted_cause_no_warning(
         cluster.say("ann", "welcome")
     cluster.run(75)
     assert [text for _, text in newcomer.history()] == ["welcome"] * has_written_since
+
+
+def test_newcomer_confirms_new_messages_although_older_ones_have_expired() -> None:
+    cluster = start_team(0, relay_count=1)
+    cluster.say("ann", "from last year")
+    cluster.run(1)
+    delete_everything(cluster.nodes["relay0"])
+    cluster.start("cleo", ["relay0"], site=cluster.add_site("third home"))
+    cluster.run(3)
+    cluster.say("ann", "welcome")
+    cluster.run(3)
+    ann = cluster.nodes["ann"]
+    for text, is_expected in (("welcome", True), ("from last year", False)):
+        ann.handle(ReceiptRequest(request_id=text, id=ann.sent_ids[text], room=None))
+        cluster.run(2)
+        response = ann.responses[-1]
+        assert isinstance(response, RequestCompleted)
+        assert isinstance(response.result, Receipt)
+        assert ("cleo" in response.result.have) == is_expected
 
 
 def test_entries_that_expired_between_two_sites_cause_no_warning_at_either() -> None:

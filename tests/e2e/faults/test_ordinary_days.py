@@ -1,0 +1,150 @@
+"""
+Test that a team sees no alarm on ordinary days, and still sees a real outage.
+
+CI runs a few fixed events. ``make soak`` draws them at random, for as many minutes
+as ``GOSSIPCHAT_MINUTES`` says. ``GOSSIPCHAT_SEED`` repeats the events of a run.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from random import Random, randrange
+
+import pytest
+
+from testbed.lab import Row
+from testbed.lab.nat import NatLab
+from testbed.lab.push import PushService
+from tests.e2e.faults.ordinary_days import DEADLINE, Team, banners
+
+pytestmark = pytest.mark.processes
+
+MINUTES = float(os.environ.get("GOSSIPCHAT_MINUTES", "20"))
+
+ABSENCES = (3.0, 45.0)
+"""The range of seconds for an absence, which covers the delay of every warning."""
+
+BRIEF_ABSENCES = (12.0, 12.0)
+"""Long enough for a laptop to notice that it has slept, and for a warning's delay."""
+
+OUTAGE_DEADLINE = 15.0
+"""Seconds within which every client shows an outage, unless the machine is busy."""
+
+
+def soak_rng() -> Random:
+    seed = int(os.environ.get("GOSSIPCHAT_SEED", randrange(2**32)))
+    print(f"GOSSIPCHAT_SEED={seed}")
+    return Random(seed)
+
+
+@contextmanager
+def team_with_servers(
+    lab: NatLab, rng: Random, absences: tuple[float, float]
+) -> Iterator[Team]:
+    with PushService(lab) as push, closing(Team(lab, rng, absences)) as team:
+        team.add_servers(push)
+        team.invite("bert")
+        team.invite("cleo")
+        yield team
+
+
+@contextmanager
+def team_of_laptops(
+    lab: NatLab, rng: Random, absences: tuple[float, float]
+) -> Iterator[Team]:
+    with closing(Team(lab, rng, absences)) as team:
+        team.invite("bert")
+        team.invite("cleo")
+        yield team
+
+
+def shows_outage(status: Row) -> bool:
+    return any(each["severity"] == "critical" for each in banners(status))
+
+
+def check_failed_uplink(team: Team, deadline: float) -> None:
+    """Cut off the office while one laptop is asleep."""
+    sleeper = team.laptops[-1]
+    awake = [each for each in team.computers if each is not sleeper]
+    team.sleep(sleeper)
+    team.wait_for(
+        lambda: all(each.node.status_of(sleeper.name) == "dead" for each in awake),
+        "the lid is noticed",
+    )
+    team.expects_quiet = False
+    team.office.go_offline()
+    team.wait_for(
+        lambda: (
+            all(shows_outage(each.screen.status) for each in awake)
+            and shows_outage(team.phone_status())
+        ),
+        "every client shows the outage",
+        deadline,
+    )
+    team.wake(sleeper)
+    team.wait_for(
+        lambda: shows_outage(sleeper.screen.status), "the sleeper shows it", deadline
+    )
+
+
+def check_failed_switch(team: Team, deadline: float) -> None:
+    """Cut all laptops off from each other, while one is asleep."""
+    *awake, sleeper = team.laptops
+    team.sleep(sleeper)
+    for laptop in awake:
+        laptop.disturbed_until = float("inf")
+        team.lab.silence(laptop.name)
+
+    def says_so(status: Row) -> bool:
+        return any(each["code"] == "went_offline" for each in status["warnings"])
+
+    team.wait_for(
+        lambda: all(says_so(each.screen.status) for each in awake),
+        "every open laptop says that the others went offline",
+        deadline,
+    )
+    team.wake(sleeper)
+    sleeper.disturbed_until = float("inf")
+    team.wait_for(
+        lambda: sleeper.screen.status["members"]["alive"] == 1,
+        "the sleeper shows the others as offline",
+        deadline,
+    )
+    for laptop in team.laptops:
+        assert not team.is_delivered(laptop, laptop.node.say("is anybody there?"))
+
+
+def test_night_with_servers_is_quiet_and_a_failed_uplink_is_not(
+    internet: NatLab,
+) -> None:
+    with team_with_servers(internet, Random(0), BRIEF_ABSENCES) as team:
+        team.night()
+        team.catch_up()
+        check_failed_uplink(team, DEADLINE)
+
+
+def test_night_on_one_lan_is_quiet_and_a_failed_switch_is_stated_calmly(
+    internet: NatLab,
+) -> None:
+    with team_of_laptops(internet, Random(0), BRIEF_ABSENCES) as team:
+        team.night()
+        team.catch_up()
+        check_failed_switch(team, DEADLINE)
+
+
+@pytest.mark.soak
+def test_ordinary_days_with_servers_are_quiet_and_a_failed_uplink_is_not(
+    internet: NatLab,
+) -> None:
+    with team_with_servers(internet, soak_rng(), ABSENCES) as team:
+        team.live_for(60 * MINUTES)
+        check_failed_uplink(team, OUTAGE_DEADLINE)
+
+
+@pytest.mark.soak
+def test_ordinary_days_on_one_lan_are_quiet_and_a_failed_switch_is_stated_calmly(
+    internet: NatLab,
+) -> None:
+    with team_of_laptops(internet, soak_rng(), ABSENCES) as team:
+        team.live_for(60 * MINUTES)
+        check_failed_switch(team, OUTAGE_DEADLINE)
