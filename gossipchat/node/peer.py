@@ -314,6 +314,8 @@ class Peer:
                 return [notify, *self._deliver(event, moment, MEMBERSHIP, TEAM)]
             case effects.WarningRaised() | membership.UserEventReceived():
                 return [notify, *self._deliver(event, moment, ROUTING)]
+            case routing.ReachabilityChanged():
+                return [notify, *self._report_relaying(moment)]
             case membership.NameChanged(name):
                 local = self.membership.state.local_node
                 renamed = MemberIdentified(name, key=local.key, address=local.address)
@@ -486,11 +488,15 @@ class Peer:
         """Tell routing about every member that was restored from disk, and start it."""
         if self._routing is None:
             return []
-        result: list[Effect] = []
+        result = self._report_relaying(moment)
         for member in sorted(self.membership.members(), key=lambda m: m.changed_at):
             change = membership.MemberChanged(member=member, previous_status=None)
             result += self._deliver(change, moment, ROUTING)
         return result + self._deliver(effects.Started(), moment, ROUTING)
+
+    def _report_relaying(self, moment: Moment) -> list[Effect]:
+        change = replication.RelayingChanged(is_relayed=self.routing.is_relayed)
+        return self._deliver(change, moment, REPLICATION)
 
     def _member_with_key(self, key: AuthorKey) -> Member | None:
         """

@@ -316,6 +316,15 @@ def test_computer_without_a_network_says_only_that_and_nothing_once_it_is_back(
     assert shown_later(bert) == []
 
 
+def test_computer_without_a_network_says_so_before_every_member_is_dead(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    lose(bert, anna, at=100, address=UNROUTABLE, status=Status.SUSPECT)
+    lose(bert, hub, monitor, at=100, address=UNROUTABLE)
+    assert shown_later(bert) == [("offline", ["#ops"])]
+
+
 def test_server_with_lost_alerts_is_listed_before_one_with_only_phones(
     team: InlineTeam,
 ) -> None:

@@ -210,6 +210,12 @@ class JoinReported(Struct, frozen=True):
     """The node has told its program that it has joined, perhaps while still alone."""
 
 
+class RelayingChanged(Struct, frozen=True, kw_only=True):
+    """This node has started or stopped being a relayed member."""
+
+    is_relayed: bool
+
+
 class AlertHostsChanged(Struct, frozen=True):
     """These are now the nodes that have webhooks, which may include this one."""
 
@@ -258,6 +264,7 @@ Event = (
     | DriverEvent
     | DevicesChanged
     | AlertHostsChanged
+    | RelayingChanged
 )
 
 # --- Effects --------------------------------------------------------------------------

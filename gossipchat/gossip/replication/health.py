@@ -28,9 +28,11 @@ from gossipchat.base.types import AuthorKey, FeedId, NodeName
 from gossipchat.gossip.effects import MemberIdentified
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication.events import (
+    AlertHostsChanged,
     DialFailed,
     Effect,
     LinkFault,
+    RelayingChanged,
 )
 from gossipchat.gossip.replication.overlay import Overlay
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState
@@ -147,6 +149,9 @@ class _Contact(Struct, kw_only=True):
     """How long our questions have gone unanswered."""
     has_offers: bool = False
     """While the member is silent, whether we have entries that it has not confirmed."""
+    is_direct: bool = False
+    """While the member is silent, whether neither of us is relayed. Otherwise pings
+    share the links with messages, and silence is for membership to explain."""
     wait: _Wait | None = None
     fault: LinkFault = LinkFault.UNKNOWN
     """How our links to the member have failed since it last confirmed a question."""
@@ -170,7 +175,7 @@ class _Contact(Struct, kw_only=True):
         """How long we have waited for the member's entries."""
         waited = max(0.0, self.wait.seconds) if self.wait else 0.0
         # Without UDP, a link that stalls also keeps the member's questions from us.
-        if self.is_stalled and not self.has_offers:
+        if self.is_direct and self.is_stalled and not self.has_offers:
             return max(waited, self.silent_seconds)
         return waited
 
@@ -180,7 +185,7 @@ class _Contact(Struct, kw_only=True):
         if self.silent_seconds and not self.has_offers:
             return 0.0
         answered = self.answer.seconds if self.answer else 0.0
-        if self.fault is LinkFault.UNKNOWN:
+        if self.fault is LinkFault.UNKNOWN or not self.is_direct:
             return answered
         return max(answered, self.silent_seconds)
 
@@ -204,6 +209,7 @@ class DeliveryHealth:
         """Start with no members."""
         self.servers: frozenset[AuthorKey] = frozenset()
         self.alert_hosts: frozenset[AuthorKey] = frozenset()
+        self._is_relayed = False
         self._state = state
         self._inventory = state.inventory
         self._overlay = overlay
@@ -213,6 +219,13 @@ class DeliveryHealth:
         self._checks = 0
         self._checked_at = 0.0
         self._serials = count(1)
+
+    def configure(self, change: AlertHostsChanged | RelayingChanged) -> None:
+        """Record which nodes have webhooks, or whether this node is relayed."""
+        if isinstance(change, AlertHostsChanged):
+            self.alert_hosts = change.hosts
+        else:
+            self._is_relayed = change.is_relayed
 
     def blockages(self) -> list[Blockage]:
         """Return the members with which messages are stuck, sorted by name."""
@@ -302,6 +315,9 @@ class DeliveryHealth:
             _count_silence(contact)
             if contact.silent_seconds:
                 contact.has_offers = bool(self._question_with_offers(contact).offers)
+                contact.is_direct = not (
+                    self._is_relayed or contact.member.address.is_relayed
+                )
             if contact.wait is not None:
                 effects += self._keep_waiting(contact, contact.wait)
         for contact in self._next_turns():
@@ -326,7 +342,7 @@ class DeliveryHealth:
             _confirm(contact, question.changes)
             if not answer.seconds:
                 return []
-            # Retention has deleted the entries for which the member was waiting. If
+            # The entries for which the member was waiting have been discarded. If
             # later ones are stuck too, the wait must go on with those.
         elif question.offers is not None:
             question.answer = answer
@@ -503,14 +519,14 @@ class DeliveryHealth:
         A short entry can slip past a stuck one where large packets are dropped. An
         arrival therefore counts only if it is in order, or came with a large frame.
         """
-        # Entries that our own retention has passed are no longer needed, but that is no
-        # progress.
-        earlier = {
-            signed: needed
-            for signed, ranges in wait.missing.items()
-            if (needed := ranges.minus(span(1, self._inventory[signed].floor)))
-        }
-        wait.missing = self._missing(earlier)
+        missing = self._missing(wait.missing)
+        # Retention or a removal can make entries needless, but that is no progress.
+        earlier: _Entries = {}
+        for signed, ranges in wait.missing.items():
+            arrived = ranges.intersection(self._sendable(signed))
+            if needed := arrived.union(missing.get(signed, NO_RANGES)):
+                earlier[signed] = needed
+        wait.missing = missing
         if wait.missing == earlier:
             return
         is_in_order = any(
@@ -702,7 +718,9 @@ def _count_silence(contact: _Contact) -> None:
         contact.silent_seconds += CHECK_INTERVAL
         question.is_indirect = True
     question.silent_checks += 1
-    if question.silent_checks >= MAX_SILENT_CHECKS:
+    # While the member's entries are stuck too, its last answer is likely to hold.
+    is_stuck = contact.incoming_seconds >= WARNING_DELAY
+    if question.silent_checks >= MAX_SILENT_CHECKS and not is_stuck:
         contact.question = None
 
 

@@ -467,8 +467,8 @@ class Replication:
             return self._handle_limit_event(event)
         if isinstance(event, DevicesChanged):
             return self._handle_roster_changed(event, now)
-        if isinstance(event, events.AlertHostsChanged):
-            self.health.alert_hosts = event.hosts
+        if isinstance(event, events.AlertHostsChanged | events.RelayingChanged):
+            self.health.configure(event)
             return []
         return self._handle_driver_event(event, now)
 

@@ -23,7 +23,9 @@ from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import list_names
 from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.gossip.membership.identity import ROUTE_TAG
 from gossipchat.gossip.replication.events import AlertHostsChanged
+from gossipchat.gossip.routing.directory import RouteTag
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.net.addresses import is_local_address, source_address_for
@@ -221,14 +223,22 @@ class Interruptions:
 
     def _is_offline(self, members: Members) -> bool:
         """Return whether this computer has no route to any member of its team."""
-        if self._people.roster is None or self._has_company(members):
+        if self._people.roster is None:
             return False
         direct = [
             member
             for key, member in members.items()
             if self._is_lost(key, members) and not member.address.is_relayed
         ]
-        return bool(direct) and not any(map(_route_to, direct))
+        if not direct or any(map(_route_to, direct)):
+            return False
+        # Members behind NAT are declared dead only some seconds after their relay.
+        live = (
+            member
+            for key, member in members.items()
+            if key != self._member.key and _is_live(member)
+        )
+        return not any(_route_to(each) or _route_over_lan(each) for each in live)
 
     # --- Wording ----------------------------------------------------------------------
 
@@ -451,3 +461,8 @@ def _route_to(member: Member) -> str | None:
     return (
         None if member.address.is_relayed else source_address_for(member.address.host)
     )
+
+
+def _route_over_lan(member: Member) -> str | None:
+    lan = RouteTag.parse(member.tags.get(ROUTE_TAG, "")).lan
+    return None if lan is None else source_address_for(lan.host)

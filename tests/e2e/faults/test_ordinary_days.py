@@ -27,6 +27,8 @@ ABSENCES = (3.0, 45.0)
 BRIEF_ABSENCES = (12.0, 12.0)
 """Long enough for a laptop to notice that it has slept, and for a warning's delay."""
 
+AWAKE_TIME = 10.0
+
 OUTAGE_DEADLINE = 15.0
 """Seconds within which every client shows an outage, unless the machine is busy."""
 
@@ -90,6 +92,8 @@ def check_failed_uplink(team: Team, deadline: float) -> None:
 def check_failed_switch(team: Team, deadline: float) -> None:
     """Cut all laptops off from each other, while one is asleep."""
     *awake, sleeper = team.laptops
+    # A laptop that has only just woken up cannot know when the others went.
+    team.watch(AWAKE_TIME)
     team.sleep(sleeper)
     for laptop in awake:
         laptop.disturbed_until = float("inf")
