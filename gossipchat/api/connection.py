@@ -41,6 +41,7 @@ from gossipchat.api.requests.cluster import Greeting
 from gossipchat.api.streams import ItemStream
 from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RateLimitError, RefusedError, UsageError
+from gossipchat.base.types import BoundedDict
 
 log = Logger()
 
@@ -90,7 +91,7 @@ class ApiConnection(LineReceiver):
         """The windows of the streams that have one."""
         self._sending_streams: set[int] = set()
         """IDs of the streams that are sending now or will continue on the next turn."""
-        self._failed_chain: int | None = None
+        self._failed_chains: BoundedDict[int, None] = BoundedDict()
         self._output_paused = False
         """True while the write buffer is full because the client is not reading."""
         self._is_waiting_for_turn = False
@@ -197,7 +198,7 @@ class ApiConnection(LineReceiver):
         window = _parse_window(request)
         if request_id in self._pending_requests or request_id in self._streams:
             raise UsageError(f"request ID {request_id} is already in use")
-        if chain is not None and chain == self._failed_chain:
+        if chain is not None and chain in self._failed_chains:
             raise RefusedError(
                 "request skipped, because an earlier request in its chain failed"
             )
@@ -233,7 +234,7 @@ class ApiConnection(LineReceiver):
         self, failure: Failure, request_id: int, chain: int | None
     ) -> None:
         if chain is not None:
-            self._failed_chain = chain
+            self._failed_chains.put(chain, None)
         self._send_error(failure, request_id)
 
     def _finish_request(self, request_id: int) -> None:

@@ -10,6 +10,8 @@ import reprlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from gossipchat.base.stability import Stable
+
 
 class GossipChatError(Exception):
     """
@@ -115,6 +117,8 @@ class RateLimitError(RefusedError):
     Attributes:
         retry_after: Seconds until the next message will be accepted.
     """
+
+    retry_after: Stable[float]
 
     def __init__(self, message: str, retry_after: float) -> None:
         """Record how long the user has to wait."""

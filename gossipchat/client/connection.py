@@ -193,6 +193,9 @@ class Client:
         self._content_bytes = 0
         """The number of bytes of file content that the node has yet to send for the
         request ``_content_id``."""
+        self._upload_sizes: dict[str, int] = {}
+        self._unsent_upload_bytes = 0
+        """How much of what we send next the node will take for a file's content."""
 
     def __enter__(self) -> Self:
         """Return the client, which is closed at the end of the ``with`` block."""
@@ -239,11 +242,13 @@ class Client:
         deadline = math.inf if timeout is None else time.monotonic() + timeout
         while True:
             inbox: _Inbox = deque()
-            self._send(request, inbox)
-            response = self._take(inbox, timeout)
+            with self._explaining_disconnect():
+                self._send(request, inbox)
+                response = self._take(inbox, timeout)
             error = response.error
             if not isinstance(error, RateLimitError):
                 result: ResultT = response.unwrap()
+                self._track_upload(request, result)
                 return result
             if time.monotonic() + error.retry_after > deadline:
                 raise error
@@ -309,12 +314,39 @@ class Client:
     @contextlib.contextmanager
     def _open_stream(self, request: schema.Request, inbox: _Inbox) -> Iterator[int]:
         """Start a stream, yield its ID, and stop it afterward unless it has ended."""
-        request_id = self._send(request, inbox)
+        with self._explaining_disconnect():
+            request_id = self._send(request, inbox)
+            try:
+                yield request_id
+            finally:
+                if self._pending.pop(request_id, None) is not None:
+                    self._send_and_forget(schema.StopRequest(stream=request_id))
+
+    @contextlib.contextmanager
+    def _explaining_disconnect(self) -> Iterator[None]:
+        """Raise the node's reason for closing the connection, if it has given one."""
         try:
-            yield request_id
-        finally:
-            if self._pending.pop(request_id, None) is not None:
-                self._send_and_forget(schema.StopRequest(stream=request_id))
+            yield
+        except NodeStoppedError:
+            if self.closing_error is None:
+                raise
+            raise self.closing_error from None
+
+    def _track_upload(self, request: schema.Request, result: schema.Result) -> None:
+        match request, result:
+            case schema.UploadRequest(size=size), schema.UploadStarted(upload=upload):
+                self._upload_sizes[upload] = size
+            case schema.UploadDataRequest(upload=upload), _:
+                self._unsent_upload_bytes = self._upload_sizes.pop(upload, 0)
+
+    def _require_complete_upload(self) -> None:
+        """Raise an error if the node would take a request for part of a file."""
+        if self._unsent_upload_bytes:
+            raise UsageError(
+                f"the node is waiting for {self._unsent_upload_bytes} more bytes of an"
+                " upload; send those first, or use a second connection for other"
+                " requests and streams"
+            )
 
     def _wait_and_ping(self, inbox: _Inbox, on_hang: Callable[[], None]) -> bool:
         """Wait for a response in an inbox. Return whether the node hung meanwhile."""
@@ -380,6 +412,7 @@ class Client:
         self, request: schema.Request, inbox: _Inbox | None, chain: int | None = None
     ) -> int:
         """Send a request whose responses go to an inbox, or are dropped."""
+        self._require_complete_upload()
         request_id = next(self._request_ids)
         # A request omits the fields that have their defaults, so a node that is too old
         # to know such a field accepts it.
@@ -395,7 +428,13 @@ class Client:
 
     @stable
     def send_bytes(self, data: bytes) -> None:
-        """Send raw bytes to the node, such as the file content of an upload."""
+        """
+        Send raw bytes to the node, such as the file content of an upload.
+
+        Until that content is complete, the connection can carry nothing else, so
+        requests and streams raise ``UsageError``.
+        """
+        self._unsent_upload_bytes = max(0, self._unsent_upload_bytes - len(data))
         unsent = memoryview(data)
         while unsent:
             # Read while writing. The node stops reading requests when its responses
@@ -479,6 +518,8 @@ class Client:
         self._abandon_requests()
         self._partial_line.clear()
         self._content_bytes = 0
+        self._upload_sizes.clear()
+        self._unsent_upload_bytes = 0
         self.closing_error = None
         self._is_greeted = False
         self._is_awaiting_pong = False
@@ -572,6 +613,7 @@ class Client:
         """Like ``_take``, but return None after resuming a stream that had paused."""
         response, result_type = self._next_response(inbox, timeout)
         if "paused" in response:
+            self._require_complete_upload()
             # The stream's earlier items have all been taken, so there is room for more.
             self._send_and_forget(schema.ResumeRequest(stream=response["id"]))
             return None

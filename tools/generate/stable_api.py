@@ -38,10 +38,11 @@ def stable_commands() -> list[CatalogEntry]:
     return sorted(commands, key=lambda entry: entry.path)
 
 
-def stable_results() -> list[NamedType]:
+def stable_results(*, with_commands: bool = True) -> list[NamedType]:
     """Return the types that stable requests and commands lead to, sorted by name."""
     unvisited: list[NamedType] = [schema.Greeting]
-    unvisited += [entry.prints for entry in stable_commands() if entry.prints]
+    if with_commands:
+        unvisited += [entry.prints for entry in stable_commands() if entry.prints]
     for request in stable_requests():
         unvisited += [request.result_type(), *_types_of_fields(request)]
     found: dict[str, NamedType] = {}

@@ -139,6 +139,8 @@ def _api_lines() -> Iterator[str]:
 
 
 def _result_lines() -> Iterator[str]:
+    # A Python program never gets the types that only a command prints.
+    returned = stable_results(with_commands=False)
     for cls in stable_results():
         name = cls.__name__
         if issubclass(cls, Enum):
@@ -147,7 +149,7 @@ def _result_lines() -> Iterator[str]:
             )
         else:
             yield from _field_lines(f"result field {name}", cls)
-        if getattr(schema, name, None) is cls:
+        if cls in returned and getattr(schema, name, None) is cls:
             yield f"python gossipchat.api.schema.{name}"
 
 

@@ -63,6 +63,9 @@ def _exception(path: str, error: type[Exception]) -> Iterator[str]:
         is_public = base.__name__ in gossipchat.__all__ or base.__module__ == "builtins"
         if is_public and issubclass(base, Exception):
             yield f"python {path} is a {base.__name__}"
+    hints = get_type_hints(error)
+    for name in stable_fields(error):
+        yield f"python {path}.{name}: {_name_of(hints[name])}"
 
 
 def _class(path: str, cls: type) -> Iterator[str]:

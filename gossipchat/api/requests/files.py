@@ -93,8 +93,9 @@ class UploadDataRequest(
     Start sending an upload's content.
 
     The client waits for the response to this request, and then sends exactly ``size``
-    raw bytes, in Python with ``Client.send_bytes``. If the node cannot store them, it
-    sends an error with a null ``id`` and closes the connection.
+    raw bytes, in Python with ``Client.send_bytes``. No request can come in between,
+    not even ``resume``. If the node cannot store the bytes, it sends an error with a
+    null ``id`` and closes the connection.
     """
 
     # The content is raw bytes, for which browsers use ``PUT /uploads/ID``.
@@ -123,7 +124,8 @@ class SendFileRequest(
     thread: Stable[MessageId | None] = None
     """The thread to send the file to."""
     token: Stable[str | None] = None
-    """An idempotency token. A retry with the same token returns the first message."""
+    """An idempotency token of at most 64 characters, such as the SHA-256 of the ID that
+    a bot answers. A retry with the same token returns the first message."""
 
 
 class CancelUploadRequest(

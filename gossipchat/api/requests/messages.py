@@ -289,7 +289,8 @@ class WriteRequest(SingleRequest[Sent], frozen=True, kw_only=True):
     nick: Stable[str | None] = None
     """The handle of a bot to send as. Only the local socket accepts this."""
     token: Stable[str | None] = None
-    """An idempotency token. A retry with the same token returns the first message."""
+    """An idempotency token of at most 64 characters, such as the SHA-256 of the ID that
+    a bot answers. A retry with the same token returns the first message."""
 
 
 class TextRequest(WriteRequest, frozen=True, kw_only=True):

@@ -6,9 +6,13 @@ from contextlib import suppress
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from gossipchat.api import schema
+from gossipchat.base.errors import UsageError
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.chat.files.messages import FileQuery, encode_message
 from gossipchat.chat.files.reference import FileRef
+from gossipchat.client import Client
+from gossipchat.client.connection import WINDOW_BYTES
 from gossipchat.client.files import upload_file
 from gossipchat.gossip.wire import frames
 from gossipchat.node.net.connections import team_key
@@ -164,3 +168,23 @@ def test_team_node_refuses_a_stranger_and_survives_a_flood_from_a_member(
         link.wait_until_closed()
     assert any(isinstance(frame, frames.TransferSegment) for frame in for_member)
     assert anna.peak_memory() - memory_before < 30_000_000
+
+
+def test_copying_a_file_over_one_connection_fails_instead_of_hanging(lab: Lab) -> None:
+    """The node would take the download's requests for part of the upload."""
+    node = lab.start("anna")
+    size = 3 * WINDOW_BYTES
+    request = schema.DownloadRequest(target=upload(node, os.urandom(size)))
+
+    def copy(client: Client, *, starts_with_download: bool) -> None:
+        pieces = client.stream(request)
+        first = next(pieces).data if starts_with_download else b""
+        start = schema.UploadRequest(room="lobby", name="copy", size=size)
+        client.request(schema.UploadDataRequest(upload=client.request(start).upload))
+        client.send_bytes(first)
+        for piece in pieces:
+            client.send_bytes(piece.data)
+
+    for starts_with_download in (False, True):
+        with node.connect() as client, pytest.raises(UsageError, match="second conn"):
+            copy(client.typed, starts_with_download=starts_with_download)

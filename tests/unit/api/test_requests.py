@@ -255,6 +255,19 @@ def test_rate_limit_error_also_refuses_later_requests_with_the_same_chain_id() -
     assert [message.text for message in node.stored_messages] == ["one"]
 
 
+def test_chain_stays_failed_after_another_chain_fails() -> None:
+    node = FakeNode()
+    client = InMemoryClient(node)
+    for chain in (1, 2):
+        node.next_error = RateLimitError("slow down", 0.2)
+        client.request(chain, "say", room="lobby", text="one", chain=chain)
+
+    (response,) = client.request(3, "say", room="lobby", text="two", chain=1)
+
+    assert response["error"]["kind"] == "refused"
+    assert not node.stored_messages
+
+
 @pytest.mark.parametrize(
     ("error", "kind"),
     [(RefusedError("not allowed"), "refused"), (StoreError("disk is full"), "store")],

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.threads import blockingCallFromThread, deferToThread
 
 from gossipchat.api import schema
-from gossipchat.base.errors import RateLimitError, RefusedError
+from gossipchat.base.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.client import Client, connect
 from gossipchat.client.connection import WINDOW_BYTES
 from tests.reactors import reactor
@@ -137,3 +137,13 @@ async def test_request_waits_for_the_rate_limit_only_within_its_timeout(
     await run_bot(served, bot)
 
     assert [message.text for message in served.node.stored_messages] == ["patient"]
+
+
+async def test_oversized_request_is_not_reported_as_a_stopped_node(
+    served: ServedNode,
+) -> None:
+    def bot(client: Client) -> None:
+        client.request(schema.SayRequest(room="lobby", text="x" * 300_000))
+
+    with pytest.raises(UsageError, match="exceeds the limit"):
+        await run_bot(served, bot)
