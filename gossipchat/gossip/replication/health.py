@@ -67,8 +67,9 @@ REPAIR_DELAY = 8.0
 By then, the usual paths have recovered from a crash or a partition."""
 
 EXPIRY_DELAY = 15.0
-"""Seconds without progress after which a node gives up on entries that retention has
-deleted on the way. A repair has had time to find another path by then."""
+"""Seconds without any neighbor's offer after which a node gives up on entries that
+retention has deleted on the way. By then, a repair has had time to find another path,
+and a link that keeps stalling has been opened again."""
 
 MAX_SILENT_CHECKS = 10
 """Number of checks without an answer after which a question is abandoned."""
@@ -130,8 +131,15 @@ class _Wait(Struct, kw_only=True):
     """How the member's links to us have been failing."""
     is_indirect: bool = False
     """Whether the member's latest question needed other paths."""
+    unoffered_seconds: float = 0.0
+    """How long no neighbor has advertised any of the entries."""
     is_continued: bool = False
     """Whether the wait took over the time of one that retention had ended."""
+
+    @property
+    def was_offered(self) -> bool:
+        """Whether a neighbor has recently advertised any of the entries."""
+        return self.unoffered_seconds < min(self.seconds, EXPIRY_DELAY)
 
 
 class _Contact(Struct, kw_only=True):
@@ -327,6 +335,12 @@ class DeliveryHealth:
             if contact.question is not None:
                 effects += self._ask(contact, contact.question)
         self._checked_at = now
+        self._state.stuck_feeds = frozenset(
+            signed
+            for contact in self._contacts.values()
+            if contact.wait is not None and contact.wait.was_offered
+            for signed in contact.wait.missing
+        )
         return effects + self._repair()
 
     def receive_answer(self, sender: AuthorKey, answer: DeliveryAnswer) -> list[Effect]:
@@ -351,6 +365,7 @@ class DeliveryHealth:
         contact.question.is_indirect = question.is_indirect
         if answer.has_all:
             contact.question.seconds = min(answer.seconds, MAX_WAITED_SECONDS)
+            contact.question.answer = answer
         return self._ask(contact, contact.question)
 
     def _next_turns(self) -> list[_Contact]:
@@ -495,6 +510,9 @@ class DeliveryHealth:
         is_reported = wait.seconds >= WARNING_DELAY
         wait.seconds += CHECK_INTERVAL
         self._note_progress(wait)
+        wait.unoffered_seconds += CHECK_INTERVAL
+        if self._sources(wait.missing):
+            wait.unoffered_seconds = 0.0
         if not wait.missing:
             contact.wait = None
         elif self._has_expired_on_the_way(wait):
@@ -561,25 +579,28 @@ class DeliveryHealth:
 
     def _update_wait(self, contact: _Contact, question: DeliveryQuestion) -> float:
         """Wait for the entries that we lack, and return the time without progress."""
-        seconds = question.seconds or -CHECK_INTERVAL
-        if contact.wait is not None:
-            self._note_progress(contact.wait)
-            seconds = contact.wait.seconds
+        wait = contact.wait
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
+        if wait is not None:
+            self._note_progress(wait)
         if not missing:
-            has_waited = contact.wait is not None
             contact.wait = None
-            return seconds if has_waited else 0.0
-        contact.wait = _Wait(
-            serial=question.serial,
-            missing=missing,
-            seconds=seconds,
-            fault=LinkFault.from_wire(question.fault),
-            is_continued=question.seconds > 0,
-            is_indirect=question.is_indirect,
-        )
-        return seconds
+            return wait.seconds if wait else 0.0
+        if wait is None:
+            wait = _Wait(
+                serial=question.serial,
+                missing=missing,
+                seconds=question.seconds or -CHECK_INTERVAL,
+                unoffered_seconds=question.seconds,
+                is_continued=question.seconds > 0,
+            )
+        wait.serial = question.serial
+        wait.missing = missing
+        wait.fault = LinkFault.from_wire(question.fault)
+        wait.is_indirect = question.is_indirect
+        contact.wait = wait
+        return wait.seconds
 
     def _missing(self, offered: _Entries) -> _Entries:
         """Return the offered entries that belong on our disk, but are not there."""
@@ -620,7 +641,7 @@ class DeliveryHealth:
         One neighbor's retention excuses nothing while another offers the entries, or
         while a link to a member that has them opens and then stalls.
         """
-        if wait.seconds < EXPIRY_DELAY or self._sources(wait.missing):
+        if wait.unoffered_seconds < EXPIRY_DELAY:
             return False
         for contact in self._contacts.values():
             if contact.wait is None or contact.member.address.is_relayed:
@@ -673,9 +694,8 @@ class DeliveryHealth:
         They do not advertise a feed of which retention has left nothing.
         """
         for signed, ranges in missing.items():
-            if ranges.highest > self._state.floor_elsewhere(signed):
-                for neighbor in self._state.neighbors:
-                    neighbor.want(signed, span(ranges.highest, ranges.highest))
+            for neighbor in self._state.neighbors:
+                neighbor.want(signed, span(ranges.highest, ranges.highest))
 
 
 def _send(

@@ -347,6 +347,9 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
 def _highest_floor(state: ReplicationState, feed_id: FeedId) -> tuple[int, int]:
     """Return the highest floor of this node and its neighbors, and its order key."""
     feed = state.inventory[feed_id]
+    if feed_id in state.stuck_feeds:
+        # Retention is not what keeps the entries from us, and so from our neighbors.
+        return feed.floor, feed.floor_order_key
     elsewhere = [
         (neighbor.floors[feed_id], neighbor.floor_order_keys[feed_id])
         for neighbor in state.neighbors
@@ -367,11 +370,13 @@ def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> list[
         lacking = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
         sender.unlearn(item.feed, lacking)
         sender.resolve_doubt(item.feed, lacking)
-        if item.floor > sender.floors.get(item.feed, 0):
+        previous_floor = sender.floors.get(item.feed, 0)
+        if item.floor > previous_floor:
+            raised.append(item.feed)
+        if item.floor != previous_floor:
             sender.learn(item.feed, NO_RANGES)  # Only feeds in ``known`` have a floor.
             sender.floors[item.feed] = item.floor
             sender.floor_order_keys[item.feed] = item.floor_order_key
-            raised.append(item.feed)
         request = sender.requests.get(item.feed)
         if request is not None:
             request.ranges = Ranges(request.ranges.minus(lacking)[:MAX_RANGES])

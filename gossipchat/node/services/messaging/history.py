@@ -284,9 +284,10 @@ class PersonHistory:
         once one of these has handed over the key. Other messages have no such devices.
         """
         devices = self._messages.recipients(await self.require_message(target))
-        return await self._messages.read(
+        readers: frozenset[AuthorKey] = await self._messages.read(
             lambda reader: reader.readers_among(target, devices)
         )
+        return readers
 
     async def _position_of(
         self, bound: PageBound | int | None
