@@ -17,7 +17,8 @@ class FeatureFlags:
                 self._apply(message)
                 if message.position >= position:
                     break
-        cluster.subscribe_broadcasts(self._apply, since=position)
+        # Reading twice does no harm, and retention cannot invalidate position 0.
+        cluster.subscribe_broadcasts(self._apply, since=0)
 
     def is_enabled(self, name: str) -> bool:
         """Return whether a flag is on. A flag that was never set is off."""

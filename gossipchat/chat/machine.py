@@ -208,7 +208,7 @@ class Chat:
         )
         self._names = Names(state, self._append_entries)
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
-        self._news = NewsDelivery(state, stored)
+        self.news = NewsDelivery(state, stored)
         self._has_due_messages = stored.has_due_messages
         """Whether any restored messages or released replies wait for a ``Reveal``."""
         self._is_revealing = False
@@ -263,6 +263,10 @@ class Chat:
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
             events.AskForReceipts: lambda _: self.receipts.ask_for_copies(),
+            events.ReportExpired: lambda _: self.news.report_expired(),
+            events.LossReported: lambda _: [
+                *self.receipts.copies.record_reported_loss()
+            ],
             events.AcceptLoss: lambda _: [*self.receipts.copies.accept_loss()],
             events.SharePreferences: self.linked.set_preferences,
             events.LocalTyping: self._typing.handle_local,
@@ -276,8 +280,8 @@ class Chat:
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
             events.Revealed: self._handle_revealed,
-            events.NewsReleased: self._news.handle_released,
-            events.NewsExpired: self._news.handle_expired,
+            events.NewsReleased: self.news.handle_released,
+            events.NewsExpired: self.news.handle_expired,
             events.RemovalApplied: self._handle_removal_applied,
             events.ActionsJudged: self._handle_actions_judged,
             events.RereadDone: self._handle_reread_done,
@@ -289,8 +293,8 @@ class Chat:
             effects.MemberIdentified: self._handle_member_identified,
             effects.MemberForgotten: self._handle_member_forgotten,
             effects.BatchesArrived: self._handle_batches,
-            effects.HistoryFound: self._news.handle_history,
-            effects.ExpiredElsewhere: self._news.handle_expired_elsewhere,
+            effects.HistoryFound: self.news.handle_history,
+            effects.ExpiredElsewhere: self.news.handle_expired_elsewhere,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
             effects.ValidEntriesChanged: self._discarding.handle_report,
@@ -310,7 +314,7 @@ class Chat:
             *self._sign(),
             *self._discarding.start(),
             *self._judging.start(),
-            *self._news.start(),
+            *self.news.start(),
             *self._reveal(),
             *self._erase(self._removed_at_start),
             *self._continue_room_changes(),
@@ -664,7 +668,7 @@ class Chat:
             arrived_ms=self._state.wall_ms,
             highest_order_key=self._state.clock.value,
             discarded_parents=discarded_parents,
-            history=self._news.unsaved_history,
+            history=self.news.unsaved_history,
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
@@ -715,7 +719,7 @@ class Chat:
         ]
         return [
             Deliver(tuple(shown)),
-            *self._news.handle_persisted(write, done.news, shown),
+            *self.news.handle_persisted(write, done.news, shown),
         ]
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
@@ -800,7 +804,7 @@ class Chat:
         return [
             Deliver(shown),
             *self._discard_stragglers(each.id for each in messages),
-            *self._news.handle_revealed(messages),
+            *self.news.handle_revealed(messages),
         ]
 
 

@@ -13,7 +13,12 @@ from twisted.python.failure import Failure
 from gossipchat.base.errors import BroadcastLostError, GossipChatError, UsageError
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
-from gossipchat.chat.core.events import AcceptLoss, BroadcastRequest, DeliverBroadcasts
+from gossipchat.chat.core.events import (
+    AcceptLoss,
+    BroadcastRequest,
+    DeliverBroadcasts,
+    LossReported,
+)
 from gossipchat.gossip.replication.events import JoinReported
 from gossipchat.library.broadcast_message import BroadcastMessage
 from gossipchat.library.waits import Wait
@@ -54,7 +59,6 @@ class BroadcastLog:
         self._subscription_errors: deque[Exception] = deque()
         self._may_send: Signal[None] = Signal()
         self._unwritten: set[object] = set()
-        self._has_reported_loss = False
 
     def connect(self, member: RunningMember) -> None:
         """Start serving an open member's subscribers, or raise ``PositionError``."""
@@ -104,10 +108,9 @@ class BroadcastLog:
             raise UsageError("the topic must be valid Unicode")
         request = BroadcastRequest(request_id=object(), topic=topic, payload=payload)
         driver = self._member.driver
-        if self._has_reported_loss:
+        if self._member.peer.chat.receipts.copies.is_loss_reported:
             # Merely repeating ``flush`` must not turn the loss into a success, but a
             # program that knows of it and carries on must be able to flush again.
-            self._has_reported_loss = False
             driver.feed(AcceptLoss())
 
         def finish(result: EntryId | Failure) -> EntryId | Failure:
@@ -127,7 +130,7 @@ class BroadcastLog:
         try:
             await self._wait(seconds).flush(self._unwritten)
         except BroadcastLostError:
-            self._has_reported_loss = True
+            self._member.driver.feed(LossReported())
             raise
 
     async def read(self, after: int, known: KnownLosses | None) -> BroadcastPage:

@@ -11,7 +11,7 @@ from twisted.internet.task import deferLater
 from gossipchat.base.errors import BroadcastLostError, RefusedError, WaitTimeoutError
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.base.wording import join_with_and
-from gossipchat.chat.core.events import AskForReceipts
+from gossipchat.chat.core.events import AskForReceipts, ReportExpired
 from gossipchat.gossip.log.ranges import Ranges
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
@@ -72,6 +72,11 @@ class Wait:
         self._failure = "not caught up"
         while not await self._compare_and_fetch():
             await self._pause(self._describe_fetching(), COMPARISON_INTERVAL)
+
+        # A later notice would end the subscription that the program is about to start.
+        while self._member.peer.chat.news.has_unreported_expiry:
+            self._member.driver.feed(ReportExpired())
+            await self._pause("some entries have expired before they could be fetched")
 
         # Broadcasts become readable in order, so some may still wait for earlier ones.
         last = await self._storage.read(last_waiting_broadcast)

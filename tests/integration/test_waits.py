@@ -1,5 +1,6 @@
 """Tests for ``caught_up``, ``flush`` and the handover of keys, with real sockets."""
 
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ from gossipchat import (
     BroadcastLostError,
     Change,
     ChangeKind,
+    PositionError,
     RefusedError,
     TwistedCluster,
     WaitTimeoutError,
@@ -87,8 +89,43 @@ class CaughtUpTests(WaitTestCase):
 
         self.assertEqual(positions, [0, 0, 0])
 
-    def start_in_background(self, name: str, seed: TwistedCluster) -> Any:
-        seeds = [str(seed.address)]
+    async def test_newcomers_prove_nothing_until_their_seed_has_answered(self) -> None:
+        """They find each other sooner than the distant seed that has the log."""
+        distant = socket.create_server(("127.0.0.1", 0))
+        self.addCleanup(distant.close)
+        address = f"127.0.0.1:{distant.getsockname()[1]}"
+        seed = await self.start_member("seed")
+        first, second = await gatherResults(
+            [self.start_in_background(name, seed, address) for name in ("a", "b")]
+        )
+        await gatherResults([first.joined(), second.joined()])
+
+        with self.raises(WaitTimeoutError, "not caught up"):
+            await second.caught_up(1)
+
+        distant.close()
+        self.assertEqual(await second.caught_up(), 0)
+
+    async def test_what_expired_in_an_absence_is_known_on_return(self) -> None:
+        """Otherwise the news would end a subscription that starts after the call."""
+        alice = await self.start_with_log("alice", overrides=EXPIRING)
+        data = self.make_directory()
+        bob = await self.start_with_log("bob", alice, data=data)
+        await bob.broadcast(b"read")
+        await bob.caught_up()
+        await bob.leave()
+        await alice.broadcast(b"expired")
+        while (await alice.status()).entries:
+            await deferLater(reactor, POLL_INTERVAL)
+        bob = await self.start_with_log("bob", alice, data=data)
+
+        position = await bob.caught_up()
+
+        with self.raises(PositionError, "may be missing"):
+            bob.broadcasts(since=position)
+
+    def start_in_background(self, name: str, seed: TwistedCluster, *others: str) -> Any:
+        seeds = [str(seed.address), *others]
         data = self.make_directory()
         member = TwistedCluster(seeds=seeds, name=name, chat=True, data=data)
         self.addCleanup(member.abort)
@@ -169,6 +206,22 @@ class FlushTests(WaitTestCase):
                 await job.flush()
 
         await job.broadcast(b"lost")
+        await job.flush()
+
+    async def test_loss_fails_only_one_run_of_a_job(self) -> None:
+        data = self.make_directory()
+        job = await self.start_with_log("job", data=data, overrides=EXPIRING)
+        await job.broadcast(b"lost")
+        await self.wait_for_expiry(job)
+        with self.raises(BroadcastLostError, "retention has deleted"):
+            await job.flush(timeout=0)
+        await job.leave()
+
+        alice = await self.start_with_log("alice")
+        job = await self.start_with_log("job", alice, data=data)
+        with self.raises(BroadcastLostError, "retention has deleted"):
+            await job.flush(timeout=0)
+        await job.broadcast(b"sent again")
         await job.flush()
 
     async def test_flush_ignores_an_expired_broadcast_that_a_member_has(self) -> None:

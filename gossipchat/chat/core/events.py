@@ -477,6 +477,14 @@ class AskForReceipts(Struct, frozen=True):
     """Ask another member now whether it has the local entries that need a receipt."""
 
 
+class ReportExpired(Struct, frozen=True):
+    """Tell the streams now what has expired, because every neighbor has been asked."""
+
+
+class LossReported(Struct, frozen=True):
+    """The program has been told that retention deleted unconfirmed local entries."""
+
+
 class AcceptLoss(Struct, frozen=True):
     """Stop expecting receipts for the local entries that retention has deleted."""
 
@@ -726,6 +734,8 @@ _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 Event = (
     _FromUsers
     | AskForReceipts
+    | ReportExpired
+    | LossReported
     | AcceptLoss
     | SharePreferences
     | AddHostedDevice

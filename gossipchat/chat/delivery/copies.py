@@ -20,6 +20,7 @@ INTRODUCTION_SEQ = 1
 
 _CONFIRMED = "confirmed"
 _LOST = "lost"
+_LOSS_REPORTED = "loss reported"
 
 
 class Copies:
@@ -62,6 +63,15 @@ class Copies:
             for feed in self._feeds()
         )
 
+    @property
+    def is_loss_reported(self) -> bool:
+        """Whether this run or an earlier one was told of a loss, and has not sent."""
+        return bool(self._counters.get(_LOSS_REPORTED))
+
+    def record_reported_loss(self) -> list[PersistCounter]:
+        """Remember that the program knows of a loss, even if the error ends it."""
+        return self._save(_LOSS_REPORTED, 1)
+
     def accept_loss(self) -> list[PersistCounter]:
         """Stop expecting receipts for the entries that retention has deleted."""
         changes = []
@@ -69,7 +79,7 @@ class Copies:
             confirmed = max(feed.floor, self.confirmed_up_to(feed.id))
             changes += self._set(_CONFIRMED, feed.id, confirmed)
             changes += self._set(_LOST, feed.id, 0)
-        return changes
+        return changes + self._save(_LOSS_REPORTED, 0)
 
     def handle_receipt(self, receipt: ReceiptDatagram) -> list[PersistCounter]:
         """Record a receipt, unless the member lacks entries that we can still send."""
@@ -102,7 +112,9 @@ class Copies:
             yield from self._state.log.feeds_by(device.key)
 
     def _set(self, what: str, feed: FeedId, value: int) -> list[PersistCounter]:
-        name = _name(what, feed)
+        return self._save(_name(what, feed), value)
+
+    def _save(self, name: str, value: int) -> list[PersistCounter]:
         if self._counters.get(name, 0) == value:
             return []
         self._counters[name] = value

@@ -104,6 +104,22 @@ class NewsDelivery:
             self._expiring.setdefault(event.feed, 0.0)
         return self._next_step()
 
+    @property
+    def has_unreported_expiry(self) -> bool:
+        """Whether the store has yet to learn of entries that have expired elsewhere."""
+        for feed in self._expiring:
+            expired = self._state.log.expired_elsewhere(feed)
+            if expired and expired.last not in (0, self._reported.get(feed)):
+                return True
+        return bool(self._expired)
+
+    def report_expired(self) -> list[Effect]:
+        """Stop waiting for a neighbor to offer what another has deleted."""
+        if not self._expired:
+            self._expiring = dict.fromkeys(self._expiring, WAIT)
+            self._check_expiring()
+        return self._next_step()
+
     def handle_expired(self, event: events.NewsExpired) -> list[Effect]:
         """Continue after this node's retention has ended a wait."""
         self._has_work |= event.news.has_waiting

@@ -6,11 +6,11 @@ neighbor advertises everything that differs, and then answers (see ``digests``).
 
 The answer also says whether the neighbor is still fetching. Two new members could
 otherwise find that they agree, while neither has anything yet. The flag depends only on
-the neighbor's own links, and never on the flags that it has received, so members that
-start together cannot wait for each other.
+the neighbor's own seeds and links, and never on the flags that it has received, so
+members that start together cannot wait for each other.
 """
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
@@ -20,12 +20,19 @@ from gossipchat.gossip.replication.state import Neighbor, ReplicationState
 
 
 class CatchUp:
-    """Interpret the neighbors' answers to ``CompareLogs``, and answer theirs."""
+    """
+    Interpret the neighbors' answers to ``CompareLogs``, and answer theirs.
+
+    Attributes:
+        is_trying_seeds: Returns whether a seed has yet to answer or fail. Until then,
+            this node may know only members that are as new as itself.
+    """
 
     def __init__(self, state: ReplicationState, overlay: Overlay) -> None:
         self._state = state
         self._inventory = state.inventory
         self._overlay = overlay
+        self.is_trying_seeds: Callable[[], bool] = lambda: False
 
     # --- Asking -----------------------------------------------------------------------
 
@@ -88,6 +95,8 @@ class CatchUp:
 
     def is_fetching(self, asker: Neighbor, now: float) -> bool:
         """Return whether this node may still lack entries that an asker lacks too."""
+        if self.is_trying_seeds():
+            return True
         overlay = self._overlay
         if overlay.is_linking or not overlay.has_had_enough_links:
             return True

@@ -79,6 +79,8 @@ class Seeds(Struct):
     """Describes the latest failure of each seed that is unreachable."""
     _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
+    _untried: set[str | Address] = field(default_factory=set)
+    """The seeds in their first lookup, and the addresses in their first join."""
     _has_joined: bool = False
     _is_stopped: bool = False
 
@@ -86,6 +88,11 @@ class Seeds(Struct):
     def is_joining(self) -> bool:
         """Whether a join is in progress."""
         return bool(self._pending)
+
+    @property
+    def is_first_attempt(self) -> bool:
+        """Whether any seed has neither responded nor failed yet."""
+        return bool(self._untried)
 
     @property
     def includes_own_address(self) -> bool:
@@ -125,6 +132,7 @@ class Seeds(Struct):
         for seed, addresses in self._resolved.items():
             if address in addresses:
                 self._update_warning(seed, addresses, error)
+        self._untried.discard(address)
         pending = self._pending.pop(address, None)
         if pending is not None:
             pending.fire(error)
@@ -144,6 +152,7 @@ class Seeds(Struct):
         """
         seed = str(Address(host, port))
         self.unreached.add(seed)
+        self._untried.add(seed)
         for delay in self._retry_delays():
             addresses = await self._resolve_seed(seed, host, port)
             others = self._without_own(addresses)
@@ -155,6 +164,9 @@ class Seeds(Struct):
                     self._update_warning(seed, addresses, error=None)
                 elif self.is_our_turn(address):
                     self.join(address)
+            if seed in self._untried:
+                self._untried.remove(seed)
+                self._untried.update(self._pending.keys() & others)
             await deferLater(self.reactor, delay)
 
     async def keep_trying_any(

@@ -265,6 +265,9 @@ class ChatStorage:
         )
         self.store.scrubber.on_erased = member.driver.feed_from_thread
         self.store.trimmer.on_news_expired = member.driver.feed_from_thread
+        self._peer.replication.catch_up.is_trying_seeds = lambda: (
+            member.joining.seeds.is_first_attempt
+        )
         member.memory_sources.append(self.transfers.buffers.usage)
         self.store.transactions.before_commit = self._write_other_files
         self._schedule_maintenance()
