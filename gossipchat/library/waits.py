@@ -82,6 +82,7 @@ class Wait:
         last = await self._storage.read(last_waiting_broadcast)
         query = partial(last_readable_position, waited_for=last)
         while (position := await self._storage.read(query)) is None:
+            self._member.driver.feed(ReportExpired())
             await self._pause("some broadcasts are waiting for earlier ones to arrive")
         return position
 

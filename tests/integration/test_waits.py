@@ -127,7 +127,10 @@ class CaughtUpTests(WaitTestCase):
     def start_in_background(self, name: str, seed: TwistedCluster, *others: str) -> Any:
         seeds = [str(seed.address), *others]
         data = self.make_directory()
-        member = TwistedCluster(seeds=seeds, name=name, chat=True, data=data)
+        patient = {"membership": {"tcp_timeout": 120}}
+        member = TwistedCluster(
+            seeds=seeds, name=name, chat=True, data=data, overrides=patient
+        )
         self.addCleanup(member.abort)
         return member.start().addCallback(lambda _: member)
 

@@ -6,7 +6,7 @@ import pytest
 
 from gossipchat.api.message_streams import MAX_QUEUED_BYTES
 from gossipchat.base.errors import PositionError
-from gossipchat.chat.core.events import BroadcastRequest
+from gossipchat.chat.core.events import BroadcastRequest, ReportExpired
 from gossipchat.chat.delivery.news import WAIT
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.client.connection import JsonObject
@@ -262,6 +262,25 @@ def test_newcomer_that_reads_from_the_beginning_is_told_of_nothing(
     page = read_broadcasts(cleo.store.reader, 0, known)
     payloads = b"".join(each.broadcast.payload for each in page.broadcasts)
     assert payloads.decode() == f"{before_join}c"
+
+
+def test_newcomer_that_has_asked_everyone_does_not_wait_for_expired_history(
+    team: InlineTeam,
+) -> None:
+    send(team, "anna", "a")
+    expire_all(team, "anna")
+    send(team, "anna", "b")
+    cleo = team.start("cleo")
+    cleo.wall_ms = team["anna"].wall_ms + 1000
+    team.connect("anna", "cleo")
+    team.run(1)
+    assert not read_broadcasts(cleo.store.reader, 0).broadcasts
+
+    cleo.driver.feed(ReportExpired())
+    team.run()
+
+    (stored,) = read_broadcasts(cleo.store.reader, 0).broadcasts
+    assert stored.broadcast.payload == b"b"
 
 
 def test_readers_that_start_after_a_notice_do_not_get_it(team: InlineTeam) -> None:

@@ -115,6 +115,11 @@ class NewsDelivery:
 
     def report_expired(self) -> list[Effect]:
         """Stop waiting for a neighbor to offer what another has deleted."""
+        self._lacking_history = {
+            feed: last
+            for feed, last in self._lacking_history.items()
+            if self._may_get_more_history(feed, last)
+        }
         if not self._expired:
             self._expiring = dict.fromkeys(self._expiring, WAIT)
             self._check_expiring()
@@ -277,6 +282,17 @@ class NewsDelivery:
         has_expired = log.has_expired_elsewhere(waiting.feed.entry(waiting.next_seq))
         wait.was_offered |= is_offered or (is_catching_up and not has_expired)
         return wait.was_offered
+
+    def _may_get_more_history(self, feed: FeedId, last: int) -> bool:
+        """Return whether a feed lacks history that is on offer or has not expired."""
+        log = self._state.log
+        missing = span(1, last).minus(log.persisted(feed))
+        if not missing:
+            return False
+        if missing.intersection(log.obtainable(feed)):
+            return True
+        newest = feed.entry(missing.highest)
+        return not (log.holds(newest) or log.has_expired_elsewhere(newest))
 
     def _check_history(self) -> None:
         log = self._state.log
