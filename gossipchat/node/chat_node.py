@@ -371,6 +371,7 @@ class ChatNode:
         )
         member.warnings.add_source(self.interruptions.problems)
         member.warnings.operator = self.interruptions.reader
+        member.warnings.label_of = self.people.member_label
         self.warning_notifications = WarningNotifications(
             member, readers=self._readers_to_notify
         )

@@ -35,6 +35,12 @@ class Device(NamedTuple):
     """The device's entry in the member list, or None if the node has not seen it."""
     is_server: bool = False
     is_partitioned: bool = False
+    server_name: str | None = None
+
+    @property
+    def label(self) -> str:
+        """The name by which people know the device."""
+        return self.server_name or self.name
 
     @property
     def is_connected(self) -> bool:
@@ -98,7 +104,11 @@ class NetworkSummary:
     @property
     def suspect_names(self) -> list[str]:
         """The sorted names of the members that are suspected of having failed."""
-        return sorted(each.name for each in self.members if each.status == SUSPECT)
+        return sorted(
+            each.label
+            for each in self.devices
+            if each.member is not None and each.member.status == SUSPECT
+        )
 
     def is_partitioned(self, person: schema.PersonInfo) -> bool:
         """Return whether a person has a device behind a partition, and none online."""
@@ -142,11 +152,13 @@ def _match_members(
         # A device that was restarted under another name is listed twice.
         if is_absent or (key in devices and devices[key].is_connected):
             continue
+        is_server = key in roster and roster[key].is_server
         devices[key] = Device(
             id=member.id,
             name=member.name,
             member=member,
-            is_server=key in roster and roster[key].is_server,
+            is_server=is_server,
+            server_name=roster[key].name if is_server else None,
             is_partitioned=member.name in partitioned,
         )
     return devices

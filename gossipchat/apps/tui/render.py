@@ -409,13 +409,13 @@ def member_table(
         The header row, and each device with its row, in display order.
     """
     states = list(DeviceState)
-    ordered = sorted(devices, key=lambda each: (states.index(each.state), each.name))
+    ordered = sorted(devices, key=lambda each: (states.index(each.state), each.label))
     header = ["MEMBER", "STATUS", "RTT", "ADDRESS"]
     if receipt is not None:
         header.append(f"SENT {sent_at}")
     table = []
     for device in ordered:
-        cells = [escape_invisible(device.name), _member_status(device, status)]
+        cells = [escape_invisible(device.label), _member_status(device, status)]
         cells += _connection_cells(device.member)
         if receipt is not None:
             cells.append(_delivery_to(device, receipt))

@@ -111,6 +111,8 @@ class Health:
             name_of=self._peer.name_of,
             on_warning=member.handle_event,
             offsets=member.clock_offsets,
+            # The chat services, which know the servers' names, replace it later.
+            label_of=lambda name: self._member.warnings.label_of(name),
         )
         self._undecodable = UndecodablePackets(self._reactor.seconds)
         member.warnings.add_source(self._problems)
@@ -262,7 +264,9 @@ class Health:
         untagged = {each.peer: each.name for each in blockages if not each.can_store}
         failing = tagged | untagged
         yield from stuck_messages(
-            [each for each in blockages if each.peer not in failing], wall_ms()
+            [each for each in blockages if each.peer not in failing],
+            wall_ms(),
+            self._member.warnings.label_of,
         )
         # A server's tag leads to a warning of its own.
         for server in health.servers & tagged.keys():

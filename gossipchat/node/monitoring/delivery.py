@@ -1,6 +1,6 @@
 """Describe the members with which messages are stuck, and those that cannot store."""
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey, NodeName, escape_invisible
@@ -29,17 +29,22 @@ LIKELY_CAUSES = {
 }
 
 
-def stuck_messages(blockages: Sequence[Blockage], wall_ms: int) -> Iterator[Problem]:
+def stuck_messages(
+    blockages: Sequence[Blockage],
+    wall_ms: int,
+    label_of: Callable[[NodeName], str] = str,
+) -> Iterator[Problem]:
     """
     Yield one problem for all blockages together, if there are any.
 
     Args:
         blockages: The blockages that no other warning explains.
         wall_ms: The current wall-clock time.
+        label_of: Returns the name by which people know a member.
     """
     if not blockages:
         return
-    names = list_names(each.name for each in blockages)
+    names = list_names(label_of(each.name) for each in blockages)
     if not any(each.is_outgoing for each in blockages):
         summary = f"Messages from {names} are not getting through"
     elif not any(each.is_incoming for each in blockages):

@@ -425,6 +425,7 @@ class ClockWarnings(Struct):
     local_name: NodeName
     name_of: Callable[[AuthorKey], NodeName | None]
     on_warning: Callable[[WarningRaised | WarningCleared], None]
+    label_of: Callable[[NodeName], str] = str
     offsets: dict[AuthorKey, float] = field(default_factory=dict)
     """The seconds by which each neighbor's clock is ahead of the local clock."""
     _warnings: dict[NodeName, str] = field(default_factory=dict)
@@ -462,7 +463,7 @@ class ClockWarnings(Struct):
         if len(differing) > 1 and max(offsets) - min(offsets) <= MAX_CLOCK_ERROR:
             # The neighbors agree with each other, so one warning covers them all.
             difference = _describe_offset(-max(offsets, key=abs))
-            names = list_names(set(differing))
+            names = list_names(set(map(self.label_of, differing)))
             text = f"this host's clock is {difference} the clocks of {names}"
             return {self.local_name: f"{text}; {CLOCK_ADVICE}"}
         return {

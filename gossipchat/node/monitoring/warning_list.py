@@ -117,6 +117,7 @@ class WarningList:
 
     Attributes:
         operator: Returns the reader of the log, the metrics and the library.
+        label_of: Returns the name by which people know a member.
         changes: Called with each change to that list, between ``start`` and ``stop``.
     """
 
@@ -124,6 +125,7 @@ class WarningList:
         self.operator: Callable[[], WarningReader] = lambda: WarningReader(
             is_owner=True
         )
+        self.label_of: Callable[[NodeName], str] = str
         self.changes: Watchers[WarningChange] = Watchers()
         self._now = reactor.seconds
         self._timer = CoalescedCall(reactor, self._check)
@@ -224,7 +226,7 @@ class WarningList:
         rooms = tuple(sorted({*silent, *problem.rooms}))
         if kind.is_room_only and not rooms:
             return None
-        summary, text = _write(problem, silent)
+        summary, text = _write(problem, silent, self.label_of)
         return StatusWarning(
             code=kind.code,
             severity=kind.severity,
@@ -325,7 +327,9 @@ def _is_explained(problem: Problem, others: Iterable[Problem]) -> bool:
     )
 
 
-def _write(problem: Problem, silent_rooms: set[str]) -> tuple[str, str]:
+def _write(
+    problem: Problem, silent_rooms: set[str], label_of: Callable[[NodeName], str]
+) -> tuple[str, str]:
     """Return a warning's summary and its full text."""
     alerts = ""
     if silent_rooms:
@@ -335,7 +339,7 @@ def _write(problem: Problem, silent_rooms: set[str]) -> tuple[str, str]:
         return problem.summary, " ".join(filter(None, sentences))
     summary = problem.kind.title
     if problem.member is not None:
-        summary += f" ({escape_invisible(problem.member)})"
+        summary += f" ({escape_invisible(label_of(problem.member))})"
     return summary, f"{summary}: {problem.detail.removesuffix('.')}. {alerts}".rstrip()
 
 

@@ -179,7 +179,7 @@ class ListingPanels:
             devices = [
                 device
                 for device in self._session.network.devices
-                if filter_text.casefold() in device.name.casefold()
+                if filter_text.casefold() in device.label.casefold()
             ]
             header, rows = member_table(
                 devices,
@@ -216,7 +216,7 @@ class ListingPanels:
             if is_owner and any(each.id == device.id for each in person.devices):
                 self._navigation.go_to_person(person)
                 return
-        self._session.show_notice(f"Nobody chats on {device.name}.")
+        self._session.show_notice(f"Nobody chats on {device.label}.")
 
     def open_warnings(self) -> None:
         """

@@ -101,7 +101,7 @@ def describe_unreachable(
     now = member.reactor.seconds()
 
     def describe(device: AuthorKey) -> str:
-        name = escape_invisible(people.node_name(device))
+        name = escape_invisible(people.device_label(device))
         nick = people.table.get(member.team.roster.devices[device]).nick
         if nick != name and device not in member.team.roster.servers:
             name = f"{nick} on {name}"

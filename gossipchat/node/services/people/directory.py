@@ -140,6 +140,12 @@ class PeopleService:
         node = self.table.devices.node_of(device)
         return server_names(self.table).get(node) or self.node_name(device)
 
+    def member_label(self, name: NodeName) -> str:
+        """Return a member's name, except that a server has the one that people know."""
+        servers = server_names(self.table).items()
+        labels = (label for key, label in servers if self.node_name(key) == name)
+        return next(labels, name)
+
     def has_sessions(self) -> bool:
         """Return whether any person is currently online through this node."""
         return bool(self._sessions)

@@ -47,6 +47,15 @@ def test_one_warning_gives_the_members_the_direction_and_the_best_known_cause(
     assert problem.since_ms == NOW_MS - 40_000
 
 
+def test_warning_names_a_server_as_people_know_it() -> None:
+    hub = blockage("hub-ed2b", is_incoming=True, fault=LinkFault.UNKNOWN)
+
+    (problem,) = stuck_messages([hub], NOW_MS, lambda name: name.removesuffix("-ed2b"))
+
+    assert problem.summary == "Messages from hub are not getting through"
+    assert problem.members == ("hub-ed2b",)
+
+
 def test_member_cannot_date_a_warning_before_1970() -> None:
     ancient = blockage("evil", is_incoming=False, fault=LinkFault.UNKNOWN)
     ancient = replace(ancient, seconds=2**32)

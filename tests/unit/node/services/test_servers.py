@@ -7,7 +7,7 @@ import pytest
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.base.types import Address
+from gossipchat.base.types import Address, NodeName
 from gossipchat.node.member.bootstrap import key_suffix
 from gossipchat.node.services.team.add_server import add_server
 from gossipchat.team.identity.statements import ServerProfile
@@ -35,6 +35,8 @@ def test_people_see_a_host_by_its_name_without_the_suffix_of_its_key() -> None:
 
     assert people.device_label(builder.device("phone")) == "hub"
     assert people.host_nick(people.table.get(people.owner)) == "the server hub"
+    assert people.member_label(people.node_name(key)) == "hub"
+    assert people.member_label(NodeName("laptop-3fa2")) == "laptop-3fa2"
 
 
 def test_server_is_chosen_only_if_no_other_one_fits() -> None:
