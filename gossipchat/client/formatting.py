@@ -12,7 +12,7 @@ import re
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from itertools import accumulate
 
@@ -29,6 +29,7 @@ from gossipchat.base.wording import (
     pluralize,
 )
 from gossipchat.chat.model.bodies import MessageKind, is_known_kind
+from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS
 from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.team.person import PersonKind
@@ -299,7 +300,18 @@ def _format_change(change: schema.ChangeInfo, message: schema.Message) -> str:
         return f"{label} {time} but arrived {format_time(change.arrived)}"
     if change.kind is not MessageKind.EDIT:
         return ""
+    # An edit has no place among the messages, so its arrival shows what it preceded.
+    arrived = format_time(change.arrived)
+    was_seen_before = _are_far_apart(message.arrived, change.arrived)
+    is_misdated = arrived != time and _are_far_apart(change.time, change.arrived)
+    if was_seen_before and is_misdated:
+        return f"{label} {time}, arrived {arrived}"
     return label if time == format_time(message.time) else f"{label} {time}"
+
+
+def _are_far_apart(first: str, second: str) -> bool:
+    difference = datetime.fromisoformat(first) - datetime.fromisoformat(second)
+    return abs(difference) > timedelta(milliseconds=NOTICEABLE_DELAY_MS)
 
 
 # --- Files ----------------------------------------------------------------------------

@@ -351,7 +351,7 @@ def test_irc_client_is_told_of_a_partition_once(team: Devices) -> None:
 
     first, second = (FakeClient(server).sign_in(password).welcome for _ in range(2))
 
-    assert "the call has moved (delayed by 11 min)" in texts(first)
+    assert "the call has moved (delayed, arrived " in "".join(texts(first))
     assert "unreachable for 12 minutes" in "".join(texts(first, "NOTICE"))
     assert "unreachable" not in "".join(texts(second, "NOTICE"))
 

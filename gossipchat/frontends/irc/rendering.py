@@ -4,7 +4,6 @@ from gossipchat.api import schema
 from gossipchat.api.irc_settings import MENTION_LABEL
 from gossipchat.base.wording import format_size
 from gossipchat.chat.model.bodies import MessageKind
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS
 from gossipchat.frontends.irc.formatting import format_text, has_code_block
 from gossipchat.frontends.irc.protocol import (
     ACTION_PREFIX,
@@ -159,14 +158,12 @@ def _annotate(message: schema.Message, text: str, note: str) -> str:
 
 
 def _describe_delay(message: schema.Message) -> str:
-    written_ms = parse_iso_time(message.written or message.time)
-    delay_ms = parse_iso_time(message.arrived) - written_ms
-    if delay_ms <= (NOTICEABLE_DELAY_MS if message.is_delayed else MAX_TIME_ERROR_MS):
-        # The difference may be an error of the sender's clock.
-        return "(delayed)" if message.is_delayed else ""
-    minutes, seconds = divmod(delay_ms // 1000, 60)
-    delay = f"{minutes} min" if minutes else f"{seconds} s"
-    return f"(delayed by {delay})"
+    written = message.written or message.time
+    age_ms = parse_iso_time(message.arrived) - parse_iso_time(written)
+    if not message.is_delayed and age_ms <= MAX_TIME_ERROR_MS:
+        return ""  # The difference may be an error of the sender's clock.
+    # The length of the delay would rest on that clock too, so it is not given.
+    return f"(delayed, arrived {message.arrived.partition('T')[2][:8]} UTC)"
 
 
 def _split_lines(text: str) -> list[str]:

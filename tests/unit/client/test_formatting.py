@@ -5,9 +5,11 @@ from datetime import UTC, datetime, timedelta, timezone
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.apps.cli.output import UNSAFE_JSON_CHARACTERS
+from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.spans import Spans
 from gossipchat.client.formatting import (
@@ -211,3 +213,28 @@ def test_address_column_shows_how_a_member_is_reached(
     )
 
     assert format_location(member) == expected
+
+
+@pytest.mark.parametrize(
+    ("claimed", "arrived", "has_arrival"),
+    [(60, 180, True), (300, 180, True), (179, 181, False), (-60, 0, False)],
+    ids=["slow-clock", "fast-clock", "prompt", "came-with-its-message"],
+)
+def test_edit_shows_its_arrival_if_the_senders_time_would_mislead(
+    claimed: int, arrived: int, has_arrival: bool
+) -> None:
+    def at(seconds: int) -> schema.IsoTime:
+        return iso_time(1000 * (int(TODAY.timestamp()) + seconds))
+
+    edit = schema.ChangeInfo(
+        kind=MessageKind.EDIT,
+        text="edited",
+        time=at(claimed),
+        arrived=at(arrived),
+        is_delayed=False,
+    )
+    message = replace(api_message("bert", "stop", None), arrived=at(0), changes=(edit,))
+
+    arrival = f", arrived {format_time(edit.arrived)}" if has_arrival else ""
+    expected = f"(edited {format_time(edit.time)}{arrival})"
+    assert expected in (format_message(message) or "")

@@ -9,14 +9,7 @@ import { people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { confirmAction } from "../ui/dialog.js";
-import {
-  formatClock,
-  formatCount,
-  formatNames,
-  formatTime,
-  safeName,
-  safeText,
-} from "../ui/format.js";
+import { formatClock, formatNames, formatTime, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { copyText, showError, showToast } from "../ui/toast.js";
@@ -39,6 +32,9 @@ import { ThreadSummary } from "./thread-summary.js";
 /** @import { OutboxEntry } from "./outbox.js" */
 
 const QUICK_REACTIONS = ["👍", "👀", "🎉"];
+
+/** A smaller difference between two times means nothing. */
+const NOTICEABLE_DELAY_MS = 10_000;
 
 /** Longer messages are truncated, with a button that shows the rest. */
 const PREVIEW_LIMITS = { characters: 4000, lines: 40 };
@@ -231,18 +227,28 @@ function Notes({ message }) {
   return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);
 }
 
-/** @type {(written: string, arrived: string) => string} */
+/**
+ * Give a time of arrival, with seconds if it would look like the time of writing.
+ * The length of a delay is not given, because it would rest on the sender's clock.
+ *
+ * @type {(written: string, arrived: string) => string}
+ */
 function formatArrival(written, arrived) {
-  const seconds = Math.round((Date.parse(arrived) - Date.parse(written)) / 1000);
-  const isSameMinute = formatTime(written) === formatTime(arrived);
-  return isSameMinute && seconds > 0
-    ? `${formatCount(seconds, "second")} later`
-    : formatTime(arrived);
+  const time = formatTime(arrived);
+  const seconds = String(new Date(arrived).getSeconds()).padStart(2, "0");
+  return time === formatTime(written) ? `${time}:${seconds}` : time;
 }
 
 /** @type {(edit: ChangeInfo, message: Message) => string} */
 function describeEdit(edit, message) {
   const time = formatTime(edit.time);
+  // An edit has no place among the messages, so only its arrival tells what it preceded.
+  const arrived = Date.parse(edit.arrived);
+  const isFarApart = Math.abs(arrived - Date.parse(edit.time)) > NOTICEABLE_DELAY_MS;
+  const wasSeenBefore = arrived - Date.parse(message.arrived) > NOTICEABLE_DELAY_MS;
+  if (isFarApart && wasSeenBefore && formatTime(arrived) !== time) {
+    return `(edited ${time}, arrived ${formatTime(arrived)})`;
+  }
   return time === formatTime(message.time) ? "(edited)" : `(edited ${time})`;
 }
 
