@@ -41,7 +41,7 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom, parse_r
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
-from gossipchat.gossip.effects import MemberIdentified, Publish
+from gossipchat.gossip.effects import BatchesArrived, MemberIdentified, Publish
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
@@ -554,9 +554,12 @@ class FakeNode(InlineNode):
         self.receive_batch(Author(identity_of(home.name), epoch).compose([entry]))
         return self.stored_messages[-1]
 
-    def receive_batch(self, batch: Batch) -> None:
-        """Receive a batch that another node has signed."""
-        self.driver.feed(self._log.add(batch))
+    def receive_batch(self, batch: Batch, *, is_live: bool = False) -> None:
+        """Receive another node's batch, as a broadcast or else as backfill."""
+        arrived = self._log.add(batch)
+        if is_live and isinstance(arrived, BatchesArrived):
+            arrived = replace(arrived, live=frozenset([batch.tip]))
+        self.driver.feed(arrived)
 
     def receive_event(self, name: str, payload: bytes = b"") -> UserEvent:
         """Simulate a user event from another member."""

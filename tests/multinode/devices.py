@@ -104,11 +104,11 @@ class Device(FakeNode):
         )
         return [Batch.parse(encoded) for (encoded,) in rows]
 
-    def receive(self, batches: Iterable[Batch]) -> None:
+    def receive(self, batches: Iterable[Batch], *, is_live: bool = False) -> None:
         """Receive the given batches, skipping any that this node already has."""
         for batch in batches:
             if not self._log.holds(batch.feed.entry(batch.first)):
-                self.receive_batch(batch)
+                self.receive_batch(batch, is_live=is_live)
 
     def pull(self, *sources: Device) -> None:
         """Copy all batches from other devices, after letting their timers run."""

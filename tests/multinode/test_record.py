@@ -69,8 +69,6 @@ class Fact:
     """Whether Anna ran from the writing on, and knew that the author was cut off."""
     has_crossed: bool = False
     had_ms: int | None = None
-    came_with_contact: bool = False
-    """Whether it arrived at most ``SLOW_MS`` after some contact was restored."""
 
 
 @dataclass
@@ -85,8 +83,6 @@ class Incident:
     gone_words: list[str] = field(default_factory=list)
     current_words: dict[EntryId, str] = field(default_factory=dict)
     """The messages that have not been deleted, each with the word in its text."""
-    contact_ms: int = 0
-    """When a link last came up, or Anna restarted."""
     ticked_ms: int = field(default_factory=read_wall_clock)
 
     def set_clocks(self, rng: Random) -> None:
@@ -123,8 +119,6 @@ class Incident:
         self.cut_off = [each for each in self.cut_off if each is not other]
         self.cut_off += [] if is_up else [other]
         self.anna.set_reachable(other, is_reachable=is_up)
-        if is_up:
-            self.contact_ms = read_wall_clock()
         self.exchange()
 
     def close_lid(self, device: Device, seconds: int, rng: Random) -> None:
@@ -152,7 +146,6 @@ class Incident:
         self.wait(3)
         self.anna.restart()
         self.anna.outages.start()
-        self.contact_ms = read_wall_clock()
         self.stop_awaiting()
         linked = [each for each in self.others if each not in self.cut_off]
         self.anna.set_reachable(*linked, is_reachable=True)
@@ -187,17 +180,16 @@ class Incident:
             was_awaited=author in self.cut_off and self.anna not in self.asleep,
             had_ms=written_ms if author is self.anna else None,
         )
-        self.exchange()
+        self.exchange(writer=author)
 
-    def exchange(self) -> None:
-        """Copy entries among Anna and the colleagues who can reach her."""
+    def exchange(self, writer: Device | None = None) -> None:
+        """Copy entries among Anna and those who can reach her. A writer pushes them."""
         linked = [each for each in self.others if each not in self.cut_off]
         for other in linked:
             for fact in self.facts.values():
                 if fact.author is other and fact.had_ms is None:
                     fact.had_ms = read_wall_clock()
-                    fact.came_with_contact = fact.had_ms - self.contact_ms <= SLOW_MS
-            self.anna.receive(other.batches())
+            self.anna.receive(other.batches(), is_live=other is writer)
             self.anna.clock.advance(0)
         for other in linked:
             other.receive(self.anna.batches())
@@ -327,10 +319,8 @@ def check_row(row: TimelineMessage, incident: Incident) -> None:
     has_crossed = fact.has_crossed and incident.has_right_clocks
     if delay_ms > SLOW_MS and (has_crossed or (fact.was_awaited and can_time)):
         assert is_marked(row), fact
-    # An outage includes the entries from its very last moment. When a device has just
-    # returned, only its clock could tell its new entries from its backlog.
-    is_last_moment = fact.was_awaited or (fact.came_with_contact and not can_time)
-    if delay_ms < PROMPT_MS and not is_last_moment:
+    # An outage includes the entries from its very last moment.
+    if delay_ms < PROMPT_MS and not fact.was_awaited:
         assert not row.message.is_delayed, fact
         assert not row.came_afterward, fact
 

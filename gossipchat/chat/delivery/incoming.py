@@ -269,6 +269,8 @@ class BatchDecoder:
         if message is None:
             return None
         state = self._state
+        if incoming.is_live:
+            message = replace(message, was_broadcast=True)
         # Backfill that arrives after its request has timed out looks live too.
         is_new = incoming.is_live and state.clock.is_recent(entry.order_key)
         return message.with_displayed_time(state.wall_ms, is_new=is_new)

@@ -124,6 +124,9 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     the message waits for its turn."""
     is_overtaken: bool = False
     """Whether live streams delivered a later entry of the same feed first."""
+    was_broadcast: bool = False
+    """Whether it was passed on as it was written, rather than fetched afterward. This
+    is not stored."""
     outage: int | None = None
     """Set if the message was delayed, once it is read from disk. See ``OutageLog``."""
     late: bool = False

@@ -384,13 +384,14 @@ class OutageLog:
         self, message: ChatMessage, absence: Absence, now_ms: int
     ) -> bool:
         """
-        Return whether an entry came out of order, or just as contact was restored.
+        Return whether an entry came out of order, or was fetched on renewed contact.
 
         An old key alone proves nothing. A device that has slept or restarted goes by
         its own clock until it receives a new entry.
         """
         contact_ms = max(absence.back_ms or now_ms, self._run.start_ms, self._marked_ms)
-        if message.late or now_ms - contact_ms <= NOTICEABLE_DELAY_MS:
+        is_new_contact = now_ms - contact_ms <= NOTICEABLE_DELAY_MS
+        if message.late or (is_new_contact and not message.was_broadcast):
             return True
         return message.order_key < self._last_written_key
 
