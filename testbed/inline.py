@@ -186,6 +186,10 @@ class CompleteLog:
         return []
 
     @property
+    def catch_up(self) -> CompleteLog:
+        return self
+
+    @property
     def health(self) -> CompleteLog:
         return self
 
