@@ -45,7 +45,10 @@ async def _invite(
             " web UI there (or `gossipchat invite --device`)"
         )
     invite, code = await caller.invite_services().invites.create(
-        seconds=request.expires, is_for_device=request.device, creator=caller.session
+        seconds=request.expires,
+        is_for_device=request.device,
+        creator=caller.session,
+        out_of_date=request.out_of_date,
     )
     return describe_code(caller, invite, code)
 

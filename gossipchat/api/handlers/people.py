@@ -351,7 +351,10 @@ async def _phone(caller: Caller, request: schema.PhoneRequest) -> schema.PhoneLi
     caller.require_own_computer("sign in at a server", "phone")
     hosting = _hosting(caller)
     host, link = await hosting.sign_in_phone(
-        request.server, caller.session, has_agreed=request.agree
+        request.server,
+        caller.session,
+        has_agreed=request.agree,
+        out_of_date=request.out_of_date,
     )
     await caller.node.accounts.record_hosted_link(caller.session)
     return schema.PhoneLink(

@@ -116,6 +116,9 @@ class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="i
     device: bool = False
     """Whether the invite links another device of yours instead of adding a person. A
     browser can set this only on the node's computer."""
+    out_of_date: bool = False
+    """Whether to link a device although this node has not caught up, which can lock out
+    devices. Otherwise, the request then fails with ``confirmation_needed``."""
 
 
 class AcceptRequest(

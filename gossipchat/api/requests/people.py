@@ -364,6 +364,9 @@ class PhoneRequest(SingleRequest[PhoneLink], frozen=True, kw_only=True, tag="pho
     server: str | None = None
     """The default is your current host, or else a server that phones can reach."""
     agree: bool = False
+    out_of_date: bool = False
+    """Whether to link a device although this node has not caught up, which can lock out
+    devices. Otherwise, the request then fails with ``confirmation_needed``."""
 
 
 class EndHostingRequest(

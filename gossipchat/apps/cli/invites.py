@@ -16,6 +16,7 @@ import click
 from msgspec.structs import replace
 
 from gossipchat.api import schema
+from gossipchat.apps.cli.out_of_date import request_or_confirm
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.tui.background_node import BackgroundNode, connect_or_start
@@ -83,7 +84,7 @@ def create_invite(
     """
     with _connect_or_start(data_dir, node_options, stop_when_idle=False) as (client, _):
         with suppress(NoTeamError):
-            invite = client.request(request)
+            invite = request_or_confirm(client, request, may_ask=not assume_yes)
             if team_name:
                 _tell("Warning: --team has no effect, because you already have a team.")
             _print_warnings(client)

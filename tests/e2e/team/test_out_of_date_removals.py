@@ -1,5 +1,6 @@
 """Honest removals from a computer that has been off while others kept chatting."""
 
+import shutil
 from collections.abc import Sequence
 from contextlib import closing
 
@@ -7,6 +8,7 @@ import pytest
 
 from gossipchat.base.errors import ConfirmationNeededError
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.invites import invite
 from testbed.lab.servers import add_server, start_server, wait_for_server
 from testbed.lab.terminal import PtyProcess
 from testbed.team_builder import TeamBuilder
@@ -124,3 +126,31 @@ def test_open_link_to_a_silent_neighbor_does_not_count_as_contact(lab: Lab) -> N
 
     with pytest.raises(ConfirmationNeededError, match="has reached nobody"):
         anna.request("remove", user="cara")
+
+
+def test_restored_computer_catches_up_before_it_links_a_device(lab: Lab) -> None:
+    """Its list of devices would conflict with the one that it has forgotten."""
+    anna, bert = lab.start_team(TeamBuilder.of("anna", "bert"), "anna", "bert")
+    backup = str(lab.home / "backup")
+    anna.run_json("backup", backup)
+    laptop = invite(anna, "laptop", device=True)
+    wait_for_same_roster(lab, [anna, bert])
+    for node in (anna, bert, laptop):
+        node.stop()
+    shutil.rmtree(anna.data_dir)
+    anna.run_json("restore", backup)
+    anna.restart()
+
+    refusal = anna.run_in_process("invite", "--device", "--yes")
+    assert "has reached nobody" in refusal.stderr
+    assert not anna.stream("invites")
+    assert anna.run_json("invite", "--device", "--out-of-date")
+
+    bert.restart()
+    lab.wait_for_all_alive([anna, bert])
+    desktop = invite(anna, "desktop", device=True)
+    laptop.restart()
+    for node in (laptop, desktop):
+        node.say(f"from {node.name}")
+    lab.wait_for(lambda: {"from laptop", "from desktop"} <= set(bert.texts()))
+    assert not anna.stream("team")[0]["void_changes"]

@@ -466,6 +466,13 @@ def test_removal_from_a_computer_that_has_reached_nobody_needs_its_own_consent(
     ui.wait_for(lambda: "cara" not in text_of(ui, ".room-member-list"), "Cara is out")
     close_dialogs(ui)
 
+    click(ui, "Profile menu", "Link another device")
+    ui.wait_for_text("restored from a backup", ".out-of-date")
+    assert not anna.stream("invites")
+    click(ui, "Go ahead without catching up")
+    ui.wait_for_text("gossipchat:", ".invite-code")
+    close_dialogs(ui)
+
     click(ui, "People", "Options for bert", "Remove from team", "Continue")
     ui.wait_for_text("has reached nobody", ".out-of-date")
     ui.wait_for_text("cannot reach", ".consequences")

@@ -13,6 +13,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.apps.cli.completion import complete_nicks
 from gossipchat.apps.cli.group import Section, command
+from gossipchat.apps.cli.out_of_date import out_of_date_option, request_or_confirm
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import clean_text
 from gossipchat.apps.cli.session import NodeSession, pass_session
@@ -40,9 +41,15 @@ def server_option(help: str) -> Callable[[F], F]:
 @click.option(
     "--end", is_flag=True, help="Stop being hosted. The host erases your keys."
 )
+@out_of_date_option
 @pass_session
 def phone(
-    session: NodeSession, server: str | None, yes: bool, sign_out: bool, end: bool
+    session: NodeSession,
+    server: str | None,
+    yes: bool,
+    sign_out: bool,
+    end: bool,
+    out_of_date: bool,
 ) -> None:
     """
     Sign in on a phone that works while this computer is off.
@@ -64,7 +71,8 @@ def phone(
             done, "Signed out. To sign in again, run: gossipchat phone"
         )
     else:
-        _print_phone_link(session, _request_phone_link(session, server, yes))
+        link = _request_phone_link(session, server, yes, out_of_date)
+        _print_phone_link(session, link)
 
 
 @command(Section.PEOPLE, example="gossipchat account add cara --name 'Cara Jones'")
@@ -186,7 +194,7 @@ def _is_interactive(session: NodeSession) -> bool:
 
 
 def _request_phone_link(
-    session: NodeSession, server: str | None, has_agreed: bool
+    session: NodeSession, server: str | None, has_agreed: bool, out_of_date: bool
 ) -> schema.PhoneLink:
     client = session.client
     try:
@@ -197,7 +205,9 @@ def _request_phone_link(
         click.echo(escape_controls(str(exc)), err=True)
     if not has_agreed:
         confirm("Do you agree?", abort=True)
-    return client.request(schema.PhoneRequest(server=server, agree=True))
+    request = schema.PhoneRequest(server=server, agree=True, out_of_date=out_of_date)
+    may_ask = not has_agreed and _is_interactive(session)
+    return request_or_confirm(client, request, may_ask=may_ask)
 
 
 def _print_phone_link(session: NodeSession, result: schema.PhoneLink) -> None:

@@ -17,6 +17,7 @@ from gossipchat.api import schema
 from gossipchat.apps.cli.commands.launch import node_options_argument, plain_option
 from gossipchat.apps.cli.completion import NodeOptionsCommand
 from gossipchat.apps.cli.group import TEAM, Section, command
+from gossipchat.apps.cli.out_of_date import out_of_date_option
 from gossipchat.apps.cli.output import print_json, print_line
 from gossipchat.apps.cli.parameters import (
     clean_text,
@@ -66,6 +67,7 @@ def _parse_lifetime(context: object, parameter: object, text: str) -> int:
     help="The name of the team, if one has to be created.",
 )
 @click.option("--yes", is_flag=True, help="Create a team without asking, if necessary.")
+@out_of_date_option
 @node_options_argument
 def invite(
     data_dir: Path,
@@ -74,6 +76,7 @@ def invite(
     device: bool,
     team: str,
     yes: bool,
+    out_of_date: bool,
     node_options: tuple[str, ...],
 ) -> None:
     """
@@ -90,7 +93,9 @@ def invite(
     """
     from gossipchat.apps.cli.invites import create_invite, explain_invite
 
-    request = schema.InviteRequest(expires=expires, device=device)
+    request = schema.InviteRequest(
+        expires=expires, device=device, out_of_date=out_of_date
+    )
     result = create_invite(
         data_dir, node_options, request, team_name=team, assume_yes=yes
     )

@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import shlex
 import sys
-from typing import TypeVar
 
 import click
-from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.api.private_room_text import (
@@ -16,7 +14,7 @@ from gossipchat.api.private_room_text import (
 )
 from gossipchat.apps.cli.completion import complete_nicks
 from gossipchat.apps.cli.group import ROOMS, Section, command
-from gossipchat.apps.cli.out_of_date import confirm_out_of_date, out_of_date_option
+from gossipchat.apps.cli.out_of_date import out_of_date_option, request_or_confirm
 from gossipchat.apps.cli.output import confirm
 from gossipchat.apps.cli.parameters import (
     clean_text,
@@ -26,7 +24,6 @@ from gossipchat.apps.cli.parameters import (
     token_option,
 )
 from gossipchat.apps.cli.session import NodeSession, pass_session
-from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.base.types import escape_invisible
 from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
@@ -40,8 +37,6 @@ from gossipchat.client.formatting import (
     escape_controls,
     rooms_table,
 )
-
-ResultT = TypeVar("ResultT", bound=schema.Result)
 
 user_argument = click.argument(
     "user", metavar="NICK", callback=clean_text, shell_complete=complete_nicks
@@ -106,7 +101,7 @@ def room(
         may_ask = not yes and not session.as_json
         _warn_founder(client, room, may_ask=may_ask)
         request = schema.LeaveRoomRequest(room=room, out_of_date=out_of_date)
-        result = _request_removal(client, request, may_ask=may_ask)
+        result = request_or_confirm(client, request, may_ask=may_ask)
     elif join:
         client.request(schema.JoinRequest(room=room))
         result = client.request(schema.RoomRequest(room=room))
@@ -200,7 +195,7 @@ def demote(session: NodeSession, room: str, user: str, out_of_date: bool) -> Non
     request = schema.SetRoomAdminRequest(
         room=room, user=user, admin=False, out_of_date=out_of_date
     )
-    result = _request_removal(session.client, request, may_ask=not session.as_json)
+    result = request_or_confirm(session.client, request, may_ask=not session.as_json)
     session.print_result(result, escape_controls(f"{user} is not an admin of {room}."))
 
 
@@ -262,7 +257,7 @@ def kick(
     request = schema.KickRequest(
         room=room, user=user, text=reason, nick=nick, out_of_date=out_of_date
     )
-    result = _request_removal(session.client, request, may_ask=not session.as_json)
+    result = request_or_confirm(session.client, request, may_ask=not session.as_json)
     session.print_result(result, escape_controls(f"Removed {user} from {room}."))
 
 
@@ -287,17 +282,6 @@ def unarchive(session: NodeSession, room: str) -> None:
     """Restore an archived room."""
     result = session.client.request(schema.ArchiveRequest(room=room, archived=False))
     session.print_result(result, f"Restored {escape_controls(room)}.")
-
-
-def _request_removal(
-    client: Client, request: schema.SingleRequest[ResultT], *, may_ask: bool
-) -> ResultT:
-    """Send a request that has an ``out_of_date`` field, and ask if that is needed."""
-    try:
-        return client.request(request)
-    except ConfirmationNeededError as exc:
-        confirm_out_of_date(str(exc), may_ask=may_ask and sys.stdin.isatty())
-    return client.request(replace(request, out_of_date=True))
 
 
 def _warn_founder(client: Client, room: str, *, may_ask: bool) -> None:

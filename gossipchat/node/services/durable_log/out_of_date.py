@@ -3,7 +3,8 @@ Find out whether this node is too far out of date for a change that can discard 
 
 A removal from the team or from a private room keeps only the entries that its signer
 has, and cannot be undone. Likewise, a new role or primary device keeps only those of a
-person's linked devices and invitations that its signer knows.
+person's linked devices and invitations that its signer knows. Linking a device signs a
+list of all the person's devices, which conflicts with any list that a restore has lost.
 
 An open link does not show that this node is up to date: a laptop that has just woken
 still has the links that it had when it fell asleep. The node therefore asks its
@@ -12,6 +13,7 @@ neighbors, and heeds the members whose messages are not getting through.
 
 from collections.abc import Set
 
+from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.wording import format_duration, join_with_and, pluralize
 from gossipchat.gossip.replication.events import CompareLogs
@@ -24,12 +26,18 @@ CATCH_UP_TIMEOUT = 5.0
 """Seconds to wait for a neighbor's answer, and for the entries that it offers. A stolen
 device can keep offering more, so this must not be long."""
 
+LINKING_LOSS = (
+    "If it has been restored from a backup, either the new device or those that you"
+    " linked after the backup could be locked out of the team."
+)
+
 
 async def catch_up(
     member: RunningMember,
     *,
     departing: Set[AuthorKey] = frozenset(),
     superseded: Set[AuthorKey] = frozenset(),
+    witnesses: Set[AuthorKey] = frozenset(),
     loss: str,
 ) -> str:
     """
@@ -39,6 +47,7 @@ async def catch_up(
         member: The running member.
         departing: The devices that the change removes.
         superseded: The devices that stay, but whose earlier authority it replaces.
+        witnesses: Other nodes that may know of something that the change undoes.
         loss: A sentence that tells the user what is at stake.
 
     Returns:
@@ -47,7 +56,7 @@ async def catch_up(
     replication = member.peer.replication
     started_at = member.reactor.seconds()
     affected = {*departing, *superseded}
-    writers = _writers(member, affected)
+    writers = _writers(member, affected) | witnesses
 
     def is_unanswered() -> bool:
         # In a team, a neighbor answers only once we have its roster statements too.
@@ -81,6 +90,18 @@ async def catch_up(
         f"This computer {problem}. {loss} If you can, wait until this computer has"
         " caught up."
     )
+
+
+async def catch_up_before_linking(member: RunningMember) -> None:
+    """
+    Wait briefly for any list of its person's devices that this node has forgotten.
+
+    Raises:
+        ConfirmationNeededError: The team has other nodes, and this one is out of date.
+    """
+    others = set(member.team.roster.nodes) - {member.key}
+    if warning := await catch_up(member, witnesses=others, loss=LINKING_LOSS):
+        raise ConfirmationNeededError(warning)
 
 
 def describe_discarding(sent: str) -> str:
@@ -124,4 +145,5 @@ def describe_unreachable(
 
 def _writers(member: RunningMember, devices: Set[AuthorKey]) -> set[AuthorKey]:
     """Return the other nodes that run the devices."""
-    return set(map(member.peer.chat.people.devices.node_of, devices)) - {member.key}
+    nodes = {member.peer.chat.people.devices.node_of(device) for device in devices}
+    return nodes - {member.key}

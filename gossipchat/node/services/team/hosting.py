@@ -17,6 +17,7 @@ from gossipchat.base.errors import (
 from gossipchat.base.types import AuthorKey
 from gossipchat.node.async_utils import deferred, poll_until
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.team.host import (
     PATIENCE,
@@ -88,7 +89,12 @@ class Hosting:
 
     @deferred
     async def sign_in_phone(
-        self, server: str | None, session: str | None, *, has_agreed: bool
+        self,
+        server: str | None,
+        session: str | None,
+        *,
+        has_agreed: bool,
+        out_of_date: bool = False,
     ) -> tuple[AuthorKey, HostedLink]:
         """
         Return a host and a link that signs in there, linking a device if necessary.
@@ -96,20 +102,22 @@ class Hosting:
         The link ends with ``session``, as does whatever signs in with it.
 
         Raises:
-            ConfirmationNeededError: The person has yet to agree to that host.
+            ConfirmationNeededError: The person has yet to agree to that host, or this
+                node has not caught up and ``out_of_date`` is not set.
             RefusedError: There is no such host, or it cannot be used.
         """
         person = self._people.owner
         host = self._choose_host(server)
-        linked = {
-            proof.device for proof in self.hosted_devices(person) if proof.host == host
-        }
+        linked = self._devices_on(host)
         if not linked:
             self._require_may_link()
             if not has_agreed:
                 name = self._people.device_label(host)
                 raise ConfirmationNeededError(CONSENT.format(host=name))
         offer = await self._requests.ask(host, OfferDevice())
+        if not linked and not out_of_date:
+            await catch_up_before_linking(self._member)
+            linked = self._devices_on(host)
         if self._roster.is_barred(person, offer.device):
             raise RefusedError(
                 "the host is erasing your earlier device; try again soon"
@@ -244,6 +252,10 @@ class Hosting:
     @property
     def _roster(self) -> TeamRoster:
         return self._admin.roster
+
+    def _devices_on(self, host: AuthorKey) -> set[AuthorKey]:
+        proofs = self.hosted_devices(self._people.owner)
+        return {proof.device for proof in proofs if proof.host == host}
 
     async def _catch_up_with(self, proof: DeviceProof) -> None:
         """Wait for a device's last messages, because a removal keeps only ours."""

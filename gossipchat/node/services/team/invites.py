@@ -37,6 +37,7 @@ from gossipchat.node.member.running import RunningMember
 from gossipchat.node.net.addresses import canonical_ip, external_addresses
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.net.discovery import invite_keyring
+from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.cluster_kind import (
     admission_mode_of,
@@ -147,14 +148,17 @@ class InviteManager:
         is_for_device: bool,
         creator: str | None = None,
         person: PersonId | None = None,
+        out_of_date: bool = False,
     ) -> tuple[IssuedInvite, JoinCode]:
         """
         Create an invite that is valid for the given time.
 
         ``creator`` is the ID of the session that asks for it, if any. ``person`` is a
         hosted person who wants to link a computer. That replaces their earlier invite.
+        ``out_of_date`` allows linking a device although this node has not caught up.
 
         Raises:
+            ConfirmationNeededError: The invite needs ``out_of_date``.
             NoTeamError: The node is not in a team or a shared-key cluster.
             NoReachableMemberError: No member has an address that a joining device could
                 use.
@@ -168,6 +172,11 @@ class InviteManager:
         if mode is AdmissionMode.SHARED_KEY:
             raise RefusedError(SHARED_KEY_CLUSTER.format(address=self._member.address))
         self._inviter(person).require_authority(is_for_device=is_for_device)
+        # A hosted person's computer is linked by an admin, who catches up then.
+        if is_for_device and person is None and not out_of_date:
+            await catch_up_before_linking(self._member)
+            # We may just have learned that another device has become the primary one.
+            self._inviter(None).require_authority(is_for_device=True)
         addresses = self._addresses()
         if not addresses:
             raise NoReachableMemberError(NO_ADDRESS)

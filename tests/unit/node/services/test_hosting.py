@@ -13,6 +13,7 @@ from gossipchat.base.errors import (
     RefusedError,
 )
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
+from gossipchat.base.types import AuthorKey
 from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
 from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.services.team.host import (
@@ -369,3 +370,24 @@ def test_offline_host_does_not_end_the_search_for_a_waiting_computer(
 
     with pytest.raises(RefusedError, match="bert has no computer that is waiting"):
         team.wait(team.hosting("anna").waiting_computer(builder.person("bert")))
+
+
+@pytest.mark.full
+def test_phone_is_not_linked_unasked_if_the_host_has_not_compared_its_logs(
+    team: AdministeredTeam,
+) -> None:
+    """The host answers requests, but this node may still lack its roster."""
+    hub = team["hub"]
+
+    async def deliver(host: AuthorKey, payload: bytes) -> bytes | None:
+        return await hub.host_requests.respond(payload)
+
+    team.disconnect("bert")
+    team["bert"].host_requests.deliver = deliver
+    hosting = team.hosting("bert")
+    bert = team.builder.person("bert")
+
+    with pytest.raises(ConfirmationNeededError, match="restored from a backup"):
+        sign_in_phone(team, "bert")
+
+    assert not hosting.hosted_devices(bert)

@@ -72,6 +72,7 @@ class Scene:
             settings=member.settings,
             files=member.files,
             peer=member.peer,
+            reactor=member.reactor,
             team=member.team,
             driver=member.driver,
             members=member.members,
@@ -272,3 +273,11 @@ def test_computer_of_a_hosted_person_gets_in_only_after_an_admins_approval() -> 
 
     assert isinstance(respond_to(code, laptop), JoinApproval)
     assert scene.invites.open_invites() == []
+
+
+def test_only_device_of_a_team_links_another_one_without_a_question() -> None:
+    scene = Scene()
+
+    creation = scene.invites.create(seconds=DAY, is_for_device=True)
+
+    assert result_of(creation)[1].is_for_device

@@ -1,6 +1,7 @@
 /** Create, list and cancel invites, for a new person or for another device of the user's. */
 
 import { list, request } from "../api/client.js";
+import { RequestError } from "../api/connection.js";
 import { Button } from "../ui/button.js";
 import {
   CopyButton,
@@ -12,7 +13,7 @@ import {
   useLoaded,
 } from "../ui/controls.js";
 import { Dialog } from "../ui/dialog.js";
-import { formatCount, formatTime } from "../ui/format.js";
+import { formatCount, formatTime, safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 
@@ -34,14 +35,25 @@ const POLL_INTERVAL_MS = 1500;
  */
 export function Invites({ isForDevice = false, createsAtOnce = false }) {
   const [invite, setInvite] = useState(/** @type {InviteCode | null} */ (null));
+  const [outOfDate, setOutOfDate] = useState("");
   const open = useLoaded(() => list("invites"), POLL_INTERVAL_MS);
   const { run, error, isBusy } = useAction();
 
   const create = () =>
     run(async () => {
-      const created = await request("invite", { device: isForDevice });
-      await open.reload();
-      setInvite(created);
+      try {
+        const created = await request("invite", {
+          device: isForDevice,
+          out_of_date: outOfDate !== "",
+        });
+        await open.reload();
+        setInvite(created);
+        setOutOfDate("");
+      } catch (failure) {
+        if (!(failure instanceof RequestError) || failure.kind !== "confirmation_needed")
+          throw failure;
+        setOutOfDate(failure.message);
+      }
     });
 
   /** @param {string} id */
@@ -70,12 +82,18 @@ export function Invites({ isForDevice = false, createsAtOnce = false }) {
     if (!isOpen && isFocusLost) offerRef.current?.querySelector("button")?.focus();
   }, [isOpen]);
 
+  const status =
+    isBusy && isForDevice
+      ? "Checking for changes to the team…"
+      : outcome || "Each code works only once.";
+  const label = outcome ? "Create another code" : "Create invite code";
   const offer = html`<div ref=${offerRef} class="ticket empty">
     <span class="tile"><${Icon} name=${outcome ? "check" : "ticket"} /></span>
-    <p class="dim" role="status">${outcome || "Each code works only once."}</p>
-    <${Button} variant="primary" onClick=${create}>Create ${outcome ? "another" : "invite"} code<//>
+    <p class="dim" role="status">${status}</p>
+    <${Button} variant=${outOfDate ? "danger" : "primary"} onClick=${create}>${outOfDate ? "Go ahead without catching up" : label}<//>
   </div>`;
   return html`
+    ${outOfDate && html`<div class="out-of-date" role="alert"><${Note} icon="warning" isWarning>${safeName(outOfDate)}<//></div>`}
     ${invite && isOpen ? html`<${Ticket} invite=${invite} onCancel=${() => cancel(invite.id)} />` : offer}
     ${isOpen && !isForDevice && html`<${Button} onClick=${create}>Invite another person<//>`}
     <${ErrorMessage} text=${error} />

@@ -19,6 +19,7 @@ import { safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html, useRef, useState } from "../vendor/preact.js";
 import { HostChoice, reachableServers } from "./host-choice.js";
+import { sendOrAsk } from "./out-of-date.js";
 
 /** @import { SignInLink } from "../api/schema.js" */
 
@@ -69,10 +70,9 @@ function defaultServer() {
 function HostedLink({ server, onClose }) {
   const { run, error, isBusy } = useAction();
 
-  /** @param {boolean} agree */
-  async function load(agree) {
+  async function load() {
     try {
-      return { result: await request("phone", { server, agree }), terms: "" };
+      return { result: await request("phone", { server }), terms: "" };
     } catch (failure) {
       if (!(failure instanceof RequestError) || failure.kind !== "confirmation_needed")
         throw failure;
@@ -80,9 +80,15 @@ function HostedLink({ server, onClose }) {
     }
   }
 
-  const state = useLoaded(() => load(false));
+  const state = useLoaded(load);
   const { result, terms } = state.value ?? {};
-  const agree = () => run(async () => state.setValue(await load(true)));
+  const agree = () =>
+    run(async () => {
+      const linked = await sendOrAsk((out_of_date) =>
+        request("phone", { server, agree: true, out_of_date }),
+      );
+      if (linked) state.setValue({ result: linked, terms: "" });
+    });
   const consent = html`<${Note} icon="warning" isWarning>${safeName(terms ?? "")}<//>
     <${DialogActions} onCancel=${onClose} onClick=${agree}>Agree and continue<//>`;
   const outcome = result?.has_history
