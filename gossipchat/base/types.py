@@ -42,6 +42,9 @@ MESSAGE_LINK_PREFIX = "gossipchat://message/"
 """What precedes the ID in a link to a message. The link names no host, because each
 person opens it on their own node, and no conversation, because that may be private."""
 
+NOTICEABLE_DELAY_MS = 10_000
+"""Delay above which a message can be marked. Below it, two messages merely crossed."""
+
 MAX_ROOM_CHARACTERS = 64
 MAX_NEW_PRIVATE_ROOM_CHARACTERS = 48
 MAX_EPOCH = 2**64 - 1

@@ -19,7 +19,7 @@ from itertools import accumulate
 from msgspec.structs import asdict, replace
 
 from gossipchat.api import schema
-from gossipchat.base.types import escape_invisible
+from gossipchat.base.types import NOTICEABLE_DELAY_MS, escape_invisible
 from gossipchat.base.warnings import REFERENCE_PAGE
 from gossipchat.base.wording import (
     format_duration,
@@ -29,7 +29,6 @@ from gossipchat.base.wording import (
     pluralize,
 )
 from gossipchat.chat.model.bodies import MessageKind, is_known_kind
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS
 from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.team.person import PersonKind

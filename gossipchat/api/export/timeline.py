@@ -20,13 +20,17 @@ from gossipchat.api.export.placement import PlacedEntry, place_entries
 from gossipchat.api.rendering import MessageRenderer
 from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.system.local_time import find_zone, local_time
-from gossipchat.base.types import EntryId, SortPosition, escape_invisible
+from gossipchat.base.types import (
+    NOTICEABLE_DELAY_MS,
+    EntryId,
+    SortPosition,
+    escape_invisible,
+)
 from gossipchat.base.wording import format_duration, format_size, join_with_and
 from gossipchat.chat.model.attachments import image_type_of
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import (
-    NOTICEABLE_DELAY_MS,
     ChatMessage,
     MessageChange,
 )

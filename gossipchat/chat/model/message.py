@@ -37,9 +37,6 @@ from gossipchat.chat.model.spans import Spans, Text, mentioned_people
 from gossipchat.gossip.log.clock import MAX_TIME_ERROR_MS, displayed_time
 from gossipchat.team.person import PersonId
 
-NOTICEABLE_DELAY_MS = 10_000
-"""Delay above which a message can be marked. Below it, two messages merely crossed."""
-
 ALERT_LIFETIME_MS = 86_400_000
 """Age above which an alert is history, and nobody would take it for a current one."""
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS
+from gossipchat.base.types import NOTICEABLE_DELAY_MS
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.times import iso_time
 from testbed.lab import NodeProcess

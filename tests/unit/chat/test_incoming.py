@@ -112,7 +112,7 @@ def test_malformed_entry_is_stored_but_not_shown(kind: str) -> None:
         {"room": f"@{owner_of(BOB)}:{owner_of(CARL)}"},
         {"account": "not hex"},
         {"body": {"kind": "void"}},
-        {"body": {"kind": "x-future", "text": "hi"}},
+        {"body": {"kind": "x-future", "mood": "hi"}},
         {"body": {"kind": "say", "text": "x" * (MAX_TEXT_BYTES + 1)}},
         {"body": {"kind": "say", "text": "hi", "mentions": {"a": "nobody"}}},
         {"body": reaction_to(b"short", 1, 1, 1)},

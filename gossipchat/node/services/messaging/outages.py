@@ -26,11 +26,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 
 from gossipchat.base.errors import StoreError
-from gossipchat.base.types import AuthorKey, BoundedDict
+from gossipchat.base.types import NOTICEABLE_DELAY_MS, AuthorKey, BoundedDict
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.message import (
-    NOTICEABLE_DELAY_MS,
     ChatMessage,
     MessageChange,
 )

@@ -9,7 +9,7 @@ from twisted.internet.defer import Deferred, DeferredList
 from twisted.python.failure import Failure
 
 from gossipchat.base.errors import RefusedError, UsageError
-from gossipchat.base.types import BoundedDict, EntryId, Reference
+from gossipchat.base.types import NOTICEABLE_DELAY_MS, BoundedDict, EntryId, Reference
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
@@ -38,7 +38,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.entries import MAX_TOKEN_CHARACTERS, MAX_WAITED_MS
 from gossipchat.chat.model.markup.mentions import has_at_sign
-from gossipchat.chat.model.message import NOTICEABLE_DELAY_MS, ChatMessage
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import CheckedSource
