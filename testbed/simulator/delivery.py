@@ -34,6 +34,14 @@ for a few lost datagrams."""
 SILENT_CLEARING_DEADLINE = 35.0
 """The same if the other member has stopped responding in the meantime."""
 
+GIVING_UP_TIME = 15.0
+"""Seconds for which a node waits for another path before it accepts that an entry has
+expired."""
+
+HANDOVER_TIME = 7.0
+"""Seconds after a stuck entry has expired in which a new one continues its wait. Each
+of the two nodes notices the expiry only at its next check."""
+
 _Entry = tuple[FeedId, int]
 _Pair = tuple[SimulatedNode, SimulatedNode]
 """The node that has an entry, and the node that lacks it."""
@@ -54,6 +62,8 @@ class DeliveryChecker:
         """The entries that nobody could pass on at some time. Nodes stop asking about
         them, so they need no warning even if another path appears."""
         self._inherited_since: dict[_Pair, float] = {}
+        self._expired_at: dict[_Pair, float] = {}
+        self._had_path_at: dict[tuple[SimulatedNode, _Entry], float] = {}
         self._stored: dict[SimulatedNode, set[_Entry]] = {}
         self._floors: dict[SimulatedNode, dict[FeedId, int]] = {}
         self._last_stuck_at: dict[_Pair, float] = {}
@@ -122,7 +132,9 @@ class DeliveryChecker:
             if self._has_deleted(holder, entry) or self._has_deleted(lacker, entry)
         ]
         inherited = min([self._inherited_since.pop(pair, inf), *starts])
-        if lacking:
+        if starts:
+            self._expired_at[pair] = self._now
+        if lacking or self._now - self._expired_at.get(pair, -inf) <= HANDOVER_TIME:
             self._inherited_since[pair] = inherited
 
         for entry, since in lacking.items():
@@ -130,7 +142,10 @@ class DeliveryChecker:
             if dead_end:
                 self._given_up[pair].add(entry)
             # Links that stall may keep a node from learning of the deletion.
-            is_excused = dead_end and not self._has_stalled_link(dead_end)
+            if not dead_end or self._has_stalled_link(dead_end):
+                self._had_path_at[lacker, entry] = self._now
+            had_path_at = self._had_path_at.get((lacker, entry), -inf)
+            is_excused = self._now - had_path_at > GIVING_UP_TIME
             if not is_excused and self._now - min(since, inherited) >= MIN_STUCK_TIME:
                 self._last_stuck_at[pair] = self._now
         if not self._are_in_contact(*pair):

@@ -107,6 +107,8 @@ class BlockedMixedScenario(_Expiring):
             node = self.cluster.add_node(f"n{number}", hostname=f"n{number}")
             if number < size // 4:
                 node.tags[KIND_TAG] = MEMBER_KIND
+                # Its links are idle, so it may notice a broken one at any later time.
+                self.allow_link_drops([node.hostname], duration=inf)
         super().start_nodes(size)
 
     def random_node(self) -> SimulatedNode:

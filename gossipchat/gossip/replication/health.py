@@ -161,6 +161,8 @@ class _Contact(Struct, kw_only=True):
     """While the member is silent, whether neither of us is relayed. Otherwise pings
     share the links with messages, and silence is for membership to explain."""
     wait: _Wait | None = None
+    ended_wait: _Wait | None = None
+    """The latest wait that a question ended."""
     fault: LinkFault = LinkFault.UNKNOWN
     """How our links to the member have failed since it last confirmed a question."""
 
@@ -585,8 +587,11 @@ class DeliveryHealth:
         if wait is not None:
             self._note_progress(wait)
         if not missing:
+            # The answer may be lost, and the question repeated.
+            ended = wait or contact.ended_wait
             contact.wait = None
-            return wait.seconds if wait else 0.0
+            contact.ended_wait = ended
+            return ended.seconds if ended and ended.serial == question.serial else 0.0
         if wait is None:
             wait = _Wait(
                 serial=question.serial,
@@ -638,10 +643,12 @@ class DeliveryHealth:
         """
         Return whether only retention keeps the entries of a wait from reaching us.
 
-        One neighbor's retention excuses nothing while another offers the entries, or
-        while a link to a member that has them opens and then stalls.
+        One neighbor's retention excuses nothing while another offers the entries or is
+        waiting for them, or while a link to a member that has them keeps stalling.
         """
         if wait.unoffered_seconds < EXPIRY_DELAY:
+            return False
+        if any(neighbor.is_stuck for neighbor in self._state.neighbors):
             return False
         for contact in self._contacts.values():
             if contact.wait is None or contact.member.address.is_relayed:
@@ -717,6 +724,7 @@ def _note_session(contact: _Contact, session: int) -> None:
         contact.session = session
         contact.confirmed = NO_RANGES
         contact.wait = None
+        contact.ended_wait = None
 
 
 def _confirm(contact: _Contact, changes: Ranges) -> None:

@@ -340,8 +340,9 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
             floor, order_key = _highest_floor(state, feed)
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
             items.append(FeedRanges.of(feed, ranges, floor, floor_order_key=order_key))
+    is_stuck = not state.stuck_feeds.isdisjoint(neighbor.lacks)
     neighbor.lacks.clear()
-    return [Lack(feeds=tuple(items))] if items else []
+    return [Lack(feeds=tuple(items), is_stuck=is_stuck)] if items else []
 
 
 def _highest_floor(state: ReplicationState, feed_id: FeedId) -> tuple[int, int]:
@@ -365,6 +366,7 @@ def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> list[
     Returns:
         The feeds for which the neighbor has reported a higher floor than before.
     """
+    sender.is_stuck = lack.is_stuck
     raised = []
     for item in lack.feeds:
         lacking = Ranges(item.ranges[:MAX_RANGES_PER_FEED])

@@ -253,6 +253,8 @@ class Neighbor(Struct, eq=False):
     # State for ``health``.
     last_large_frame_at: float = LONG_AGO
     """When the peer last delivered a frame of batches that took several packets."""
+    is_stuck: bool = False
+    """The value of ``is_stuck`` in the peer's latest ``Lack`` frame."""
 
     # State for ``pull``.
     is_paused: bool = False

@@ -283,6 +283,9 @@ class Lack(_FeedList, frozen=True, tag=4):
     A response to ``Want`` that lists the requested entries the sender cannot supply.
     """
 
+    is_stuck: bool = False
+    """Whether the sender is itself waiting for a neighbor's entries of those feeds."""
+
 
 class Batches(ArrayMessage, frozen=True, tag=3):
     """Signed batches, exactly as their authors encoded them."""
