@@ -354,7 +354,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         screen.wait_for("anna made bert an admin of the room")
 
         screen.type("/search pie")
-        screen.wait_for("&family <anna> apple pie")
+        screen.wait_for("&family (edited) <anna> apple pie")
         screen.press("Enter")
         page.open()
         page.wait_for(lambda: "apple pie" in page.messages, "the history is loaded")
