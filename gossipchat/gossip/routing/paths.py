@@ -310,7 +310,7 @@ def _forward(
     if routed.origin != hop:
         return [Count("dropped.routed_forged_origin")]
     target = state.members.get(routed.target)
-    if target is None or (state.is_relayed and not _is_delivery_check(routed)):
+    if target is None or (state.is_relayed and not is_delivery_check(routed)):
         return [Count("dropped.routed_unknown_target")]
     # The sender of a datagram is not authenticated, so it must not be able to make
     # this node send datagrams of its choice elsewhere. Like an indirect ping, a check
@@ -319,12 +319,13 @@ def _forward(
     effects: list[Effect] = []
     if not by_link and is_member and target.key in state.links:
         effects = [SendIfRoom(link=state.links[target.key].number, frame=routed)]
-    elif by_link or (is_member and _is_delivery_check(routed)):
+    elif by_link or (is_member and is_delivery_check(routed)):
         effects = send_to_hop(state, target.key, routed, now)
     return [*effects, Count("routing.forwarded" if effects else "routing.no_route")]
 
 
-def _is_delivery_check(routed: Routed) -> bool:
+def is_delivery_check(routed: Routed) -> bool:
+    """Return whether a packet asks about delivery, or answers such a question."""
     if len(routed.parts) != 1:
         return False
     try:

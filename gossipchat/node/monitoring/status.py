@@ -39,6 +39,7 @@ from gossipchat.gossip.replication.events import (
     FramesReceived,
     LinkOpened,
 )
+from gossipchat.gossip.routing.paths import is_delivery_check
 from gossipchat.gossip.wire.frames import Routed
 from gossipchat.gossip.wire.memberlist import Ping
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
@@ -404,7 +405,9 @@ class InboundMonitor:
 
     def _record_routed(self, frames: Iterable[FrameReceived]) -> None:
         # Relayed members, and their relays, may never receive anything over UDP.
-        if any(isinstance(received.frame, Routed) for received in frames):
+        # Checks of delivery prove nothing, because they use any link that is open.
+        routed = (each.frame for each in frames if isinstance(each.frame, Routed))
+        if not all(map(is_delivery_check, routed)):
             self._contacted_at = self._now()
             self._probed_at = self._contacted_at
 
