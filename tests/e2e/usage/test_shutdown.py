@@ -33,6 +33,9 @@ def test_second_signal_terminates_the_node_immediately(
     The WAN profile makes that take long enough for a busy host.
     """
     anna, frozen = lab.cluster("anna", "ben", options=("--profile", "wan"))
+    # Otherwise Anna could use up the time of her leave in waiting for a receipt.
+    message_id = anna.say("goodbye")
+    lab.wait_for(lambda: "ben" in anna.request("receipt", target=message_id)["have"])
     frozen.freeze()
     anna.signal(signal.SIGTERM)
     wait_until(
