@@ -491,7 +491,7 @@ class DeliveryHealth:
         """Tell a member whether we have its entries."""
         contact = self._contacts.get(sender)
         if contact is None:
-            return []
+            return self._answer_without_waiting(sender, question)
         _note_session(contact, question.session)
         if question.digest:
             has_all = self._compare_digest(contact, question.digest)
@@ -504,6 +504,16 @@ class DeliveryHealth:
             contact.last_turn = self._checks
             contact.question = self._first_question(contact)
         answer = self._answer(question.serial, has_all=has_all, seconds=seconds)
+        return _send(sender, answer, is_indirect=question.is_indirect)
+
+    def _answer_without_waiting(
+        self, sender: AuthorKey, question: DeliveryQuestion
+    ) -> list[Effect]:
+        """Confirm the entries of a member that we list as dead, if we have them all."""
+        offered = {item.feed: Ranges(item.ranges) for item in question.offers}
+        if not self._state.has_log or not offered or self._missing(offered):
+            return []
+        answer = self._answer(question.serial, has_all=True, seconds=0)
         return _send(sender, answer, is_indirect=question.is_indirect)
 
     def _keep_waiting(self, contact: _Contact, wait: _Wait) -> list[Effect]:
