@@ -64,6 +64,8 @@ from gossipchat.team.roster.events import RosterChanged
 from testbed.databases import create_database
 from testbed.simulator.encryption import encryption_key_for
 
+_NO_SEEDS = SimpleNamespace(seeds=SimpleNamespace(is_first_attempt=False))
+
 _NO_TRANSFERS = SimpleNamespace(buffers=MemoryCap[int]("transfer_buffers", 1))
 
 
@@ -384,6 +386,7 @@ class InlineMember(RunningMember):
         self.name = NodeName(name)
         self.log = LogOutput(reactor)
         self.transport = cast(Any, InlineTransport(reactor))
+        self.joining = cast(Any, _NO_SEEDS)
 
     def use_identity(self, identity: Ed25519PrivateKey) -> None:
         cast(Any, self.transport).identity = identity

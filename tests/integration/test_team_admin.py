@@ -26,7 +26,9 @@ class TeamAdminTests(NodeTestCase):
             lambda _: is_disk_ready.wait(), lambda _: order.append("write")
         )
 
-        edit = node.team_admin.edit(RosterEdit(person=bert, is_removal=True), keep=[])
+        edit = node.team_admin.edit(
+            RosterEdit(person=bert, is_removal=True), keep=[], out_of_date=True
+        )
         removal = ensureDeferred(edit)
         self.assertNoResult(removal)
         is_disk_ready.set()
@@ -84,7 +86,9 @@ class TeamAdminTests(NodeTestCase):
         laptop = frozenset([team.device("bert")])
         removal = RosterEdit(person=team.person("bert"), unlink=laptop)
 
-        await node.team_admin.edit(removal, keep=[team.statements[-2].id.hex()])
+        await node.team_admin.edit(
+            removal, keep=[team.statements[-2].id.hex()], out_of_date=True
+        )
 
         self.assertIn(team.device("phone"), node.member.team.roster.devices)
         self.assertEqual(await wait_for_history(node, 1), ["honest"])

@@ -30,7 +30,7 @@ from gossipchat.gossip.replication import events
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import FloorRaised, ForkSeen, Load, Loaded
 from gossipchat.gossip.replication.machine import Replication
-from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have
+from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have, Lack
 from tests.unit.gossip.replication.builders import (
     FEED,
     ReplicationHarness,
@@ -38,7 +38,6 @@ from tests.unit.gossip.replication.builders import (
     batches_frame,
     have,
     key,
-    lack,
     make_batches,
     next_batch,
     want,
@@ -127,7 +126,9 @@ def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:
 
     node.receive(1, want(1, 5))
     responses = [frame for _link, frame in node.drain_all()]
-    assert responses == [lack(1, 3), batches_frame(*BATCHES[3:])]
+    order_key = BATCHES[2].entries()[-1].order_key
+    expired = FeedRanges.of(FEED, ((1, 3),), floor=3, floor_order_key=order_key)
+    assert responses == [Lack((expired,)), batches_frame(*BATCHES[3:])]
 
     # Deleted entries do not change the digest, but entries that never arrived do.
     assert digest(node) == digest(node_with(BATCHES))

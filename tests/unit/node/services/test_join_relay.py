@@ -145,9 +145,11 @@ class Server:
         statements = tuple(each.encoded for each in team.statements)
         self.approval = self.approval_with(statements)
         self.restarts = 0
+        clock = Clock()
         self.net = SimpleNamespace(
             identity=team.identities["hub"],
-            reactor=Clock(),
+            reactor=clock,
+            call_later=clock.callLater,
             counters=Counter(),
             in_thread=execute,
         )
