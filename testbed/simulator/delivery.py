@@ -141,8 +141,9 @@ class DeliveryChecker:
             dead_end = self._dead_end(lacker, entry)
             if dead_end:
                 self._given_up[pair].add(entry)
-            # Links that stall may keep a node from learning of the deletion.
-            if not dead_end or self._has_stalled_link(dead_end):
+            # With another fault on the way, retention is not the only cause.
+            has_full_disk = any(node.disk.write_error for node in dead_end)
+            if not dead_end or has_full_disk or self._has_stalled_link(dead_end):
                 self._had_path_at[lacker, entry] = self._now
             had_path_at = self._had_path_at.get((lacker, entry), -inf)
             is_excused = self._now - had_path_at > GIVING_UP_TIME
@@ -166,7 +167,7 @@ class DeliveryChecker:
         for node in reached:  # The list grows as the search proceeds.
             if entry in self._stored[node]:
                 return []
-            if node in deleters:
+            if node in deleters or (node.disk.write_error and node is not lacker):
                 continue
             reached += [
                 other
