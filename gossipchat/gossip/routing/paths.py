@@ -279,9 +279,11 @@ def handle_routed(
         return [Count("dropped.not_on_roster")]
     if routed.target != state.key:
         return _forward(state, hop, routed, now, by_link=by_link)
-    if routed.address_hash != address_hash(state.address):
+    is_for_old_address = routed.address_hash != address_hash(state.address)
+    if is_for_old_address and not is_delivery_check(routed):
         # This node no longer uses the address. Other members accept a move only after
         # the old address has stopped responding (see ``membership.extensions.names``).
+        # A check of delivery says nothing about addresses, and must still be answered.
         return [Count("dropped.routed_old_address")]
     # The contents count too. Otherwise a malicious relay could suppress the copy from
     # the other relay, by sending something else with the same serial number first.

@@ -119,7 +119,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             80,
             CLUSTER_SIZE,
             1,
-            {"calls": 1040, "events": 7, "verifications": 1.05, "commits": 1.2},
+            {"calls": 1060, "events": 7, "verifications": 1.05, "commits": 1.2},
             id="slow-conversation",
         ),
     ],
