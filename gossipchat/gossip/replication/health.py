@@ -19,7 +19,7 @@ all fit, as after a restart, the node first tries a digest of its whole inventor
 
 from collections.abc import Container
 from heapq import nsmallest
-from itertools import count
+from itertools import count, starmap
 from math import ceil
 
 from msgspec import Struct
@@ -105,6 +105,9 @@ class _Question(Struct, kw_only=True):
     """A question that we repeat until a member has confirmed it."""
 
     serial: int
+    """Changes when offers are withdrawn, so answers show whether the member knows."""
+    first_serial: int | None = None
+    """The original serial number, if it has changed."""
     changes: Ranges
     """The changes to our inventory that the question covers."""
     digest: bytes = b""
@@ -288,19 +291,20 @@ class DeliveryHealth:
             self._contacts[member.key] = _Contact(member=member)
 
     def link_opened(self, peer: AuthorKey) -> list[Effect]:
-        """Forget that connections to a member have failed, and repeat our questions."""
+        """Forget that connections to a member have failed, and repeat ourselves."""
         contact = self._contacts.get(peer)
         if contact is None:
             return []
         contact.fault = min(contact.fault, LinkFault.STALLED)
         # Behind NAT, datagrams travel over links. If large packets are dropped, a link
         # carries them only until its first large frame.
-        return [
-            effect
-            for each in self._contacts.values()
-            if each.question is not None and (each is contact or each.answer is None)
-            for effect in self._ask(each, each.question)
-        ]
+        effects: list[Effect] = []
+        for each in self._contacts.values():
+            if each.question is not None and (each is contact or each.answer is None):
+                effects += self._ask(each, each.question)
+            if each.wait is not None:
+                effects += self._report_wait(each, each.wait)
+        return effects
 
     def link_silent(self, peer: AuthorKey) -> None:
         """Record that the data on a link is not being acknowledged."""
@@ -349,7 +353,10 @@ class DeliveryHealth:
         """Handle a member's answer to our question."""
         contact = self._contacts.get(sender)
         question = contact.question if contact else None
-        if contact is None or question is None or question.serial != answer.serial:
+        if contact is None or question is None:
+            return []
+        first_serial = question.first_serial or question.serial
+        if not first_serial <= answer.serial <= question.serial:
             return []
         _note_session(contact, answer.session)
         question.silent_checks = 0
@@ -362,7 +369,10 @@ class DeliveryHealth:
             # later ones are stuck too, the wait must go on with those.
         elif question.offers is not None:
             question.answer = answer
-            return []
+            # The member may be waiting for entries that we no longer have. Its answer
+            # has just got through, so this is the best time to tell it.
+            is_outdated = answer.serial != question.serial
+            return self._ask(contact, question) if is_outdated else []
         contact.question = self._question_with_offers(contact)
         contact.question.is_indirect = question.is_indirect
         if answer.has_all:
@@ -453,17 +463,21 @@ class DeliveryHealth:
         return _Question(serial=next(self._serials), changes=changes, offers=offers)
 
     def _ask(self, contact: _Contact, question: _Question) -> list[Effect]:
-        offers = []
+        offers: _Entries = {}
         for signed, ranges in (question.offers or {}).items():
             # Retention or a removal may have discarded some since we first asked.
             remaining = ranges.intersection(self._sendable(signed))[-len(ranges) :]
             if remaining:
-                offers.append(FeedRanges.of(signed, remaining))
+                offers[signed] = Ranges(remaining)
+        if question.offers and offers != question.offers:
+            question.offers = offers
+            question.first_serial = question.first_serial or question.serial
+            question.serial = next(self._serials)
         datagram = DeliveryQuestion(
             session=self._session,
             serial=question.serial,
             digest=question.digest,
-            offers=tuple(offers),
+            offers=tuple(starmap(FeedRanges.of, offers.items())),
             fault=contact.fault.value,
             is_indirect=question.is_indirect,
             seconds=question.seconds,
@@ -535,6 +549,9 @@ class DeliveryHealth:
                 wait.seconds = 0.0
         elif not is_reported and self._is_in_line(wait.missing):
             wait.seconds = 0.0
+        return self._report_wait(contact, wait)
+
+    def _report_wait(self, contact: _Contact, wait: _Wait) -> list[Effect]:
         answer = self._answer(
             wait.serial,
             has_all=contact.wait is None,
@@ -595,6 +612,7 @@ class DeliveryHealth:
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
         if wait is not None:
+            wait.serial = question.serial
             self._note_progress(wait)
         if not missing:
             # The answer may be lost, and the question repeated.
@@ -610,7 +628,6 @@ class DeliveryHealth:
                 unoffered_seconds=question.seconds,
                 is_continued=question.seconds > 0,
             )
-        wait.serial = question.serial
         wait.missing = missing
         wait.fault = LinkFault.from_wire(question.fault)
         wait.is_indirect = question.is_indirect
@@ -654,16 +671,16 @@ class DeliveryHealth:
         Return whether only retention keeps the entries of a wait from reaching us.
 
         One neighbor's retention excuses nothing while another offers the entries or is
-        waiting for them, or while a link to a member that has them keeps stalling.
+        waiting for them, or while a link keeps stalling, which hides both.
         """
         if wait.unoffered_seconds < EXPIRY_DELAY:
             return False
         if any(neighbor.is_stuck for neighbor in self._state.neighbors):
             return False
         for contact in self._contacts.values():
-            if contact.wait is None or contact.member.address.is_relayed:
-                continue
-            if contact.is_stalled or contact.wait.fault is LinkFault.STALLED:
+            their_fault = contact.wait.fault if contact.wait else LinkFault.UNKNOWN
+            is_stalled = LinkFault.STALLED in (contact.fault, their_fault)
+            if is_stalled and not contact.member.address.is_relayed:
                 return False
         return all(
             ranges.highest <= self._state.floor_elsewhere(signed)

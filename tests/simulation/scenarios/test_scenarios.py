@@ -275,6 +275,16 @@ def test_warning_lasts_while_a_newcomer_sends_other_entries() -> None:
 
 
 @pytest.mark.full
+def test_member_behind_a_stalling_link_learns_that_stuck_entries_have_expired() -> None:
+    assert_no_violations(BlockedRetentionScenario(8004))
+
+
+@pytest.mark.full
+def test_warning_outlasts_the_link_to_a_relay_that_is_waiting_too() -> None:
+    assert_no_violations(BlockedRetentionScenario(5024))
+
+
+@pytest.mark.full
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 
