@@ -1,13 +1,14 @@
 """Test that members warn when messages are stuck between them, and only then."""
 
 from collections.abc import Iterable
+from itertools import permutations
 
 import pytest
 
 from gossipchat.base.types import NodeName
 from gossipchat.chat.core.events import Receipt, ReceiptRequest
 from gossipchat.gossip.effects import RequestCompleted
-from gossipchat.gossip.membership.events import SendPacket
+from gossipchat.gossip.membership.events import SendPacket, Status
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.replication.events import AlertHostsChanged, LinkFault
 from gossipchat.gossip.replication.health import Blockage
@@ -209,7 +210,9 @@ def test_sites_that_only_a_member_without_chat_joins_name_each_other(size: int) 
     west = site("west", size)
     cluster.say("east0", "hello")
     cluster.run(60)
-    assert cluster.membership_converged()
+    # Suspicions come and go, because most third members cannot forward a ping.
+    for node, other in permutations(cluster.running_nodes, 2):
+        assert node.status_of(other.name) in (Status.ALIVE, Status.SUSPECT)
     assert warned(cluster) == {
         name: set(west if name in east else east) for name in (*east, *west)
     }
