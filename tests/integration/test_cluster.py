@@ -331,6 +331,12 @@ class MessagingTests(IntegrationTestCase):
         with self.raises(UsageError, "a payload or a topic"):
             await alice.broadcast(b"")
 
+    async def test_broadcast_whose_topic_is_not_valid_unicode_is_rejected(self) -> None:
+        alice = await self.start_member("alice", chat=True, data=self.make_directory())
+
+        with self.raises(UsageError, "topic must be valid Unicode"):
+            await alice.broadcast(b"payload", topic="\ud800")
+
     async def test_broadcast_methods_require_chat(self) -> None:
         alice = await self.start_member("alice")
 

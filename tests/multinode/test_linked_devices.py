@@ -46,7 +46,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ, Entry, lock_of
 from gossipchat.gossip.log.feed import Author, derive_deletion_key
-from gossipchat.store.handovers import MAX_STEP_BYTES
+from gossipchat.store.handovers import MAX_STEP_BYTES, read_shared_items
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of, readers
@@ -389,6 +389,9 @@ def test_oldest_deletion_secret_is_forgotten_at_the_limit() -> None:
 
     held = phone.chat.handovers.deletion_secrets(phone.owner, laptop.key)
     assert sorted(held) == secrets[1:]
+    (stored,) = read_shared_items(phone.database).values()
+    kept = {each.item for each in stored}
+    assert [item for item in items if item not in kept] == items[:1]
 
 
 def test_edit_applies_if_it_arrives_before_its_targets_device_is_on_the_roster(

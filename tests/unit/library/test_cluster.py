@@ -80,6 +80,8 @@ def test_name_and_topic_must_be_passed_by_keyword() -> None:
         # The message gives only the type, because the key must not end up in a log.
         ({"keyring": "AAECAwQFBgcICQoLDA0ODw=="}, "keyring is str, but"),
         ({"tags": {"gc": "x"}}, "gc"),
+        ({"tags": {"\ud800": "x"}}, "valid UTF-8"),
+        ({"tags": {"role": "\ud800"}}, "valid UTF-8"),
         ({"chat": True}, "requires a data directory"),
         ({"discover": True}, "requires a cluster key"),
         ({"overrides": {"membership": {"haste": 1}}}, "unknown setting"),

@@ -14,6 +14,7 @@ from gossipchat.gossip.effects import BatchesArrived, Rename
 from gossipchat.gossip.log.batch import Batch, sign_batch
 from gossipchat.gossip.log.feed import Segment, branch_of
 from gossipchat.gossip.replication.events import Load, Loaded
+from gossipchat.store.branches import BATCHES_PER_STATEMENT
 from tests.unit.gossip.replication.builders import ReplicationHarness
 from tests.unit.store.builders import (
     ANN,
@@ -78,6 +79,23 @@ def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
     assert trunk_segment.last == 1
     assert (branch_segment.first, branch_segment.last) == (2, 3)
     assert branch_segment.prev == trunk_segment.tip
+
+
+def test_long_branch_is_moved_completely(store: BlockingStore) -> None:
+    author = make_author()
+    trunk, *moved = (
+        author.compose([make_entry(order_key=number)])
+        for number in range(1, 2 * BATCHES_PER_STATEMENT + 3)
+    )
+    store.put(trunk, *moved)
+    first, last = moved[0], moved[-1]
+    part = Segment(first=first.first, last=last.last, prev=first.prev, tip=last.tip)
+    branch = branch_id(first)
+
+    move_to_branch(store, first, part=part)
+
+    assert store.reader.batches(FEED, 1, last.last, max_bytes=1 << 20) == [trunk]
+    assert store.reader.batches(branch, 1, last.last, max_bytes=1 << 20) == moved
 
 
 def test_batches_are_read_from_their_branch_although_the_writer_is_behind(

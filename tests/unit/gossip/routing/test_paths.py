@@ -255,6 +255,15 @@ def test_relayed_node_relies_on_its_relays_to_verify_a_members_new_address(
     assert output.of(IdentityChecked) == [IdentityChecked(key_of("r2"), address, found)]
 
 
+def test_reachable_node_reports_a_failed_identity_check_at_once() -> None:
+    node = server()
+    request = CheckIdentity(key_of("r2"), R2.address)
+    failure = IdentityChecked(key_of("r2"), R2.address, found=False)
+
+    assert node.handle(request).of(CheckIdentity) == [request]
+    assert node.handle(failure).of(IdentityChecked) == [failure]
+
+
 @pytest.mark.parametrize("name", ["bob", "impostor"])
 def test_relayed_address_belongs_only_to_the_key_that_it_is_derived_from(
     name: str,

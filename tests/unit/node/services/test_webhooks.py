@@ -91,6 +91,20 @@ def test_webhook_whose_bot_has_been_removed_is_refused_and_reported(
     assert "bot has been removed" in problem.detail
 
 
+def test_only_admins_can_list_the_webhooks_of_a_server() -> None:
+    builder = TeamBuilder.of("anna", "bert", "cleo", admins=["bert"])
+    builder.add_server("hub")
+    team = InlineTeam(builder)
+    hub = team["hub"]
+    webhook = add(hub, asker=team["bert"])
+
+    for_admin = result_of(team["bert"].host_requests.ask(hub.key, ListWebhooks()))
+
+    assert [each.id for each in for_admin.webhooks] == [webhook.id]
+    with pytest.raises(RefusedError, match="admins can list webhooks"):
+        result_of(team["cleo"].host_requests.ask(hub.key, ListWebhooks()))
+
+
 def test_webhook_is_refused_once_its_creator_has_left_the_team() -> None:
     builder = TeamBuilder.of("anna", "bert", admins=["bert"])
     builder.add_server("hub")
