@@ -32,6 +32,10 @@ OWN_DEATH_WINDOW = 90.0
 """Seconds within which reports of this node's own death are counted together. This
 covers several attempts by a node that retries its seed at the longest interval."""
 
+SAME_DEATH_PERIOD = 5.0
+"""Seconds within which such reports count once. After a single loss of the network,
+several members may report a death, each at another incarnation."""
+
 OWN_DEATHS = "own deaths"
 """The subject of the warning about those reports."""
 
@@ -139,6 +143,8 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     if state.has_stale_list(now) or state.local.address.is_relayed:
         return []
     symptoms = state.symptoms
+    if any(now - time < SAME_DEATH_PERIOD for time in symptoms.own_death_times):
+        return []
     times = (*symptoms.own_death_times, now)[-WARNING_THRESHOLD:]
     symptoms.own_death_times = times
     is_recurring = (

@@ -138,6 +138,12 @@ def test_address_change_resets_the_local_health_score() -> None:
     assert node.membership.state.health_score == 0
 
 
+def test_several_reports_of_a_death_after_one_reconnection_cause_no_warning() -> None:
+    node = repeatedly_listed_as(State.DEAD, times=5, interval=0.5)
+
+    assert not node.effects.warnings()
+
+
 @pytest.mark.full
 @pytest.mark.promise("names")
 def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_address() -> (
