@@ -11,7 +11,10 @@ still has the links that it had when it fell asleep. The node therefore asks its
 neighbors, and heeds the members whose messages are not getting through.
 """
 
+from __future__ import annotations
+
 from collections.abc import Set
+from typing import TYPE_CHECKING
 
 from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.base.types import AuthorKey, escape_invisible
@@ -20,7 +23,9 @@ from gossipchat.gossip.replication.events import CompareLogs
 from gossipchat.node.async_utils import poll_until
 from gossipchat.node.member.changes import LIVE_STATUSES
 from gossipchat.node.member.running import RunningMember
-from gossipchat.node.services.people.directory import PeopleService
+
+if TYPE_CHECKING:  # A node without chat uses this module, and loads no chat code.
+    from gossipchat.node.services.people.directory import PeopleService
 
 CATCH_UP_TIMEOUT = 5.0
 """Seconds to wait for a neighbor's answer, and for the entries that it offers. A stolen
