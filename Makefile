@@ -2,7 +2,8 @@
 
 BIN := .venv/bin
 CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
-WORKERS ?= $(CPUS)
+# The extra worker runs while another waits for real nodes.
+WORKERS ?= $(shell expr $(CPUS) + 1)
 # Some tests need privileges to partition networks and to mount small file systems.
 PYTEST := tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
 	--no-fold-skipped
