@@ -5,7 +5,7 @@ CPUS := $(shell nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 # The extra worker runs while another waits for real nodes.
 WORKERS ?= $(shell expr $(CPUS) + 1)
 # Some tests need privileges to partition networks and to mount small file systems.
-PYTEST := tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
+PYTEST = tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
 	--no-fold-skipped
 MAIN_SUITE := (daily or not (processes or full))
 
@@ -23,9 +23,9 @@ run: .venv/installed
 test: .venv/compiled optional-web-tools
 	@$(PYTEST) --hypothesis-profile=brief -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
-# Run the slower tests, and the property tests with more examples. Tests of real processes
-# wait for about half of their time, so two workers can share a CPU.
-test-full: WORKERS = $(shell expr 2 \* $(CPUS))
+# Run the slower tests, and the property tests with more examples. Each test may start
+# many processes, so there is one worker per CPU.
+test-full: WORKERS = $(CPUS)
 test-full: .venv/fully-tested optional-web-tools
 	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not $(MAIN_SUITE))" \
 		$(PYTEST_ARGS)
