@@ -406,6 +406,7 @@ class Routing:
                 return relays.schedule_review(state, now)
             case shared.LinkMade() if state.opening is not None:
                 relays.record_link(state, state.opening, now)
+                return paths.repeat_checks(state, state.opening.peer, now)
             case shared.WarningRaised(member=name, kind=warnings.UDP_BLOCKED):
                 return self._udp_failed(name, now)
             case shared.Started() if state.is_relayed:

@@ -30,7 +30,7 @@ from gossipchat.gossip.routing.events import (
     RouteKind,
     SendIfRoom,
 )
-from gossipchat.gossip.routing.state import RoutingState
+from gossipchat.gossip.routing.state import CheckPath, RoutingState
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
@@ -43,6 +43,7 @@ from gossipchat.gossip.wire.frames import (
     MAX_ROUTED_PARTS,
     HopMessage,
     Routed,
+    encode_frame,
 )
 from gossipchat.gossip.wire.memberlist import IndirectPing, Message, Ping
 
@@ -53,6 +54,10 @@ MAX_SERIAL = 2**32 - 1
 
 HOPS_PER_ATTEMPT = 5
 """Number of members that one indirect attempt tries, so three cover a cluster of 16."""
+
+CHECK_LIFETIME = 10.0
+"""Seconds for which a check of delivery is worth repeating on a new link. A link that
+has stalled breaks within this time."""
 
 
 # --- Sending --------------------------------------------------------------------------
@@ -96,14 +101,33 @@ def send_indirectly(
         return [Count("routing.no_route")]
     message = DatagramMessage(sender=state.key, datagram=send.datagram)
     routed = _wrap(state, target.key, target.address, (memberlist.encode(message),))
-    effects: list[Effect] = []
-    if target.key in state.links:
-        effects.append(SendIfRoom(link=state.links[target.key].number, frame=routed))
+    effects = _send_over_link(state, target.key, routed, now)
     hops = _hops_for_attempt(state, target.key, send.attempt)
     if target.key in state.last_hops:
         hops.append(state.last_hops[target.key])
     for hop in dict.fromkeys(hops):
         effects += send_to_hop(state, hop, routed, now)
+    return effects
+
+
+def repeat_checks(state: RoutingState, peer: AuthorKey, now: float) -> list[Effect]:
+    """
+    Send the recent checks of delivery again over a new link to a peer.
+
+    Where large packets are dropped, each link works only until its first large frame.
+    The checks must report that fault, so they go first, and fill at most one packet.
+    """
+    effects: list[Effect] = []
+    room = TARGET_ROUTED_BYTES
+    for path, (routed, sent_at) in list(state.recent_checks.items()):
+        if now - sent_at > CHECK_LIFETIME:
+            del state.recent_checks[path]
+        elif path.hop == peer:
+            room -= len(encode_frame(routed))
+            if room < 0 and effects:
+                break
+            del state.recent_checks[path]
+            effects.append(SendIfRoom(link=state.links[peer].number, frame=routed))
     return effects
 
 
@@ -148,11 +172,16 @@ def send_to_hop(
     state: RoutingState, hop: AuthorKey, message: HopMessage, now: float
 ) -> list[Effect]:
     """Send a message to a peer without a relay: over a link, or else over UDP."""
-    link = state.links.get(hop)
     member = state.members.get(hop)
-    if member and _can_use_udp(state, member) and not state.has_working_link(hop, now):
+    if member is None or not _can_use_udp(state, member):
+        return _send_over_link(state, hop, message, now)
+    if not state.has_working_link(hop, now):
         return [_datagram(state, member.address, message)]
-    return [SendIfRoom(link=link.number, frame=message)] if link else []
+    effects = _send_over_link(state, hop, message, now)
+    if is_delivery_check(message):
+        # The link may have stalled a moment ago, on the very entries in question.
+        effects.append(_datagram(state, member.address, message))
+    return effects
 
 
 def split_into_packets(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
@@ -204,11 +233,7 @@ def _hops_for_attempt(
 
 def _send_routed(state: RoutingState, routed: Routed, now: float) -> list[Effect]:
     target = routed.target
-    effects: list[Effect] = []
-    link = state.links.get(target)
-    if link is not None:
-        effects.append(SendIfRoom(link=link.number, frame=routed))
-
+    effects = _send_over_link(state, target, routed, now)
     hops = choose_hops(state, target, now)
     if state.has_working_link(target, now):
         hops = hops[: RELAY_COUNT - 1]
@@ -220,6 +245,25 @@ def _send_routed(state: RoutingState, routed: Routed, now: float) -> list[Effect
     for hop in hops:
         effects += send_to_hop(state, hop, routed, now)
     return effects
+
+
+def _send_over_link(
+    state: RoutingState, hop: AuthorKey, message: HopMessage, now: float
+) -> list[Effect]:
+    """Send a message if there is a link, and keep it for ``repeat_checks``."""
+    if isinstance(message, Routed) and (check := _delivery_check_in(message)):
+        path = CheckPath(
+            origin=message.origin,
+            hop=hop,
+            target=message.target,
+            is_question=isinstance(check, DeliveryQuestion),
+        )
+        if path in state.recent_checks:
+            state.recent_checks[path] = (message, now)  # It keeps its place in line.
+        else:
+            state.recent_checks.put(path, (message, now))
+    link = state.links.get(hop)
+    return [SendIfRoom(link=link.number, frame=message)] if link else []
 
 
 def _usable_hops(
@@ -319,24 +363,27 @@ def _forward(
     # of delivery goes to one member and needs no link.
     is_member = state.members.get(hop) is not None
     effects: list[Effect] = []
-    if not by_link and is_member and target.key in state.links:
-        effects = [SendIfRoom(link=state.links[target.key].number, frame=routed)]
-    elif by_link or (is_member and is_delivery_check(routed)):
+    if by_link or (is_member and is_delivery_check(routed)):
         effects = send_to_hop(state, target.key, routed, now)
+    elif is_member:
+        effects = _send_over_link(state, target.key, routed, now)
     return [*effects, Count("routing.forwarded" if effects else "routing.no_route")]
 
 
-def is_delivery_check(routed: Routed) -> bool:
-    """Return whether a packet asks about delivery, or answers such a question."""
+def is_delivery_check(message: HopMessage) -> bool:
+    """Return whether a message asks about delivery, or answers such a question."""
+    return isinstance(message, Routed) and _delivery_check_in(message) is not None
+
+
+def _delivery_check_in(routed: Routed) -> DeliveryQuestion | DeliveryAnswer | None:
     if len(routed.parts) != 1:
-        return False
+        return None
     try:
         message = memberlist.decode(routed.parts[0])
     except DecodeError:
-        return False
-    return isinstance(message, DatagramMessage) and isinstance(
-        message.datagram, DeliveryQuestion | DeliveryAnswer
-    )
+        return None
+    datagram = message.datagram if isinstance(message, DatagramMessage) else None
+    return datagram if isinstance(datagram, DeliveryQuestion | DeliveryAnswer) else None
 
 
 def _deliver(state: RoutingState, routed: Routed, source: Address) -> list[Effect]:

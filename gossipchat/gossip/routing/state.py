@@ -26,6 +26,7 @@ from gossipchat.gossip.routing.directory import (
     relay_id,
 )
 from gossipchat.gossip.routing.events import Effect, PassUp, Reachable
+from gossipchat.gossip.wire.frames import Routed
 
 Args = TypeVarTuple("Args")
 
@@ -74,6 +75,15 @@ class OpenLink(Struct):
     def is_silent(self, now: float) -> bool:
         """Return whether data that is written to the link is currently stuck."""
         return now - self.silent_at < SILENCE_TTL
+
+
+class CheckPath(Struct, frozen=True, kw_only=True):
+    """The way that a question about delivery, or an answer, takes from this node."""
+
+    origin: AuthorKey
+    hop: AuthorKey
+    target: AuthorKey
+    is_question: bool
 
 
 class DialHistory(Struct):
@@ -178,6 +188,10 @@ class RoutingState:
     )
     last_hops: BoundedDict[AuthorKey, AuthorKey] = field(default_factory=BoundedDict)
     """The relay through which each member's most recent packet arrived."""
+    recent_checks: BoundedDict[CheckPath, tuple[Routed, float]] = field(
+        default_factory=BoundedDict
+    )
+    """The latest check of delivery on each path that needs a link, and its time."""
     reply_addresses: BoundedDict[Address, AuthorKey] = field(
         default_factory=BoundedDict
     )

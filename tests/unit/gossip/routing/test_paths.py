@@ -20,8 +20,13 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.replication.events import LinkEnded, LinkSilent
 from gossipchat.gossip.routing.directory import address_hash
 from gossipchat.gossip.routing.events import Reachable, Route, RouteKind, SendIfRoom
+from gossipchat.gossip.routing.paths import CHECK_LIFETIME
 from gossipchat.gossip.wire import memberlist
-from gossipchat.gossip.wire.datagrams import DatagramMessage
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    DeliveryAnswer,
+    DeliveryQuestion,
+)
 from gossipchat.gossip.wire.frames import (
     MAX_ROUTED_BYTES,
     AddressQuery,
@@ -29,6 +34,7 @@ from gossipchat.gossip.wire.frames import (
     LinkReport,
     Routed,
     StartPushPull,
+    encode_frame,
 )
 from gossipchat.gossip.wire.memberlist import Ack, Ping, PushPull, UserMessage
 from gossipchat.gossip.wire.packets import PACKET_BYTES
@@ -321,6 +327,69 @@ def test_packet_nested_in_another_packet_is_dropped() -> None:
     output = relay().receive("anna", routed("anna", "me", inner, to_relayed=False))
 
     assert output.of(PacketReceived)[0].messages == ()
+
+
+# --- Checks of delivery ---------------------------------------------------------------
+
+QUESTION = DeliveryQuestion(session=1, serial=1, digest=bytes(32))
+ANSWER = DeliveryAnswer(session=1, serial=1, has_all=True)
+
+
+def check(
+    origin: str, target: str, datagram: DeliveryQuestion | DeliveryAnswer = QUESTION
+) -> Routed:
+    message = DatagramMessage(key_of(origin), datagram)
+    return routed(origin, target, memberlist.encode(message))
+
+
+def sent_on_new_link(node: RoutingHarness, name: str) -> list[Routed]:
+    frames = [each.frame for each in node.link(name, dialed=False).of(SendIfRoom)]
+    return [frame for frame in frames if isinstance(frame, Routed)]
+
+
+def test_relay_repeats_the_latest_question_and_answer_once_on_a_new_link() -> None:
+    node = relay()
+    question = check("anna", "bob", replace(QUESTION, serial=2))
+    answer = check("anna", "bob", ANSWER)
+    for packet in (check("anna", "bob"), question, answer, routed("anna", "bob")):
+        node.receive("anna", packet)
+
+    assert sent_on_new_link(node, "anna") == []
+    assert sent_on_new_link(node, "bob") == [question, answer]
+    assert sent_on_new_link(node, "bob") == []
+
+
+def test_old_check_of_delivery_is_not_repeated() -> None:
+    node = relay()
+    node.receive("anna", check("anna", "bob"))
+
+    node.advance(CHECK_LIFETIME + 1)
+
+    assert sent_on_new_link(node, "bob") == []
+
+
+def test_checks_that_would_fill_a_large_packet_take_turns_on_new_links() -> None:
+    node = relay()
+    checks = {f"m{number}": check(f"m{number}", "bob") for number in range(10)}
+    node.link(*checks, dialed=False)
+    repeated: set[Routed] = set()
+
+    for _ in range(3):
+        for origin, packet in checks.items():
+            node.receive(origin, packet)
+        frames = sent_on_new_link(node, "bob")
+        assert sum(len(encode_frame(frame)) for frame in frames) < PACKET_BYTES
+        repeated.update(frames)
+
+    assert repeated == set(checks.values())
+
+
+def test_only_a_check_of_delivery_takes_udp_as_well_as_a_working_link() -> None:
+    node = relay()
+    node.link("r1")
+
+    assert node.hops(node.receive("anna", routed("anna", "r1"))) == ["r1"]
+    assert node.hops(node.receive("anna", check("anna", "r1"))) == ["r1", R1.address]
 
 
 # --- Streams --------------------------------------------------------------------------
