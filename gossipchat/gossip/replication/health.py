@@ -23,6 +23,7 @@ from itertools import count, starmap
 from math import ceil
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.base.types import AuthorKey, FeedId, NodeName
 from gossipchat.gossip.effects import MemberIdentified
@@ -74,6 +75,10 @@ and a link that keeps stalling has been opened again."""
 MAX_SILENT_CHECKS = 10
 """Number of checks without an answer after which a question is abandoned."""
 
+MAX_UNREPEATED_CHECKS = 4
+"""Number of checks after which a question that is not repeated may be outdated. The
+member stops asking if it takes us for dead, and its entries may then expire."""
+
 MAX_RANGES_PER_OFFER = 4
 """Number of a feed's newest ranges that a question lists."""
 
@@ -114,7 +119,7 @@ class _Question(Struct, kw_only=True):
     offers: _Entries | None = None
     """The entries to confirm, or None if the question is about the digest."""
     seconds: int = 0
-    """How long the member had waited for earlier entries, which have expired."""
+    """How long the member had waited for the entries of the previous question."""
     answer: DeliveryAnswer | None = None
     silent_checks: int = 0
     is_indirect: bool = False
@@ -127,6 +132,7 @@ class _Wait(Struct, kw_only=True):
     serial: int
     """The serial number of the member's latest question."""
     missing: _Entries
+    """If this is empty, the wait only keeps its time for the member's next question."""
     seconds: float
     """The time without progress. It starts below 0, because the first check may come at
     once."""
@@ -137,7 +143,9 @@ class _Wait(Struct, kw_only=True):
     unoffered_seconds: float = 0.0
     """How long no neighbor has advertised any of the entries."""
     is_continued: bool = False
-    """Whether the wait took over the time of one that retention had ended."""
+    """Whether the wait took over the time of the previous one."""
+    silent_checks: int = 0
+    """The number of checks since the member last repeated its question."""
 
     @property
     def was_offered(self) -> bool:
@@ -163,11 +171,14 @@ class _Contact(Struct, kw_only=True):
     is_direct: bool = False
     """While the member is silent, whether neither of us is relayed. Otherwise pings
     share the links with messages, and silence is for membership to explain."""
+    latest_serial: int = 0
+    """The highest serial number among the member's questions."""
     wait: _Wait | None = None
-    ended_wait: _Wait | None = None
-    """The latest wait that a question ended."""
     fault: LinkFault = LinkFault.UNKNOWN
     """How our links to the member have failed since it last confirmed a question."""
+    last_blockage: Blockage | None = None
+    """The blockage when the latest check began. It is reported until the next check, so
+    that a warning does not end a moment before the last entries arrive."""
 
     @property
     def answer(self) -> DeliveryAnswer | None:
@@ -242,7 +253,7 @@ class DeliveryHealth:
 
     def blockages(self) -> list[Blockage]:
         """Return the members with which messages are stuck, sorted by name."""
-        found = filter(None, map(self._blockage, self._contacts.values()))
+        found = filter(None, map(self._reported_blockage, self._contacts.values()))
         return sorted(found, key=lambda blockage: blockage.name)
 
     def is_missing_entries_of(self, authors: Container[AuthorKey]) -> bool:
@@ -258,6 +269,17 @@ class DeliveryHealth:
             )
             for contact in self._contacts.values()
             if contact.wait is not None
+        )
+
+    def _reported_blockage(self, contact: _Contact) -> Blockage | None:
+        current = self._blockage(contact)
+        last = contact.last_blockage
+        if current is None or last is None:
+            return current or last
+        return replace(
+            current,
+            is_incoming=current.is_incoming or last.is_incoming,
+            is_outgoing=current.is_outgoing or last.is_outgoing,
         )
 
     def _blockage(self, contact: _Contact) -> Blockage | None:
@@ -290,21 +312,11 @@ class DeliveryHealth:
         else:
             self._contacts[member.key] = _Contact(member=member)
 
-    def link_opened(self, peer: AuthorKey) -> list[Effect]:
-        """Forget that connections to a member have failed, and repeat ourselves."""
+    def link_opened(self, peer: AuthorKey) -> None:
+        """Forget that connections to a member have failed."""
         contact = self._contacts.get(peer)
-        if contact is None:
-            return []
-        contact.fault = min(contact.fault, LinkFault.STALLED)
-        # Behind NAT, datagrams travel over links. If large packets are dropped, a link
-        # carries them only until its first large frame.
-        effects: list[Effect] = []
-        for each in self._contacts.values():
-            if each.question is not None and (each is contact or each.answer is None):
-                effects += self._ask(each, each.question)
-            if each.wait is not None:
-                effects += self._report_wait(each, each.wait)
-        return effects
+        if contact is not None:
+            contact.fault = min(contact.fault, LinkFault.STALLED)
 
     def link_silent(self, peer: AuthorKey) -> None:
         """Record that the data on a link is not being acknowledged."""
@@ -326,6 +338,7 @@ class DeliveryHealth:
         self._incoming_fault = self._find_incoming_fault()
         effects: list[Effect] = []
         for contact in self._contacts.values():
+            contact.last_blockage = self._blockage(contact)
             _count_silence(contact)
             if contact.silent_seconds:
                 contact.has_offers = bool(self._question_with_offers(contact).offers)
@@ -365,8 +378,8 @@ class DeliveryHealth:
             _confirm(contact, question.changes)
             if not answer.seconds:
                 return []
-            # The entries for which the member was waiting have been discarded. If
-            # later ones are stuck too, the wait must go on with those.
+            # The entries for which the member was waiting have been discarded, or have
+            # slipped through. If later ones are stuck, the wait must go on with those.
         elif question.offers is not None:
             question.answer = answer
             # The member may be waiting for entries that we no longer have. Its answer
@@ -507,12 +520,16 @@ class DeliveryHealth:
         if contact is None:
             return self._answer_without_waiting(sender, question)
         _note_session(contact, question.session)
+        if question.serial < contact.latest_serial:
+            # It took a slow path, and the member may have withdrawn its offers since.
+            return []
+        contact.latest_serial = question.serial
         if question.digest:
             has_all = self._compare_digest(contact, question.digest)
             seconds = contact.wait.seconds if contact.wait else 0.0
         else:
             seconds = self._update_wait(contact, question)
-            has_all = contact.wait is None
+            has_all = contact.wait is None or not contact.wait.missing
         may_be_lacking = not question.offers and self._has_unconfirmed(contact)
         if may_be_lacking and self._may_ask(contact):
             contact.last_turn = self._checks
@@ -532,39 +549,48 @@ class DeliveryHealth:
 
     def _keep_waiting(self, contact: _Contact, wait: _Wait) -> list[Effect]:
         """Account for the time since the last check, and tell the member."""
+        wait.silent_checks += 1
+        is_outdated = wait.silent_checks > MAX_UNREPEATED_CHECKS
+        if wait.missing:
+            self._count_wait(wait, is_outdated=is_outdated)
+        if not wait.missing and (is_outdated or wait.seconds <= 0):
+            contact.wait = None
+        answer = self._answer(
+            wait.serial, has_all=not wait.missing, seconds=wait.seconds
+        )
+        return _send(contact.member.key, answer, is_indirect=wait.is_indirect)
+
+    def _count_wait(self, wait: _Wait, *, is_outdated: bool) -> None:
+        """Add a check to the time without progress, unless something excuses it."""
         # Other traffic can excuse a wait, but only these entries end a warning.
         is_reported = wait.seconds >= WARNING_DELAY
-        wait.seconds += CHECK_INTERVAL
-        self._note_progress(wait)
+        self._note_progress(wait, elapsed=CHECK_INTERVAL)
+        if is_outdated and not is_reported:
+            wait.seconds = min(wait.seconds, WARNING_DELAY - CHECK_INTERVAL)
+        if not wait.missing:
+            return
         wait.unoffered_seconds += CHECK_INTERVAL
         if self._sources(wait.missing):
             wait.unoffered_seconds = 0.0
-        if not wait.missing:
-            contact.wait = None
-        elif self._has_expired_on_the_way(wait):
-            contact.wait = None
+        if self._has_expired_on_the_way(wait):
+            wait.missing = {}
             # The next question offers these entries again, so only a warning is carried
             # over to it, and only once.
             if wait.is_continued or not is_reported:
                 wait.seconds = 0.0
         elif not is_reported and self._is_in_line(wait.missing):
             wait.seconds = 0.0
-        return self._report_wait(contact, wait)
 
-    def _report_wait(self, contact: _Contact, wait: _Wait) -> list[Effect]:
-        answer = self._answer(
-            wait.serial,
-            has_all=contact.wait is None,
-            seconds=wait.seconds,
-        )
-        return _send(contact.member.key, answer, is_indirect=wait.is_indirect)
-
-    def _note_progress(self, wait: _Wait) -> None:
+    def _note_progress(self, wait: _Wait, *, elapsed: float = 0.0) -> None:
         """
         Start a wait again if its entries are arriving, however slowly.
 
         A short entry can slip past a stuck one where large packets are dropped. An
         arrival therefore counts only if it is in order, or came with a large frame.
+
+        Args:
+            wait: The wait to update.
+            elapsed: The seconds to add if entries are still missing.
         """
         missing = self._missing(wait.missing)
         # Retention or a removal can make entries needless, but that is no progress.
@@ -574,13 +600,20 @@ class DeliveryHealth:
             if needed := arrived.union(missing.get(signed, NO_RANGES)):
                 earlier[signed] = needed
         wait.missing = missing
+        if missing:
+            wait.seconds += elapsed
         if wait.missing == earlier:
             return
         is_in_order = any(
             ranges.lowest > earlier[signed].lowest
             for signed, ranges in wait.missing.items()
         )
-        if is_in_order or not wait.missing or self._any_busy(self._state.neighbors):
+        # Entries that are newer than the question may be stuck too, so the next
+        # question takes over a warning. A busy member always has some in transit, which
+        # is why that happens only once.
+        may_continue = wait.seconds >= WARNING_DELAY and not wait.is_continued
+        is_over = not wait.missing and not may_continue
+        if is_in_order or is_over or self._any_busy(self._state.neighbors):
             wait.seconds = 0.0
 
     def _answer(self, serial: int, *, has_all: bool, seconds: float) -> DeliveryAnswer:
@@ -611,27 +644,23 @@ class DeliveryHealth:
         wait = contact.wait
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
-        if wait is not None:
-            wait.serial = question.serial
+        if wait is not None and wait.missing:
             self._note_progress(wait)
-        if not missing:
-            # The answer may be lost, and the question repeated.
-            ended = wait or contact.ended_wait
-            contact.wait = None
-            contact.ended_wait = ended
-            return ended.seconds if ended and ended.serial == question.serial else 0.0
-        if wait is None:
+            wait.missing = missing
+        elif wait is None or wait.serial != question.serial:
+            inherited = question.seconds if missing else 0
             wait = _Wait(
                 serial=question.serial,
                 missing=missing,
-                seconds=question.seconds or -CHECK_INTERVAL,
-                unoffered_seconds=question.seconds,
-                is_continued=question.seconds > 0,
+                seconds=inherited or -CHECK_INTERVAL,
+                unoffered_seconds=inherited,
+                is_continued=inherited > 0,
             )
-        wait.missing = missing
+        wait.serial = question.serial
+        wait.silent_checks = 0
         wait.fault = LinkFault.from_wire(question.fault)
         wait.is_indirect = question.is_indirect
-        contact.wait = wait
+        contact.wait = wait if wait.missing or wait.seconds > 0 else None
         return wait.seconds
 
     def _missing(self, offered: _Entries) -> _Entries:
@@ -750,8 +779,8 @@ def _note_session(contact: _Contact, session: int) -> None:
     if session != contact.session:
         contact.session = session
         contact.confirmed = NO_RANGES
+        contact.latest_serial = 0
         contact.wait = None
-        contact.ended_wait = None
 
 
 def _confirm(contact: _Contact, changes: Ranges) -> None:

@@ -511,8 +511,8 @@ class Replication:
             case events.Drained(link) if link in links:
                 links[link].busy = False
             case events.LinkOpened():
-                opened = self._overlay.link_opened(event, now)
-                return opened + self.health.link_opened(event.peer)
+                self.health.link_opened(event.peer)
+                return self._overlay.link_opened(event, now)
             case events.LinkSilent(link) if link in links:
                 self.health.link_silent(links[link].peer)
                 return self._overlay.link_silent(links[link], now)

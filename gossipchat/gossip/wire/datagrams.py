@@ -133,7 +133,7 @@ class DeliveryQuestion(ArrayMessage, frozen=True, tag=7):
     is_indirect: bool = False
     """Whether the direct path has failed, so that the answer must not rely on it."""
     seconds: Annotated[int, Meta(ge=0, le=MAX_WAITED_SECONDS)] = 0
-    """How long the member had waited for earlier entries, which have expired."""
+    """How long the member had waited for the entries of the previous question."""
 
     def is_valid(self) -> bool:
         """Check the ranges."""
@@ -151,7 +151,7 @@ class DeliveryAnswer(ArrayMessage, frozen=True, tag=8):
     """Whether the digests match, or the sender needs none of the offered entries."""
     seconds: Annotated[int, Meta(ge=0, lt=2**32)] = 0
     """How long the sender has waited for the entries without progress. With
-    ``has_all``, it is 0 unless the entries have expired instead of arriving."""
+    ``has_all``, it is 0 unless the wait should continue with any later entries."""
     can_store: bool = True
     fault: _Count = 0
     """The ``LinkFault`` that probably keeps the entries from the sender."""

@@ -2,7 +2,11 @@
 
 from gossipchat.gossip.effects import BatchesPersisted
 from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.replication.health import CHECK_INTERVAL
+from gossipchat.gossip.replication.health import (
+    CHECK_INTERVAL,
+    MAX_UNREPEATED_CHECKS,
+    WARNING_DELAY,
+)
 from gossipchat.gossip.wire.datagrams import (
     MAX_OFFERED_RANGES,
     DatagramMessage,
@@ -77,3 +81,95 @@ def test_member_whose_digest_differs_is_asked_about_individual_feeds() -> None:
     node.handle(DatagramMessage(key(1), answer))
 
     assert len(last_question(node).offers) == MAX_OFFERED_RANGES
+
+
+BATCH = next_batch(author(2))
+OFFER = FeedRanges.of(BATCH.feed, ((1, 1),))
+LATER_OFFER = FeedRanges.of(next_batch(author(3)).feed, ((1, 1),))
+
+
+def ask(
+    node: ReplicationHarness, *offers: FeedRanges, serial: int, seconds: int = 0
+) -> None:
+    question = DeliveryQuestion(
+        session=1, serial=serial, digest=b"", offers=offers, seconds=seconds
+    )
+    node.handle(DatagramMessage(key(1), question))
+
+
+def last_answer(node: ReplicationHarness) -> DeliveryAnswer:
+    sent = [effect.datagram for effect in node.effects_of(SendDatagram)]
+    return [each for each in sent if isinstance(each, DeliveryAnswer)][-1]
+
+
+def warns(node: ReplicationHarness) -> bool:
+    return any(blockage.is_incoming for blockage in node.core.health.blockages())
+
+
+def node_that_warns() -> ReplicationHarness:
+    """Return a node that has long lacked the entry in ``OFFER``."""
+    node = ReplicationHarness(1)
+    node.update_members(1)
+    for _ in range(15):
+        ask(node, OFFER, serial=1)
+        node.advance(CHECK_INTERVAL)
+    assert warns(node)
+    return node
+
+
+def test_offer_that_is_not_repeated_starts_no_warning_until_it_is() -> None:
+    node = ReplicationHarness(1)
+    node.update_members(1)
+    ask(node, OFFER, serial=1)
+
+    node.advance(2 * WARNING_DELAY)
+    assert not warns(node)
+
+    ask(node, OFFER, serial=1)
+    node.advance(2 * CHECK_INTERVAL)
+    assert warns(node)
+
+
+def test_question_that_was_overtaken_does_not_renew_a_withdrawn_offer() -> None:
+    node = ReplicationHarness(1)
+    node.update_members(1)
+    ask(node, serial=2)
+
+    ask(node, OFFER, serial=1)
+
+    assert not node.core.health.is_missing_entries_of({BATCH.feed.author})
+
+
+def test_warning_about_expired_entries_waits_briefly_for_the_next_question() -> None:
+    node = node_that_warns()
+
+    ask(node, serial=2)
+    node.advance(3 * CHECK_INTERVAL)
+    assert warns(node)
+    assert last_answer(node).has_all
+
+    node.advance(MAX_UNREPEATED_CHECKS * CHECK_INTERVAL)
+    assert not warns(node)
+
+
+def test_warning_continues_if_a_short_entry_arrives_and_a_later_one_does_not() -> None:
+    node = node_that_warns()
+    node.receive_batches(1, BATCH)
+    node.handle(BatchesPersisted((BATCH,)))
+    ask(node, OFFER, serial=1)
+
+    ask(node, LATER_OFFER, serial=2, seconds=last_answer(node).seconds)
+    node.advance(3 * CHECK_INTERVAL)
+
+    assert warns(node)
+
+
+def test_warning_ends_at_the_check_after_a_question_finds_nothing_missing() -> None:
+    node = node_that_warns()
+    ask(node, serial=2)
+
+    ask(node, serial=3, seconds=last_answer(node).seconds)
+    assert warns(node)
+
+    node.advance(1.5 * CHECK_INTERVAL)
+    assert not warns(node)
