@@ -146,6 +146,13 @@ class _Wait(Struct, kw_only=True):
     """Whether the wait took over the time of the previous one."""
     silent_checks: int = 0
     """The number of checks since the member last repeated its question."""
+    has_advanced: bool = False
+    """Whether any of the entries have arrived in order."""
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the member may no longer have the entries."""
+        return self.silent_checks > MAX_UNREPEATED_CHECKS
 
     @property
     def was_offered(self) -> bool:
@@ -166,8 +173,8 @@ class _Contact(Struct, kw_only=True):
     question: _Question | None = None
     silent_seconds: float = 0.0
     """How long our questions have gone unanswered."""
-    has_offers: bool = False
-    """While the member is silent, whether we have entries that it has not confirmed."""
+    offered_seconds: float = 0.0
+    """For how much of that time we have had entries that it has not confirmed."""
     is_direct: bool = False
     """While the member is silent, whether neither of us is relayed. Otherwise pings
     share the links with messages, and silence is for membership to explain."""
@@ -199,24 +206,29 @@ class _Contact(Struct, kw_only=True):
         """How long we have waited for the member's entries."""
         waited = max(0.0, self.wait.seconds) if self.wait else 0.0
         # Without UDP, a link that stalls also keeps the member's questions from us.
-        if self.is_direct and self.is_stalled and not self.has_offers:
+        if self.is_direct and self.is_stalled and not self.offered_seconds:
             return max(waited, self.silent_seconds)
         return waited
 
     @property
     def outgoing_seconds(self) -> float:
         """How long the member has waited for our entries."""
-        if self.silent_seconds and not self.has_offers:
+        if self.silent_seconds and not self.offered_seconds:
             return 0.0
         answered = self.answer.seconds if self.answer else 0.0
         if self.fault is LinkFault.UNKNOWN or not self.is_direct:
             return answered
-        return max(answered, self.silent_seconds)
+        return max(answered, self.offered_seconds)
 
     @property
     def seconds(self) -> float:
         """The longer of the two waits."""
         return max(self.incoming_seconds, self.outgoing_seconds)
+
+    def end_silence(self) -> None:
+        """Record that the member has responded."""
+        self.silent_seconds = 0.0
+        self.offered_seconds = 0.0
 
 
 class DeliveryHealth:
@@ -341,10 +353,7 @@ class DeliveryHealth:
             contact.last_blockage = self._blockage(contact)
             _count_silence(contact)
             if contact.silent_seconds:
-                contact.has_offers = bool(self._question_with_offers(contact).offers)
-                contact.is_direct = not (
-                    self._is_relayed or contact.member.address.is_relayed
-                )
+                self._assess_silence(contact)
             if contact.wait is not None:
                 effects += self._keep_waiting(contact, contact.wait)
         for contact in self._next_turns():
@@ -373,13 +382,13 @@ class DeliveryHealth:
             return []
         _note_session(contact, answer.session)
         question.silent_checks = 0
-        contact.silent_seconds = 0.0
+        contact.end_silence()
         if answer.has_all:
             _confirm(contact, question.changes)
             if not answer.seconds:
                 return []
-            # The entries for which the member was waiting have been discarded, or have
-            # slipped through. If later ones are stuck, the wait must go on with those.
+            # The entries for which the member was waiting have arrived or have been
+            # discarded. If later ones are stuck too, the wait must go on with those.
         elif question.offers is not None:
             question.answer = answer
             # The member may be waiting for entries that we no longer have. Its answer
@@ -392,6 +401,15 @@ class DeliveryHealth:
             contact.question.seconds = min(answer.seconds, MAX_WAITED_SECONDS)
             contact.question.answer = answer
         return self._ask(contact, contact.question)
+
+    def _assess_silence(self, contact: _Contact) -> None:
+        """Record whether a member's silence may be hiding stuck entries."""
+        contact.is_direct = not (self._is_relayed or contact.member.address.is_relayed)
+        if self._question_with_offers(contact).offers:
+            offered = contact.offered_seconds + CHECK_INTERVAL
+            contact.offered_seconds = min(offered, contact.silent_seconds)
+        else:
+            contact.offered_seconds = 0.0
 
     def _next_turns(self) -> list[_Contact]:
         """Choose the members to start a question with, longest unasked first."""
@@ -542,7 +560,7 @@ class DeliveryHealth:
     ) -> list[Effect]:
         """Confirm the entries of a member that we list as dead, if we have them all."""
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
-        if not self._state.has_log or not offered or self._missing(offered):
+        if not self._state.has_log or question.digest or self._missing(offered):
             return []
         answer = self._answer(question.serial, has_all=True, seconds=0)
         return _send(sender, answer, is_indirect=question.is_indirect)
@@ -550,22 +568,21 @@ class DeliveryHealth:
     def _keep_waiting(self, contact: _Contact, wait: _Wait) -> list[Effect]:
         """Account for the time since the last check, and tell the member."""
         wait.silent_checks += 1
-        is_outdated = wait.silent_checks > MAX_UNREPEATED_CHECKS
         if wait.missing:
-            self._count_wait(wait, is_outdated=is_outdated)
-        if not wait.missing and (is_outdated or wait.seconds <= 0):
+            self._count_wait(wait)
+        if not wait.missing and (wait.is_outdated or wait.seconds <= 0):
             contact.wait = None
         answer = self._answer(
             wait.serial, has_all=not wait.missing, seconds=wait.seconds
         )
         return _send(contact.member.key, answer, is_indirect=wait.is_indirect)
 
-    def _count_wait(self, wait: _Wait, *, is_outdated: bool) -> None:
+    def _count_wait(self, wait: _Wait) -> None:
         """Add a check to the time without progress, unless something excuses it."""
         # Other traffic can excuse a wait, but only these entries end a warning.
         is_reported = wait.seconds >= WARNING_DELAY
         self._note_progress(wait, elapsed=CHECK_INTERVAL)
-        if is_outdated and not is_reported:
+        if wait.is_outdated and not is_reported:
             wait.seconds = min(wait.seconds, WARNING_DELAY - CHECK_INTERVAL)
         if not wait.missing:
             return
@@ -585,8 +602,8 @@ class DeliveryHealth:
         """
         Start a wait again if its entries are arriving, however slowly.
 
-        A short entry can slip past a stuck one where large packets are dropped. An
-        arrival therefore counts only if it is in order, or came with a large frame.
+        Where large packets are dropped, short entries slip through now and then.
+        Arrivals therefore count only if they keep coming in order, or in a large frame.
 
         Args:
             wait: The wait to update.
@@ -604,17 +621,19 @@ class DeliveryHealth:
             wait.seconds += elapsed
         if wait.missing == earlier:
             return
+        if not missing:
+            # Entries that are newer than the question may still be stuck, so the next
+            # question takes over a warning. A busy member always has some in transit,
+            # which is why that happens only once.
+            if wait.is_continued or wait.seconds < WARNING_DELAY:
+                wait.seconds = 0.0
+            return
         is_in_order = any(
-            ranges.lowest > earlier[signed].lowest
-            for signed, ranges in wait.missing.items()
+            ranges.lowest > earlier[signed].lowest for signed, ranges in missing.items()
         )
-        # Entries that are newer than the question may be stuck too, so the next
-        # question takes over a warning. A busy member always has some in transit, which
-        # is why that happens only once.
-        may_continue = wait.seconds >= WARNING_DELAY and not wait.is_continued
-        is_over = not wait.missing and not may_continue
-        if is_in_order or is_over or self._any_busy(self._state.neighbors):
+        if (is_in_order and wait.has_advanced) or self._any_busy(self._state.neighbors):
             wait.seconds = 0.0
+        wait.has_advanced |= is_in_order
 
     def _answer(self, serial: int, *, has_all: bool, seconds: float) -> DeliveryAnswer:
         return DeliveryAnswer(
@@ -644,6 +663,8 @@ class DeliveryHealth:
         wait = contact.wait
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
+        if wait is not None and wait.is_outdated and not missing:
+            wait = None  # It may have been over for long, so its time does not count.
         if wait is not None and wait.missing:
             self._note_progress(wait)
             wait.missing = missing
@@ -708,6 +729,8 @@ class DeliveryHealth:
             return False
         for contact in self._contacts.values():
             their_fault = contact.wait.fault if contact.wait else LinkFault.UNKNOWN
+            if self._is_relayed and contact.fault > LinkFault.STALLED:
+                continue  # The member cannot dial us, so its report is outdated.
             is_stalled = LinkFault.STALLED in (contact.fault, their_fault)
             if is_stalled and not contact.member.address.is_relayed:
                 return False
@@ -788,7 +811,7 @@ def _confirm(contact: _Contact, changes: Ranges) -> None:
     del confirmed[1 : 1 - MAX_CONFIRMED_RANGES]
     contact.confirmed = Ranges(confirmed)
     contact.question = None
-    contact.silent_seconds = 0.0
+    contact.end_silence()
     if contact.wait is None:
         contact.fault = LinkFault.UNKNOWN
 

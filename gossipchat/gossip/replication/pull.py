@@ -340,7 +340,8 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
             floor, order_key = _highest_floor(state, feed)
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
             items.append(FeedRanges.of(feed, ranges, floor, floor_order_key=order_key))
-    is_stuck = not state.stuck_feeds.isdisjoint(neighbor.lacks)
+    # A question lists only some feeds, so the requested ones may be stuck as well.
+    is_stuck = bool(state.stuck_feeds)
     neighbor.lacks.clear()
     return [Lack(feeds=tuple(items), is_stuck=is_stuck)] if items else []
 

@@ -284,7 +284,7 @@ class Lack(_FeedList, frozen=True, tag=4):
     """
 
     is_stuck: bool = False
-    """Whether the sender is itself waiting for a neighbor's entries of those feeds."""
+    """Whether the sender is itself waiting for entries that a neighbor offers."""
 
 
 class Batches(ArrayMessage, frozen=True, tag=3):

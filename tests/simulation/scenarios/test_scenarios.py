@@ -285,6 +285,26 @@ def test_warning_outlasts_the_link_to_a_relay_that_is_waiting_too() -> None:
 
 
 @pytest.mark.full
+def test_member_keeps_waiting_while_its_neighbor_is_stuck_on_another_feed() -> None:
+    assert_no_violations(BlockedMixedScenario(30062))
+
+
+@pytest.mark.full
+def test_one_short_entry_that_arrives_in_order_does_not_end_a_warning() -> None:
+    assert_no_violations(BlockedMixedScenario(30068))
+
+
+@pytest.mark.full
+def test_time_of_an_outdated_offer_is_not_carried_over_to_new_entries() -> None:
+    assert_no_violations(BlockedMixedScenario(30098))
+
+
+@pytest.mark.full
+def test_relays_old_report_of_a_stall_does_not_keep_expired_entries_stuck() -> None:
+    assert_no_violations(BlockedRetentionScenario(30010))
+
+
+@pytest.mark.full
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 

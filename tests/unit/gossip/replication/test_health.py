@@ -173,3 +173,7 @@ def test_warning_ends_at_the_check_after_a_question_finds_nothing_missing() -> N
 
     node.advance(1.5 * CHECK_INTERVAL)
     assert not warns(node)
+
+
+def test_member_that_is_listed_as_dead_gets_an_answer_if_it_offers_nothing() -> None:
+    assert has_all(ReplicationHarness(1))
