@@ -41,6 +41,10 @@ GC_THRESHOLD = 50_000
 """Allocations between garbage collections. Simulations create many long-lived objects,
 which Python would scan over and over with its default of 700."""
 
+LAST_PROCESS_POSITION = 0.8
+"""Fraction of a run by which all tests of real processes have started, so that the run
+does not end with one worker waiting."""
+
 TESTS_PER_DOT = 50
 PASSED_COUNT = pytest.StashKey[int]()
 
@@ -71,17 +75,32 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.hookimpl(trylast=True)  # Only the selected tests count.
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start the slowest tests first, and give every async test a timeout."""
-    slowest = [item for item in items if item.get_closest_marker("minute")]
-    slow = [item for item in items if item.get_closest_marker("processes")]
-    items[:] = dict.fromkeys([*slowest, *slow, *items])
+    """Order the tests for parallel workers, and give every async test a timeout."""
+    items[:] = spread_out_processes(items)
 
     for item in items:
         if not isinstance(item, pytest.Function) or is_trial_test(item):
             continue
         if inspect.iscoroutinefunction(item.obj):
             item.obj = with_timeout(item.obj)
+
+
+def spread_out_processes(items: list[pytest.Item]) -> list[pytest.Item]:
+    """
+    Spread the tests of real processes evenly among the others, slowest first.
+
+    They spend most of their time waiting, which the other tests then use. Run together,
+    they would leave the CPUs idle at some times, and starve each other at others.
+    """
+    waiting = [item for item in items if item.get_closest_marker("processes")]
+    waiting.sort(key=lambda item: not item.get_closest_marker("minute"))
+    computing = [item for item in items if not item.get_closest_marker("processes")]
+    positions = {item: index / len(computing) for index, item in enumerate(computing)}
+    for index, item in enumerate(waiting):
+        positions[item] = LAST_PROCESS_POSITION * index / len(waiting)
+    return sorted(items, key=lambda item: positions[item])
 
 
 def is_trial_test(item: pytest.Function) -> bool:

@@ -8,8 +8,6 @@ lint-python: .venv/linted
 	$(BIN)/python -m ruff format --check .
 	$(BIN)/lint-imports --no-logo --no-cache
 	$(BIN)/python -m mypy
-	$(BIN)/python -m mypy --platform darwin --cache-dir .mypy_cache/darwin gossipchat
-	$(BIN)/python -m mypy --platform win32 --cache-dir .mypy_cache/win32 gossipchat
 	tools/lint-examples
 
 lint-web: .venv/tested node_modules/installed
@@ -39,13 +37,15 @@ release-check:
 	$(MAKE) --no-print-directory --jobs=1 --keep-going $(RELEASE_CHECKS)
 	$(MAKE) --no-print-directory dist
 
-# Run tests without the facilities that macOS lacks.
-test-as-macos: .venv/tested
+# Check the types for macOS, and run tests without the facilities that it lacks.
+test-as-macos: .venv/linted
+	$(BIN)/python -m mypy --platform darwin --cache-dir .mypy_cache/darwin gossipchat
 	$(call run-trial,PYTHONPATH="$(CURDIR)/tests/as_macos")
 	@$(PYTEST) -n 0 tests/e2e/usage/test_macos.py $(PYTEST_ARGS)
 
-# Run a Windows Python under Wine, among Linux nodes.
-test-windows: .venv/tested .venv/windows/ready
+# Check the types for Windows, and run a Windows Python under Wine, among Linux nodes.
+test-windows: .venv/linted .venv/windows/ready
+	$(BIN)/python -m mypy --platform win32 --cache-dir .mypy_cache/win32 gossipchat
 	@$(PYTEST) tests/e2e/windows $(PYTEST_ARGS)
 
 # Run the fast tests on the newest supported Python, and on any others that are installed.

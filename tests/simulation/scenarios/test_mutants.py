@@ -35,7 +35,7 @@ STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 """Exceptions that suggest a mutant no longer matches the code that it overrides."""
 
 
-@pytest.mark.full
+@pytest.mark.soak
 @pytest.mark.parametrize("name", MUTANTS)
 def test_node_with_a_planted_bug_violates_a_guarantee_in_some_scenario(
     name: str,
@@ -43,7 +43,7 @@ def test_node_with_a_planted_bug_violates_a_guarantee_in_some_scenario(
     assert_caught(MUTANTS[name], FaultScenario, default_script=THIRD_SCRIPT)
 
 
-@pytest.mark.full
+@pytest.mark.soak
 @pytest.mark.parametrize("name", ROUTING_MUTANTS)
 def test_node_with_a_planted_routing_bug_violates_a_guarantee_in_some_scenario(
     name: str,
@@ -51,7 +51,7 @@ def test_node_with_a_planted_routing_bug_violates_a_guarantee_in_some_scenario(
     assert_caught(ROUTING_MUTANTS[name], NatScenario, default_script=NAT_SCRIPT)
 
 
-@pytest.mark.full
+@pytest.mark.soak
 @pytest.mark.parametrize("name", TEAM_MUTANTS)
 def test_node_with_a_planted_team_bug_violates_a_guarantee_in_some_scenario(
     name: str,

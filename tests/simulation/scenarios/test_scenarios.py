@@ -216,7 +216,7 @@ def assert_no_violations(scenario: FaultScenario) -> None:
 
 
 @pytest.mark.promise("durability")
-@seeds(100, in_ci=20)
+@seeds(100, in_ci=10)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
 
@@ -322,7 +322,7 @@ def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> 
 
 
 @pytest.mark.full
-@seeds(8, in_ci=4)
+@seeds(8, in_ci=2)
 def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed))
 

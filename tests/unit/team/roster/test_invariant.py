@@ -185,7 +185,7 @@ PLANTED_BUGS = {
 }
 
 
-@pytest.mark.full
+@pytest.mark.soak
 @shares_histories
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 def test_random_roster_histories_catch_a_planted_bug(bug: str, tmp_path: Path) -> None:
