@@ -179,7 +179,9 @@ class _Contact(Struct, kw_only=True):
     """While the member is silent, whether neither of us is relayed. Otherwise pings
     share the links with messages, and silence is for membership to explain."""
     latest_serial: int = 0
-    """The highest serial number among the member's questions."""
+    """The serial number of the member's latest question."""
+    last_asked: int = 0
+    """The number of the check after which that question arrived."""
     wait: _Wait | None = None
     fault: LinkFault = LinkFault.UNKNOWN
     """How our links to the member have failed since it last confirmed a question."""
@@ -206,7 +208,7 @@ class _Contact(Struct, kw_only=True):
         """How long we have waited for the member's entries."""
         waited = max(0.0, self.wait.seconds) if self.wait else 0.0
         # Without UDP, a link that stalls also keeps the member's questions from us.
-        if self.is_direct and self.is_stalled and not self.offered_seconds:
+        if self.is_direct and self.is_stalled and self.offered_seconds < WARNING_DELAY:
             return max(waited, self.silent_seconds)
         return waited
 
@@ -363,11 +365,9 @@ class DeliveryHealth:
             if contact.question is not None:
                 effects += self._ask(contact, contact.question)
         self._checked_at = now
-        self._state.stuck_feeds = frozenset(
-            signed
+        self._state.is_stuck = any(
+            contact.wait is not None and contact.wait.was_offered
             for contact in self._contacts.values()
-            if contact.wait is not None and contact.wait.was_offered
-            for signed in contact.wait.missing
         )
         return effects + self._repair()
 
@@ -391,6 +391,7 @@ class DeliveryHealth:
             # discarded. If later ones are stuck too, the wait must go on with those.
         elif question.offers is not None:
             question.answer = answer
+            question.seconds = min(question.seconds, answer.seconds)
             # The member may be waiting for entries that we no longer have. Its answer
             # has just got through, so this is the best time to tell it.
             is_outdated = answer.serial != question.serial
@@ -538,10 +539,13 @@ class DeliveryHealth:
         if contact is None:
             return self._answer_without_waiting(sender, question)
         _note_session(contact, question.session)
-        if question.serial < contact.latest_serial:
+        # Serial numbers go back for good if the member's host reverts to a snapshot.
+        is_recent = self._checks - contact.last_asked < MAX_SILENT_CHECKS
+        if is_recent and question.serial < contact.latest_serial:
             # It took a slow path, and the member may have withdrawn its offers since.
             return []
         contact.latest_serial = question.serial
+        contact.last_asked = self._checks
         if question.digest:
             has_all = self._compare_digest(contact, question.digest)
             seconds = contact.wait.seconds if contact.wait else 0.0
@@ -603,7 +607,8 @@ class DeliveryHealth:
         Start a wait again if its entries are arriving, however slowly.
 
         Where large packets are dropped, short entries slip through now and then.
-        Arrivals therefore count only if they keep coming in order, or in a large frame.
+        Without a large frame, an arrival therefore counts only if it is in order, and
+        it takes two to end a warning.
 
         Args:
             wait: The wait to update.
@@ -631,7 +636,8 @@ class DeliveryHealth:
         is_in_order = any(
             ranges.lowest > earlier[signed].lowest for signed, ranges in missing.items()
         )
-        if (is_in_order and wait.has_advanced) or self._any_busy(self._state.neighbors):
+        is_convincing = wait.has_advanced or wait.seconds < WARNING_DELAY
+        if (is_in_order and is_convincing) or self._any_busy(self._state.neighbors):
             wait.seconds = 0.0
         wait.has_advanced |= is_in_order
 
@@ -663,7 +669,7 @@ class DeliveryHealth:
         wait = contact.wait
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
-        if wait is not None and wait.is_outdated and not missing:
+        if wait and wait.is_outdated and not _overlap(wait.missing, missing):
             wait = None  # It may have been over for long, so its time does not count.
         if wait is not None and wait.missing:
             self._note_progress(wait)
@@ -725,7 +731,7 @@ class DeliveryHealth:
         """
         if wait.unoffered_seconds < EXPIRY_DELAY:
             return False
-        if any(neighbor.is_stuck for neighbor in self._state.neighbors):
+        if any(_may_await(each, wait.missing) for each in self._state.neighbors):
             return False
         for contact in self._contacts.values():
             their_fault = contact.wait.fault if contact.wait else LinkFault.UNKNOWN
@@ -829,6 +835,14 @@ def _count_silence(contact: _Contact) -> None:
     is_stuck = contact.incoming_seconds >= WARNING_DELAY
     if question.silent_checks >= MAX_SILENT_CHECKS and not is_stuck:
         contact.question = None
+
+
+def _may_await(neighbor: Neighbor, entries: _Entries) -> bool:
+    """Return whether a neighbor is stuck, and would keep any of some entries."""
+    return neighbor.is_stuck and any(
+        ranges.highest > neighbor.floors.get(feed, 0)
+        for feed, ranges in entries.items()
+    )
 
 
 def _overlap(first: _Entries, second: _Entries) -> bool:

@@ -340,17 +340,15 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
             floor, order_key = _highest_floor(state, feed)
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
             items.append(FeedRanges.of(feed, ranges, floor, floor_order_key=order_key))
-    # A question lists only some feeds, so the requested ones may be stuck as well.
-    is_stuck = bool(state.stuck_feeds)
     neighbor.lacks.clear()
-    return [Lack(feeds=tuple(items), is_stuck=is_stuck)] if items else []
+    return [Lack(feeds=tuple(items), is_stuck=state.is_stuck)] if items else []
 
 
 def _highest_floor(state: ReplicationState, feed_id: FeedId) -> tuple[int, int]:
     """Return the highest floor of this node and its neighbors, and its order key."""
     feed = state.inventory[feed_id]
-    if feed_id in state.stuck_feeds:
-        # Retention is not what keeps the entries from us, and so from our neighbors.
+    if state.is_stuck:
+        # Retention may not be what keeps the entries from us and our neighbors.
         return feed.floor, feed.floor_order_key
     elsewhere = [
         (neighbor.floors[feed_id], neighbor.floor_order_keys[feed_id])

@@ -168,8 +168,8 @@ class ReplicationState(Struct):
     interrupted: BoundedDict[FeedId, InterruptedOffer] = field(
         default_factory=lambda: BoundedDict(MAX_INTERRUPTED_FEEDS)
     )
-    stuck_feeds: frozenset[FeedId] = frozenset()
-    """The feeds with entries that were recently offered to us, but have not arrived."""
+    is_stuck: bool = False
+    """Whether entries that a neighbor offers are not arriving. See ``health``."""
 
     def remember_offers(self, lost: Neighbor, now: float) -> None:
         """Record what we had yet to fetch from a neighbor whose link has closed."""

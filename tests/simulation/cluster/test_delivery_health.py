@@ -331,6 +331,24 @@ def test_newcomer_confirms_new_messages_although_older_ones_have_expired() -> No
         assert ("cleo" in response.result.have) == is_expected
 
 
+@pytest.mark.full
+def test_newcomer_who_lacks_expired_entries_blames_only_the_blocked_member() -> None:
+    cluster = start_team(0, relay_count=1)
+    cluster.say("ann", "from last year")
+    cluster.run(1)
+    delete_everything(cluster.nodes["relay0"])
+    cluster.start("cleo", ["relay0"], site=cluster.add_site("third"))
+    cluster.run(60)
+
+    block(cluster, "bob", TUNNEL_LIMIT)
+    cluster.say("bob", LONG_TEXT)
+    cluster.run(20)
+    cluster.say("ann", "good morning")
+    cluster.run(70)
+
+    assert warned(cluster)["cleo"] == {"bob"}
+
+
 def test_entries_that_expired_between_two_sites_cause_no_warning_at_either() -> None:
     cluster = start_two_sites(4, has_chat_between=True)
     forbid_warnings(cluster)

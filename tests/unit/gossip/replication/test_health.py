@@ -177,3 +177,25 @@ def test_warning_ends_at_the_check_after_a_question_finds_nothing_missing() -> N
 
 def test_member_that_is_listed_as_dead_gets_an_answer_if_it_offers_nothing() -> None:
     assert has_all(ReplicationHarness(1))
+
+
+def test_member_whose_serial_numbers_went_back_is_soon_answered_again() -> None:
+    node = ReplicationHarness(1)
+    node.update_members(1)
+    ask(node, serial=5000)
+    node.advance(2 * WARNING_DELAY)
+
+    ask(node, serial=10)
+
+    assert last_answer(node).serial == 10
+
+
+def test_outdated_wait_does_not_pass_its_time_to_other_entries() -> None:
+    node = ReplicationHarness(1)
+    node.update_members(1)
+    ask(node, OFFER, serial=1)
+    node.advance(2 * WARNING_DELAY)
+
+    ask(node, LATER_OFFER, serial=2)
+
+    assert last_answer(node).seconds == 0
