@@ -392,6 +392,13 @@ class BackfillRequest(Struct, frozen=True):
     gaps: tuple[Gap, ...]
 
 
+class ExpiryQuery(Struct, frozen=True):
+    """A request to ask the neighbors whether an entry that none offers has expired."""
+
+    feed: FeedId
+    seq: int
+
+
 class BatchesPersisted(Struct, frozen=True):
     """Batches from an earlier ``BatchesArrived`` have been written to disk."""
 

@@ -103,6 +103,7 @@ ROUTES: dict[type, str] = {
     effects.BatchesPersisted: REPLICATION,
     effects.BatchesNotPersisted: REPLICATION,
     effects.BackfillRequest: REPLICATION,
+    effects.ExpiryQuery: REPLICATION,
     # Effects of membership.
     effects.WantLink: REPLICATION,
     effects.SendOverLinks: REPLICATION,

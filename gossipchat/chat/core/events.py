@@ -1042,6 +1042,9 @@ _ToNode = effects.StartTimer | effects.Notify
 _ToStore = Persist | StoreRequest | RememberRoom | PersistPeople | PersistCounter
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = (
-    effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest
+    effects.BatchesPersisted
+    | effects.BatchesNotPersisted
+    | effects.BackfillRequest
+    | effects.ExpiryQuery
 )
 Effect = _ToUsers | _ToNode | _ToStore | _ToPeers | _ToLogs

@@ -25,6 +25,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.effects import (
     ExpiredElsewhere,
     ExpiredEntries,
+    ExpiryQuery,
     HistoryEnd,
     HistoryFound,
 )
@@ -41,6 +42,10 @@ message that is stored but not visible."""
 OFFERED_WAIT = 300.0
 """Seconds for which a stream waits for an entry that a member has offered. Without a
 limit, a member that never returns would block it forever."""
+
+QUERY_INTERVAL = 3 * CHECK_INTERVAL
+"""Seconds between queries about an entry that no neighbor offers. Each carries the news
+of its expiry one hop further, so several must fit in ``WAIT``."""
 
 MAX_EXPIRING_FEEDS = 1024
 """Number of feeds that are watched for entries that have expired on the neighbors."""
@@ -200,12 +205,24 @@ class NewsDelivery:
         return effects
 
     def _check(self) -> list[Effect]:
+        queries: list[Effect] = []
         for waiting, wait in self._waits.values():
             self._check_feed(waiting, wait)
+            if wait.seconds % QUERY_INTERVAL == 0 and self._is_unaccounted_for(waiting):
+                queries.append(ExpiryQuery(feed=waiting.feed, seq=waiting.next_seq))
         self._check_expiring()
         if self._lacking_history:
             self._check_history()
-        return self._next_step()
+        return queries + self._next_step()
+
+    def _is_unaccounted_for(self, waiting: WaitingFeed) -> bool:
+        """Return whether no neighbor offers the awaited entry or knows it expired."""
+        log = self._state.log
+        return (
+            waiting.missing.covers(waiting.next_seq)
+            and not log.obtainable(waiting.feed).covers(waiting.next_seq)
+            and not log.has_expired_elsewhere(waiting.feed.entry(waiting.next_seq))
+        )
 
     def _check_feed(self, waiting: WaitingFeed, wait: _Wait) -> None:
         obtainable = self._state.log.obtainable(waiting.feed)

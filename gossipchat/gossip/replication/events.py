@@ -237,6 +237,7 @@ ChatEvent = (
     | shared.BatchesPersisted
     | shared.BatchesNotPersisted
     | shared.BackfillRequest
+    | shared.ExpiryQuery
 )
 MembershipEvent = (
     shared.MemberIdentified

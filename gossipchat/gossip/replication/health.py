@@ -36,6 +36,7 @@ from gossipchat.gossip.replication.events import (
     RelayingChanged,
 )
 from gossipchat.gossip.replication.overlay import Overlay
+from gossipchat.gossip.replication.pull import ask_for_floor
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState
 from gossipchat.gossip.wire.datagrams import (
     MAX_OFFERED_RANGES,
@@ -771,23 +772,14 @@ class DeliveryHealth:
             wait = contact.wait
             is_overdue = wait is not None and wait.seconds >= REPAIR_DELAY
             if wait is not None and is_overdue and not self._sources(wait.missing):
-                self._ask_for_floors(wait.missing)
+                for signed, ranges in wait.missing.items():
+                    ask_for_floor(self._state, signed, ranges.highest)
                 candidates.append(key)
             elif contact.silent_seconds >= REPAIR_DELAY and not contact.fault:
                 candidates.append(key)
         if not candidates:
             return []
         return self._overlay.compare_with(self._state.rng.choice(candidates))
-
-    def _ask_for_floors(self, missing: _Entries) -> None:
-        """
-        Request an entry of each feed, so that the neighbors say whether it has expired.
-
-        They do not advertise a feed of which retention has left nothing.
-        """
-        for signed, ranges in missing.items():
-            for neighbor in self._state.neighbors:
-                neighbor.want(signed, span(ranges.highest, ranges.highest))
 
 
 def _send(

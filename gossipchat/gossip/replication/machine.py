@@ -539,6 +539,8 @@ class Replication:
                 pull.handle_write_failure(state, failed, now)
             case shared.BackfillRequest(gaps):
                 pull.request_urgently(state, gaps, now)
+            case shared.ExpiryQuery(feed, seq):
+                pull.ask_for_floor(state, feed, seq)
         return []
 
     def _handle_membership_event(

@@ -140,9 +140,11 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
             ranges = ranges.minus(needless)
     sender.learn(feed_id, ranges, may_differ=may_differ)
     sender.last_order_keys[feed_id] = item.order_key
-    if item.floor:
+    # A ``Lack`` may have passed on the higher floor of another member.
+    if item.floor > sender.floors.get(feed_id, 0):
         sender.floors[feed_id] = item.floor
         sender.floor_order_keys[feed_id] = item.floor_order_key
+    if item.floor:
         sender.unlearn(feed_id, span(1, item.floor))
     return bool(inventory.missing(feed_id, sender.offered_ranges(feed_id)))
 
@@ -385,6 +387,17 @@ def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> list[
                 del sender.requests[item.feed]
     recheck_offers(state)
     return raised
+
+
+def ask_for_floor(state: ReplicationState, feed: FeedId, seq: int) -> None:
+    """
+    Request an entry from every neighbor, so that they say whether it has expired.
+
+    They advertise neither a feed of which retention has left nothing, nor what they
+    know of other members' retention.
+    """
+    for neighbor in state.neighbors:
+        neighbor.want(feed, span(seq, seq))
 
 
 def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -> None:

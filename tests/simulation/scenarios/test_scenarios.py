@@ -305,6 +305,11 @@ def test_relays_old_report_of_a_stall_does_not_keep_expired_entries_stuck() -> N
 
 
 @pytest.mark.full
+def test_stream_does_not_wait_for_an_entry_that_has_expired_two_hops_away() -> None:
+    assert_no_violations(BlockedRetentionScenario(40030))
+
+
+@pytest.mark.full
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 
