@@ -275,10 +275,12 @@ class DeliveryHealth:
         """
         Return whether a live member has entries by the authors that we may lack.
 
-        A question lists only some feeds, so any author's may be among stuck entries.
+        A question lists only some feeds, so any author's may be among stuck entries. An
+        offer that is too old to start a warning is still a reason for doubt.
         """
         return any(
             contact.incoming_seconds >= WARNING_DELAY
+            or contact.wait.is_outdated
             or any(
                 feed.author in authors for feed in self._missing(contact.wait.missing)
             )
