@@ -650,6 +650,18 @@ def test_export_dates_each_loss_of_a_flapping_link(incident: Incident) -> None:
     assert outline(collect(export(incident.anna).entries())) == 3 * episode
 
 
+def test_export_omits_a_loss_of_contact_that_ended_before_its_period(
+    incident: Incident,
+) -> None:
+    hold_up_a_message(incident, incident.others[0], "before")
+    since_ms = read_wall_clock()
+    hold_up_a_message(incident, incident.others[0], "during")
+
+    lines = outline(collect(export(incident.anna, since_ms).entries()))
+
+    assert lines == ["Lost contact with bert", ">during", "Contact with bert restored"]
+
+
 @pytest.mark.parametrize("second", [0, 1], ids=["same-device", "other-device"])
 def test_two_absences_in_a_row_are_not_called_on_and_off(
     incident: Incident, second: int

@@ -254,7 +254,12 @@ class ExportedTimeline:
             after = page[-1].position
 
     async def _timed_entries(self) -> AsyncIterator[tuple[int, TimelineEntry]]:
-        episodes = [each for outage in self._outages for each in outage.episodes]
+        episodes = [
+            episode
+            for outage in self._outages
+            for episode in outage.episodes
+            if not episode.ended_before(self._since_ms)
+        ]
         moments = contact_changes(episodes, self._node.people.table, self._subject)
         changes = deque(each for each in moments if each.time_ms <= self._until_ms)
         columns = _Columns()

@@ -150,6 +150,10 @@ class Outage(Struct, frozen=True, kw_only=True):
             parts[-1][absence.device] = absence
         return [Outage(id=self.id, absences=tuple(part.values())) for part in parts]
 
+    def ended_before(self, time_ms: int) -> bool:
+        """Return whether all of the devices had returned before a time."""
+        return all(each.until_ms and each.until_ms < time_ms for each in self.absences)
+
 
 class DelayedCount(NamedTuple):
     """What one person wrote in one conversation during an outage."""
