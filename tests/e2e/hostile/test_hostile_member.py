@@ -61,7 +61,7 @@ class Scale(NamedTuple):
 
 
 FULL_SCALE = Scale(identities=50, max_bytes=10 * MB)
-SMALL_SCALE = Scale(identities=8, max_bytes=3 * MB)
+SMALL_SCALE = Scale(identities=12, max_bytes=4 * MB)
 
 
 @pytest.mark.promise("key-holders")

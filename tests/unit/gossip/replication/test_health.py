@@ -154,9 +154,11 @@ def test_warning_about_expired_entries_waits_briefly_for_the_next_question() -> 
 
 def test_warning_continues_if_a_short_entry_arrives_and_a_later_one_does_not() -> None:
     node = node_that_warns()
-    node.receive_batches(1, BATCH)
+    node.open_link(2)
+    node.receive_batches(2, BATCH)
     node.handle(BatchesPersisted((BATCH,)))
     ask(node, OFFER, serial=1)
+    assert last_answer(node).has_all
 
     ask(node, LATER_OFFER, serial=2, seconds=last_answer(node).seconds)
     node.advance(3 * CHECK_INTERVAL)
