@@ -581,7 +581,7 @@ MUTANTS = {
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(
-        Components(replication=SkipsAntiEntropy), known_seed=22
+        Components(replication=SkipsAntiEntropy), known_seed=42
     ),
     "never-forwards": Mutant(Components(replication=NeverForwards), known_seed=1),
     "advertises-unwritten-batches": Mutant(
