@@ -23,9 +23,9 @@ run: .venv/installed
 test: .venv/compiled optional-web-tools
 	@$(PYTEST) --hypothesis-profile=brief -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
-# Run the slower tests, and the property tests with more examples. At any time, about half
-# of the workers are waiting for real processes.
-test-full: WORKERS = $(shell expr 2 \* $(CPUS))
+# Run the slower tests, and the property tests with more examples. At any time, most of the
+# workers are waiting for real processes.
+test-full: WORKERS = $(shell expr 3 \* $(CPUS))
 test-full: .venv/fully-tested optional-web-tools
 	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not $(MAIN_SUITE))" \
 		$(PYTEST_ARGS)

@@ -17,7 +17,7 @@ from tests.e2e.web.chat_page import badges
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.minute,
-    pytest.mark.xdist_group("browser"),
+    pytest.mark.xdist_group("second browser"),
     pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
 ]
 

@@ -317,7 +317,7 @@ def test_irc_exposes_a_private_room_only_to_the_invited_person(lab: Lab) -> None
         client.close()
 
 
-@pytest.mark.xdist_group("browser")
+@pytest.mark.xdist_group("second browser")
 @pytest.mark.skipif(shutil.which("tmux") is None, reason="there is no tmux")
 def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
     anna, bert, _ = start_people(lab, 3, *WEB_UI_OPTIONS)
@@ -445,7 +445,7 @@ def test_every_frontend_hides_what_a_member_did_after_a_kick_and_offers_to_redo_
         page.wait_for_text("dan", ".room-member-list")
 
 
-@pytest.mark.xdist_group("browser")
+@pytest.mark.xdist_group("second browser")
 def test_members_continue_a_room_after_its_founder_is_removed(lab: Lab) -> None:
     team = TeamBuilder.of("anna", "bert", "cleo")
     anna, bert, cleo = lab.start_team(team, options=WEB_UI_OPTIONS)

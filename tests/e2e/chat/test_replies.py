@@ -14,7 +14,7 @@ from tests.e2e.web.chat_page import message_action, open_conversation
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.xdist_group("browser"),
+    pytest.mark.xdist_group("second browser"),
     pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
 ]
 

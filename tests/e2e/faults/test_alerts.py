@@ -280,7 +280,7 @@ def test_refusal_fires_an_alert_but_does_not_fail_the_readiness_probe(lab: Lab) 
     assert http_request(anna, "/readyz")[0] == 200
 
 
-@pytest.mark.xdist_group("browser")
+@pytest.mark.xdist_group("second browser")
 def test_blocked_links_fire_alerts_and_warn_every_client_until_they_work_again(
     wired: NamespaceLab,
 ) -> None:

@@ -23,7 +23,7 @@ from testbed.network.interfaces import HOST_INTERFACE, ip
 from testbed.network.namespaces import call_in
 from tests.e2e.faults.attackers import in_background
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("second browser")]
 
 IRC_PORT = 6697
 

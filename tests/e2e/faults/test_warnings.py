@@ -21,7 +21,7 @@ from testbed.team_builder import TeamBuilder
 
 pytestmark = [
     pytest.mark.processes,
-    pytest.mark.xdist_group("browser"),
+    pytest.mark.xdist_group("second browser"),
     pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed"),
 ]
 

@@ -21,7 +21,7 @@ from tests.e2e.conftest import assert_clean, noter
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.imitation,
-    pytest.mark.xdist_group("browser"),
+    pytest.mark.xdist_group("second browser"),
 ]
 
 ROOT = Path(__file__).parents[3]

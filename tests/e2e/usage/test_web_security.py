@@ -12,7 +12,7 @@ from testbed.lab import Lab
 from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
 from testbed.lab.terminal import PtyProcess
 
-pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("second browser")]
 
 SIGN_IN_LINK = re.compile(r"http://\S+/#(\S+)")
 

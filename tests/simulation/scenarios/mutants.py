@@ -579,7 +579,9 @@ MUTANTS = {
         Components(chat=IgnoresDependencies), script=CLOCK_SCRIPT, known_seed=5
     ),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
-    "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
+    "never-advertises-history": Mutant(
+        Components(replication=NeverAdvertisesHistory), known_seed=3
+    ),
     "skips-anti-entropy": Mutant(
         Components(replication=SkipsAntiEntropy), known_seed=42
     ),
