@@ -25,7 +25,7 @@ test: .venv/compiled optional-web-tools
 
 # Run the slower tests, and the property tests with more examples. At any time, most of the
 # workers are waiting for real processes.
-test-full: WORKERS = $(shell expr 3 \* $(CPUS))
+test-full: WORKERS = $(shell expr 2 \* $(CPUS))
 test-full: .venv/fully-tested optional-web-tools
 	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not $(MAIN_SUITE))" \
 		$(PYTEST_ARGS)

@@ -174,6 +174,8 @@ def test_recycled_web_worker_takes_over_a_free_slot_with_its_broadcasts(
 
 
 def current_jobs(log: Path) -> list[str]:
-    """Return the jobs listed on the last complete line of a worker's log."""
+    """Return the latest list of jobs in a worker's log, which also has warnings."""
     complete_lines = log.read_text().rpartition("\n")[0]
-    return complete_lines.rpartition("\n")[2].split()
+    lines = complete_lines.split("\n")
+    lists = [line for line in lines if not line or line.startswith("job-")]
+    return lists[-1].split() if lists else []
