@@ -312,12 +312,17 @@ def test_entries_that_the_only_relay_has_deleted_cause_no_warning(
     assert [text for _, text in newcomer.history()] == ["welcome"] * has_written_since
 
 
-def test_newcomer_confirms_new_messages_although_older_ones_have_expired() -> None:
+def team_whose_newcomer_lacks_an_expired_message() -> SimulatedCluster:
     cluster = start_team(0, relay_count=1)
     cluster.say("ann", "from last year")
     cluster.run(1)
     delete_everything(cluster.nodes["relay0"])
     cluster.start("cleo", ["relay0"], site=cluster.add_site("third home"))
+    return cluster
+
+
+def test_newcomer_confirms_new_messages_although_older_ones_have_expired() -> None:
+    cluster = team_whose_newcomer_lacks_an_expired_message()
     cluster.run(3)
     cluster.say("ann", "welcome")
     cluster.run(3)
@@ -333,11 +338,7 @@ def test_newcomer_confirms_new_messages_although_older_ones_have_expired() -> No
 
 @pytest.mark.full
 def test_newcomer_who_lacks_expired_entries_blames_only_the_blocked_member() -> None:
-    cluster = start_team(0, relay_count=1)
-    cluster.say("ann", "from last year")
-    cluster.run(1)
-    delete_everything(cluster.nodes["relay0"])
-    cluster.start("cleo", ["relay0"], site=cluster.add_site("third"))
+    cluster = team_whose_newcomer_lacks_an_expired_message()
     cluster.run(60)
 
     block(cluster, "bob", TUNNEL_LIMIT)

@@ -2,6 +2,7 @@
 
 from gossipchat.gossip.effects import BatchesPersisted
 from gossipchat.gossip.log.feed import Feed, Segment
+from gossipchat.gossip.replication.events import DialFailed, LinkFault
 from gossipchat.gossip.replication.health import (
     CHECK_INTERVAL,
     MAX_UNREPEATED_CHECKS,
@@ -201,3 +202,53 @@ def test_outdated_wait_does_not_pass_its_time_to_other_entries() -> None:
     ask(node, LATER_OFFER, serial=2)
 
     assert last_answer(node).seconds == 0
+
+
+def node_with_an_entry() -> ReplicationHarness:
+    node = ReplicationHarness(feeds=[Feed(BATCH.feed, [Segment.of(BATCH)])])
+    node.update_members(1)
+    return node
+
+
+def test_wait_that_has_started_again_is_no_longer_passed_on() -> None:
+    node = node_with_an_entry()
+    node.advance(2 * CHECK_INTERVAL)
+    for is_complete, seconds in ((True, 45), (False, 0)):
+        serial = last_question(node).serial
+        answer = DeliveryAnswer(1, serial, has_all=is_complete, seconds=seconds)
+
+        node.handle(DatagramMessage(key(1), answer))
+        node.advance(1.5 * CHECK_INTERVAL)
+
+        assert last_question(node).seconds == seconds
+
+
+def stall(node: ReplicationHarness, seconds: float) -> None:
+    """Let time pass while member 1 is silent, and every link to it stalls."""
+    node.handle(DialFailed(key(1), "stalled", LinkFault.STALLED))
+    node.advance(seconds)
+
+
+def test_silent_member_that_has_not_confirmed_our_entry_is_said_to_lack_it() -> None:
+    node = node_with_an_entry()
+
+    stall(node, 2 * WARNING_DELAY)
+
+    [blockage] = node.core.health.blockages()
+    assert blockage.is_outgoing
+    assert not blockage.is_incoming
+
+
+def test_silence_from_before_an_entry_existed_does_not_make_it_stuck() -> None:
+    node = ReplicationHarness()
+    node.update_members(1)
+    stall(node, 2 * WARNING_DELAY)
+    node.open_link(2)
+    node.receive_batches(2, BATCH)
+    node.handle(BatchesPersisted((BATCH,)))
+
+    stall(node, WARNING_DELAY / 2)
+    assert not any(each.is_outgoing for each in node.core.health.blockages())
+
+    stall(node, WARNING_DELAY)
+    assert any(each.is_outgoing for each in node.core.health.blockages())

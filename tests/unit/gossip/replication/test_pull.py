@@ -19,7 +19,7 @@ from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import CorruptionFound, LinkEnded
 from gossipchat.gossip.replication.pull import MAX_LINKS_PER_FEED
 from gossipchat.gossip.replication.state import TimerKey
-from gossipchat.gossip.wire.frames import FeedRanges, Have, Want
+from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack, Want
 from tests.unit.gossip.replication.builders import (
     FEED,
     ReplicationHarness,
@@ -252,3 +252,13 @@ def test_requests_stay_bounded_when_a_neighbor_advertises_huge_feeds() -> None:
     requested = [item for _link, frame in take_wants(node) for item in frame.feeds]
     assert len(requested) <= ReplicationConfig().max_wanted_feeds
     assert sum(high - low for item in requested for low, high in item.ranges) < 5000
+
+
+def test_neighbors_own_floor_does_not_replace_a_higher_one_that_it_passed_on() -> None:
+    node = ReplicationHarness(1)
+    nothing = FeedRanges.of(FEED, ())
+    node.receive(1, Lack((replace(nothing, floor=9),)))
+
+    node.receive(1, Have((replace(nothing, floor=2),)))
+
+    assert node.core.state.floor_elsewhere(FEED) == 9
