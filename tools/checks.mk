@@ -1,7 +1,7 @@
 # The Makefile includes these targets, which CI and releases need.
 
 .PHONY: lint-python lint-web test-exclusive test-trial test-as-macos test-windows test-all
-.PHONY: test-lowest coverage soak chaos fuzz release-check test-upgrade dist
+.PHONY: test-lowest coverage soak soak-exclusive chaos fuzz release-check test-upgrade dist
 
 lint-python: .venv/linted
 	$(BIN)/python -m ruff check .
@@ -32,7 +32,8 @@ test-trial: .venv/tested
 # Run the checks that only a release needs, and build it. This takes hours, and each part
 # is a target of its own. Like .ci/run, it needs root and Debian's programs, and also
 # wine, binutils and micromamba.
-RELEASE_CHECKS := test-lowest test-all test-as-macos test-windows test-upgrade chaos fuzz soak
+RELEASE_CHECKS := test-lowest test-all test-as-macos test-windows test-upgrade chaos fuzz \
+	soak soak-exclusive
 release-check:
 	$(MAKE) --no-print-directory --jobs=1 --keep-going $(RELEASE_CHECKS)
 	$(MAKE) --no-print-directory dist
@@ -89,7 +90,11 @@ coverage: .venv/covered
 
 # Run the long versions of the fault tests.
 soak: .venv/with-dask .venv/benched
-	@$(PYTEST) -m soak $(PYTEST_ARGS)
+	@$(PYTEST) -m "soak and not exclusive" $(PYTEST_ARGS)
+
+# Run those of them that need the CPUs to themselves.
+soak-exclusive: .venv/tested
+	@$(PYTEST) -n 0 -m "soak and exclusive" tests/e2e $(PYTEST_ARGS)
 
 # Fuzz each parser that strangers can reach.
 FUZZ_SECONDS ?= 60
