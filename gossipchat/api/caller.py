@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from gossipchat.api import schema
 from gossipchat.api.cluster_caller import ClusterCaller
@@ -166,11 +167,14 @@ class Caller(ClusterCaller):
         return f"The computer {self.member.name}" if self.is_remote else THIS_DEVICE
 
     def note_written(self, token: str, written_ms: int) -> None:
-        """Note when a message was written, which cannot precede the sign-in."""
+        """Note when a message was written, which cannot precede a sign-in."""
         session = self.node.accounts.find_session(self.session or "")
         if session is not None:
-            waited_ms = self.wall_ms() - max(written_ms, session.created_ms)
-            self.view.sending.note_wait(token, waited_ms)
+            written_ms = max(written_ms, session.created_ms)
+        elif self.is_remote:
+            return
+        with suppress(RefusedError):  # A server has no person, but runs some commands.
+            self.view.sending.note_wait(token, self.wall_ms() - written_ms)
 
     # --- Presence ---------------------------------------------------------------------
 

@@ -408,8 +408,20 @@ class Client:
         """
         return self._send(request, self._inbox, chain)
 
+    def send_dated(self, request: schema.Request, written_ms: int | None) -> int:
+        """
+        Like ``send``, but say when the user wrote the request, in Unix milliseconds.
+
+        Only a request that has a token can have such a time.
+        """
+        return self._send(request, self._inbox, written_ms=written_ms)
+
     def _send(
-        self, request: schema.Request, inbox: _Inbox | None, chain: int | None = None
+        self,
+        request: schema.Request,
+        inbox: _Inbox | None,
+        chain: int | None = None,
+        written_ms: int | None = None,
     ) -> int:
         """Send a request whose responses go to an inbox, or are dropped."""
         self._require_complete_upload()
@@ -419,6 +431,8 @@ class Client:
         fields = {"v": API_VERSION, "id": request_id, **msgspec.to_builtins(request)}
         if chain is not None:
             fields["chain"] = chain
+        if written_ms is not None:
+            fields["written_ms"] = written_ms
         if isinstance(request, schema.StreamRequest):
             fields["window"] = WINDOW_BYTES
         if inbox is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import time
 from collections.abc import Callable
 
 from msgspec import Struct, field
@@ -15,6 +16,11 @@ from gossipchat.base.errors import GossipChatError, RateLimitError
 from gossipchat.chat.model.conversation import ConversationId
 
 
+def now_ms() -> int:
+    """Return the time in Unix milliseconds. The node is on the same computer."""
+    return int(time.time() * 1000)
+
+
 class Outgoing(Struct, eq=False, kw_only=True):
     """Text that has been entered, but that the node has not yet accepted or refused."""
 
@@ -25,6 +31,8 @@ class Outgoing(Struct, eq=False, kw_only=True):
     reply_to: ReplyTarget | None = None
     token: str = field(default_factory=lambda: secrets.token_hex(8))
     """Ensures that a message is sent once, even if the request has to be repeated."""
+    written_ms: int
+    """Keeps a message that had to wait from seeming to answer what came meanwhile."""
 
     @property
     def may_be_command(self) -> bool:
@@ -121,7 +129,10 @@ class InputQueue:
             reply_to=None if outgoing.reply_to is None else outgoing.reply_to.id,
         )
         self._in_flight = PendingRequest(
-            request=request, on_result=self._handle_result, on_end=self._handle_end
+            request=request,
+            on_result=self._handle_result,
+            on_end=self._handle_end,
+            written_ms=outgoing.written_ms,
         )
         self._requests.submit(self._in_flight)
 

@@ -15,10 +15,11 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
-from typing import Self
+from typing import NamedTuple, Self
 
 from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS
 from gossipchat.apps.tui.notices import notice
+from gossipchat.apps.tui.outbox import now_ms
 from gossipchat.apps.tui.plain_session import PlainSession
 from gossipchat.apps.tui.session import (
     COMMAND_TIMEOUT,
@@ -116,6 +117,12 @@ def _run_with_reconnects(app: PlainApp, restart_node: Callable[[], None]) -> Non
                 return
 
 
+class _QueuedLine(NamedTuple):
+    text: str
+    written_ms: int | None
+    """None for a script's line, which counts as written when its turn comes."""
+
+
 class PlainApp:
     """
     The plain mode's event loop, which connects a terminal to a session.
@@ -128,11 +135,13 @@ class PlainApp:
     def __init__(self, client: Client, terminal: PlainTerminal) -> None:
         self._client = client
         self._terminal = terminal
-        self._session = PlainSession(client.send, since=client.latest_message_number())
+        self._session = PlainSession(
+            client.send_dated, since=client.latest_message_number()
+        )
         self._session.transfers.connect = client.connect_again
         self._session.start()
         self._editor = LineEditor(self._session) if terminal.can_edit else None
-        self._input_queue: deque[str] = deque()
+        self._input_queue: deque[_QueuedLine] = deque()
         self._partial_line = b""
         self._at_eof = False
         self._retry_at: float | None = None
@@ -234,7 +243,8 @@ class PlainApp:
             is_waiting = session.transfers.is_active and not self._terminal.has_keyboard
             if is_waiting or not self._input_queue:
                 break
-            session.handle_input(self._input_queue.popleft())
+            line = self._input_queue.popleft()
+            session.handle_input(line.text, written_ms=line.written_ms)
         if self._is_quit_queued():
             session.quit_requested = True
 
@@ -244,7 +254,7 @@ class PlainApp:
 
         They may have been meant for another room.
         """
-        if self._input_queue and self._input_queue[0].strip() in QUIT_COMMANDS:
+        if self._input_queue and self._input_queue[0].text.strip() in QUIT_COMMANDS:
             return
         if self._terminal.has_keyboard:
             # The terminal delivers one line per read, so more may be waiting.
@@ -266,7 +276,7 @@ class PlainApp:
     def _discard_queue(self) -> list[str]:
         """Empty the input queue, and return a notice for each line that it held."""
         lines = [
-            line for line in self._input_queue if line.strip() not in QUIT_COMMANDS
+            text for text, _ in self._input_queue if text.strip() not in QUIT_COMMANDS
         ]
         self._input_queue.clear()
         return [notice(f"Unsent: {line}") for line in lines]
@@ -293,7 +303,7 @@ class PlainApp:
         """
         if not self._terminal.is_interactive or not self._input_queue:
             return False
-        return self._input_queue[-1].strip() in VI_QUIT_COMMANDS
+        return self._input_queue[-1].text.strip() in VI_QUIT_COMMANDS
 
     def _read_responses(self) -> None:
         for response in self._client.receive():
@@ -311,8 +321,9 @@ class PlainApp:
             return
         # The last line may not end with a newline.
         *lines, self._partial_line = (self._partial_line + (data or b"\n")).split(b"\n")
+        written_ms = now_ms() if self._terminal.has_keyboard else None
         self._input_queue.extend(
-            line.decode("utf-8", "replace").removesuffix("\r")
+            _QueuedLine(line.decode("utf-8", "replace").removesuffix("\r"), written_ms)
             for line in lines
             if line.strip()
         )

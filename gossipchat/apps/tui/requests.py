@@ -14,8 +14,8 @@ from gossipchat.client.connection import ApiResponse
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
 
-Send = Callable[[schema.Request], int]
-"""A function that sends a request and returns its ID, such as ``Client.send``."""
+Send = Callable[[schema.Request, int | None], int]
+"""A function that sends a request and returns its ID, like ``Client.send_dated``."""
 
 
 def _ignore(*arguments: object) -> None:
@@ -30,6 +30,8 @@ class PendingRequest(Struct, frozen=True, eq=False, kw_only=True):
     """Called with the result, or with each item of a stream."""
     on_end: Callable[[GossipChatError | None], object] = _ignore
     is_subscription: bool = False
+    written_ms: int | None = None
+    """When the user entered the request's text, in Unix milliseconds."""
 
 
 class PendingRequests:
@@ -99,7 +101,7 @@ class PendingRequests:
         Send a request. Errors go to its callbacks and are not displayed automatically.
         """
         try:
-            request_id = self._send(pending.request)
+            request_id = self._send(pending.request, pending.written_ms)
         except NodeStoppedError:
             # The event loop will notice the disconnect on its next read. Store the
             # request under an unused ID so that ``resume`` sends it.

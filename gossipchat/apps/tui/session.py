@@ -25,7 +25,7 @@ from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft, ReplyTarget
 from gossipchat.apps.tui.network import NetworkSummary
 from gossipchat.apps.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
-from gossipchat.apps.tui.outbox import InputQueue, Outgoing
+from gossipchat.apps.tui.outbox import InputQueue, Outgoing, now_ms
 from gossipchat.apps.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.apps.tui.transfers import BackgroundTransfers
 from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
@@ -201,16 +201,19 @@ class ChatSession(ABC):
         if warning and not self.sorts_messages:
             self.show(notice(warning))
         self.members.clear()
+        self.people.handle_reconnect()
         self._network = None
         self.requests.discard(self._message_subscription)
         self.requests.resume(self._log_in)
         if self._message_subscription is not None:
             self._subscribe_to_messages()
 
-    def _send_if_connected(self, request: schema.Request) -> int:
+    def _send_if_connected(
+        self, request: schema.Request, written_ms: int | None
+    ) -> int:
         if not self.is_connected:
             raise NodeStoppedError("the node has stopped")
-        return self._send(request)
+        return self._send(request, written_ms)
 
     def _log_in(self) -> None:
         login = schema.LoginRequest(time_zone=local_zone_name())
@@ -387,15 +390,28 @@ class ChatSession(ABC):
         reply_to = self.draft.reply_to
         self.handle_input(self.draft.submit(), reply_to)
 
-    def handle_input(self, text: str, reply_to: ReplyTarget | None = None) -> None:
-        """Pass text to the node. It is one input, even if it has several lines."""
+    def handle_input(
+        self,
+        text: str,
+        reply_to: ReplyTarget | None = None,
+        written_ms: int | None = None,
+    ) -> None:
+        """
+        Pass text to the node. It is one input, even if it has several lines.
+
+        ``written_ms`` is when the user entered it, if that was not just now.
+        """
         if is_blank(text):
             return
         if strip_invisible(text).rstrip().lower() in QUIT_COMMANDS:
             self.quit_requested = True
             return
         outgoing = Outgoing(
-            conversation=self.current, thread=self.thread, text=text, reply_to=reply_to
+            conversation=self.current,
+            thread=self.thread,
+            text=text,
+            reply_to=reply_to,
+            written_ms=written_ms or now_ms(),
         )
         if outgoing.may_be_command and self.is_connected:
             self.awaited = outgoing

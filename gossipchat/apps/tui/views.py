@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
+from msgspec.structs import replace
+
 from gossipchat.api import schema
 from gossipchat.api.private_room_text import (
     describe_continuation,
@@ -50,6 +52,8 @@ class PeopleView:
         self.by_id: dict[PersonId, schema.PersonInfo] = {}
         self.me: schema.PersonInfo | None = None
         self.own_away_message: str | None = None
+        self._unconfirmed: dict[PersonId, schema.PersonInfo] = {}
+        """The people who were online before a reconnect, and have not been since."""
 
     @property
     def others(self) -> list[schema.PersonInfo]:
@@ -68,6 +72,10 @@ class PeopleView:
             if person.online:
                 self.own_away_message = person.away
 
+    def handle_reconnect(self) -> None:
+        """Expect a restarted node to list everyone as offline until it reaches them."""
+        self._unconfirmed |= {each.id: each for each in self.others if each.online}
+
     def handle_update(
         self, person: schema.PersonInfo, current: schema.ConversationInfo
     ) -> list[str]:
@@ -78,12 +86,25 @@ class PeopleView:
         self.record(person)
         if previous is not None and person.is_removed and previous.role is not None:
             return [] if person.is_self else [notice(f"{person.nick} {NOT_IN_TEAM}")]
+        if previous is not None and person.id in self._unconfirmed:
+            previous = self._discount_restart(previous, person)
         action = _describe_person_change(previous, person, current)
         if action is None or person.is_self:
             return []
         now = datetime.now(UTC).isoformat()
         names = (escape_invisible(person.nick),)
         return [PresenceNotice(time=now, names=names, action=action, person=person.id)]
+
+    def _discount_restart(
+        self, previous: schema.PersonInfo, person: schema.PersonInfo
+    ) -> schema.PersonInfo:
+        """Return what to compare a person with, so that our restart is not theirs."""
+        if not person.online:
+            return replace(previous, online=False)
+        before = self._unconfirmed.pop(person.id)
+        if before.since != person.since:
+            return previous
+        return replace(previous, online=True, away=before.away)
 
 
 class PrivateRoomsView:

@@ -1,10 +1,12 @@
 """Tests for the full-screen mode in tmux, which computes its own widths for emoji."""
 
 import shutil
-from contextlib import closing
+import time
+from contextlib import ExitStack, closing
 
 import pytest
 
+from gossipchat.base.types import NOTICEABLE_DELAY_MS
 from testbed.lab import Lab
 from testbed.lab.terminal import Tmux
 from testbed.team_builder import TeamBuilder
@@ -56,6 +58,30 @@ def test_paste_is_sent_once_as_one_message_despite_a_node_crash(lab: Lab) -> Non
         node.kill()
         node.restart()
         lab.wait_for(lambda: node.texts() == [text, "after"], "both messages are sent")
+
+
+def test_every_mode_dates_a_message_that_waited_for_the_node(lab: Lab) -> None:
+    node = lab.start("node", "--nick", "nina")
+    modes = ("gossipchat chat", "gossipchat chat --plain", "TERM=dumb gossipchat chat")
+    with ExitStack() as stack:
+        screens = [
+            stack.enter_context(closing(Tmux(lab, node, (80, 24), mode)))
+            for mode in modes
+        ]
+        for screen in screens:
+            screen.wait_for("You are nina")
+        node.kill()
+        for screen in screens:
+            screen.wait_for("Reconnecting")
+            screen.type("first")
+            screen.type("second")
+        time.sleep(1.5 * NOTICEABLE_DELAY_MS / 1000)
+
+        node.restart()
+
+        lab.wait_for(lambda: len(node.history()) == 2 * len(modes), "all are sent")
+        assert all(row.get("written") for row in node.history())
+        screens[0].wait_for("second (delayed, written ")
 
 
 def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:

@@ -138,7 +138,7 @@ class FullScreenApp:
         self._fatal_error: GossipChatError | None = None
 
         self.session = FullScreenSession(
-            client.send, since=client.latest_message_number(unordered=True)
+            client.send_dated, since=client.latest_message_number(unordered=True)
         )
         self.session.transfers.connect = client.connect_again
         self._controls = Controls(self.session)

@@ -295,10 +295,15 @@ class FullScreenSession(ChatSession):
 
     # --- Events -----------------------------------------------------------------------
 
-    def handle_input(self, text: str, reply_to: ReplyTarget | None = None) -> None:
+    def handle_input(
+        self,
+        text: str,
+        reply_to: ReplyTarget | None = None,
+        written_ms: int | None = None,
+    ) -> None:
         """Handle text from the input box."""
         self._ctrl_c_pressed = False
-        super().handle_input(text, reply_to)
+        super().handle_input(text, reply_to, written_ms)
 
     def report_typing(self, now: float) -> None:
         """Send a typing indicator if the draft is a message and not a command."""

@@ -55,11 +55,13 @@ class FakeClient:
             self._responses += self._connection.receive()
         return bool(self._responses)
 
-    def send(self, request: schema.Request) -> int:
+    def send_dated(self, request: schema.Request, written_ms: int | None) -> int:
         self._check_connected()
         request_id = next(self._request_ids)
         self._requests_by_id[request_id] = request
         fields = msgspec.to_builtins(request)
+        if written_ms is not None:
+            fields["written_ms"] = written_ms
         self._responses += self._connection.request(request_id, **fields)
         return request_id
 
@@ -103,7 +105,7 @@ class SessionDriver:
         self.node = node or FakeNode()
         self.client = FakeClient(self.node)
         since = self.client.latest_message_number()
-        self.session = PlainSession(self.client.send, since)
+        self.session = PlainSession(self.client.send_dated, since)
         self.session.start()
         self.first_output = self.refresh()
 

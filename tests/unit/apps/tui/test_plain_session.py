@@ -343,6 +343,42 @@ def test_presence_and_nick_changes_are_announced_only_in_rooms_that_the_person_i
     assert chat.refresh() == ["-- rob went offline (good night)"]
 
 
+@pytest.mark.parametrize("has_signed_in_again", [False, True])
+def test_restart_of_our_node_is_not_announced_as_the_absence_of_others(
+    chat: SessionDriver, has_signed_in_again: bool
+) -> None:
+    remote = chat.node.remote("bob")
+    remote.set_presence("lobby")
+    chat.refresh()
+    bob = chat.session.people.by_id[remote.id]
+    chat.disconnect()
+    chat.reconnect()
+    chat.session.take_output()
+    since = "2030-01-01T09:00:00Z" if has_signed_in_again else bob.since
+
+    chat.session.handle_person(replace(bob, online=False, since=None))
+    chat.session.handle_person(replace(bob, since=since))
+
+    assert chat.refresh() == ["-- bob came online"] * has_signed_in_again
+    remote.go_offline()
+    assert chat.refresh() == ["-- bob went offline"]
+
+
+@pytest.mark.parametrize(("seconds", "waited_ms"), [(50, 50_000), (2, 0)])
+def test_message_that_waited_for_the_node_keeps_its_time_of_writing(
+    chat: SessionDriver, seconds: int, waited_ms: int
+) -> None:
+    chat.disconnect()
+    written_ms = chat.node.wall_ms - 1000 * seconds
+    chat.session.handle_input("restarting it", written_ms=written_ms)
+
+    chat.reconnect()
+    chat.refresh()
+
+    message = chat.node.stored_messages[-1]
+    assert message.wall_ms - message.written_ms == waited_ms
+
+
 def test_person_whose_nick_is_also_used_elsewhere_is_asked_once_to_change_it(
     chat: SessionDriver,
 ) -> None:
