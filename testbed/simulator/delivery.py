@@ -100,7 +100,7 @@ class DeliveryChecker:
                 for each in blockages.get(lacker, ())
             )
             for node, warns in ((holder, holder_warns), (lacker, lacker_warns)):
-                for problem in self._problems(pair, warns=warns):
+                for problem in self._problems(node, pair, warns=warns):
                     self._report(
                         f"{node.name} {problem} from {holder.name} to {lacker.name}"
                     )
@@ -188,13 +188,15 @@ class DeliveryChecker:
             for source, target in permutations(nodes, 2)
         )
 
-    def _problems(self, pair: _Pair, *, warns: bool) -> Iterator[str]:
+    def _problems(
+        self, node: SimulatedNode, pair: _Pair, *, warns: bool
+    ) -> Iterator[str]:
         in_contact_for = self._now - self._last_out_of_contact_at.get(pair, 0.0)
         if warns:
             deadline = CLEARING_DEADLINE
             if in_contact_for < SILENT_CLEARING_DEADLINE:
                 deadline = SILENT_CLEARING_DEADLINE
-            if self._now - self._last_stuck_at.get(pair, -inf) > deadline:
+            if self._now - self._last_justified_at(node, pair) > deadline:
                 yield "warns, although nothing is stuck on its way"
         elif in_contact_for > WARNING_DEADLINE and any(
             self._now - since > WARNING_DEADLINE and _is_replicated(feed, pair)
@@ -202,6 +204,20 @@ class DeliveryChecker:
             if (feed, seq) not in self._given_up[pair]
         ):
             yield "does not warn, although a message has been stuck for a minute"
+
+    def _last_justified_at(self, node: SimulatedNode, pair: _Pair) -> float:
+        """
+        Return when a node last had reason to warn about the other one of a pair.
+
+        A warning names a key, which a clone shares with its original.
+        """
+        keys = [each.key for each in pair]
+        times = (
+            stuck_at
+            for stuck, stuck_at in self._last_stuck_at.items()
+            if node in stuck and [each.key for each in stuck] == keys
+        )
+        return max(times, default=-inf)
 
     def _are_in_contact(self, node: SimulatedNode, other: SimulatedNode) -> bool:
         """Return whether two nodes run, list each other as live and can send pings."""

@@ -310,6 +310,11 @@ def test_stream_does_not_wait_for_an_entry_that_has_expired_two_hops_away() -> N
 
 
 @pytest.mark.full
+def test_true_warning_about_a_member_is_not_checked_against_its_clone() -> None:
+    assert_no_violations(RestoreScenario(1798890459102))
+
+
+@pytest.mark.full
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 
