@@ -98,13 +98,14 @@ def run_plain(
     welcome = f"You are {nick} on {node_name}. Type /help for commands or :q to quit."
     terminal = PlainTerminal()
     app = PlainApp(client, terminal)
-    try:
+
+    def run_ui() -> None:
         with terminal:
             saved = unsent.take_saved() if terminal.is_interactive else []
             terminal.print_lines([notice(welcome), *saved])
             _run_with_reconnects(app, restart_node)
-    finally:
-        unsent.report(app.abandon())
+
+    unsent.report_after(run_ui, app.abandon)
 
 
 def _run_with_reconnects(app: PlainApp, restart_node: Callable[[], None]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,15 +25,30 @@ class UnsentText:
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / UNSENT_FILE
 
-    def report(self, lines: Sequence[str]) -> None:
-        """Print notices, or save them if they cannot be printed."""
-        # A closed terminal can end the input first and send the signal a moment later.
-        if sys.platform != "win32":
-            signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    def report_after(
+        self, run_ui: Callable[[], None], describe: Callable[[], Sequence[str]]
+    ) -> None:
+        """Run the UI and, however it ends, report the notices from ``describe``."""
+        was_hung_up = True
+        try:
+            try:
+                run_ui()
+            finally:
+                # A closed terminal can end the input first and send the signal a moment
+                # later. That raises only once, so it cannot interrupt the outer clause.
+                was_hung_up = _ignore_hangups()
+        finally:
+            self._report(describe(), was_hung_up=was_hung_up)
+
+    def _report(self, lines: Sequence[str], *, was_hung_up: bool) -> None:
+        """Print notices, and save them if the user may not get to see them."""
+        is_unseen = was_hung_up  # A terminal may accept output while it is closing.
         try:
             for line in lines:
                 write_line(sys.stdout, line)
         except OSError:
+            is_unseen = True
+        if lines and is_unseen:
             with open(self._path, "a", encoding="utf-8", opener=open_private) as file:
                 file.writelines(f"{line}\n" for line in lines)
 
@@ -44,3 +59,10 @@ class UnsentText:
             lines = self._path.read_text("utf-8", "replace").splitlines()
             self._path.unlink()
         return [escape_controls(line) for line in lines]
+
+
+def _ignore_hangups() -> bool:
+    """Ignore SIGHUP, and return whether its handler or ``nohup`` had done so before."""
+    if sys.platform == "win32":
+        return False
+    return signal.signal(signal.SIGHUP, signal.SIG_IGN) is signal.SIG_IGN

@@ -187,13 +187,13 @@ class FullScreenApp:
         for line in unsent.take_saved():
             self.session.timeline.add_notice(line)
         self.read_responses(is_readable=False)
-        try:
-            self.loop.run()
-        finally:
-            canceled = self.session.transfers.cancel_all()
-            unsent.report(canceled + self.session.describe_unsent())
+        unsent.report_after(self.loop.run, self._abandon)
         if self._fatal_error is not None:
             raise self._fatal_error
+
+    def _abandon(self) -> list[str]:
+        """Cancel any transfers, and list them and the text that has not been sent."""
+        return self.session.transfers.cancel_all() + self.session.describe_unsent()
 
     def _create_input_box(self) -> urwid.Edit:
         # Enable readline's editing keys, except for the two that switch conversations.
