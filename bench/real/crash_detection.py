@@ -76,7 +76,7 @@ def run(args: Namespace) -> None:
     name = f"crash_detection-real-{args.members}"
     if set(faults) != set(DEFAULT_FAULTS):
         name = "-".join([name, *faults])
-    name += network.name_suffix
+    name += network.name_suffix + options.name_suffix(args)
 
     progress = ProgressBar(stages=len(systems) * len(faults) * args.seeds)
     results: list[CrashResult] = []

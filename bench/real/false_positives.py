@@ -138,7 +138,7 @@ def run(args: Namespace) -> None:
     name = f"false_positives-real-{args.members}"
     if set(faults) != set(FAULTS):
         name = "-".join([name, *faults])
-    name += network.name_suffix
+    name += network.name_suffix + options.name_suffix(args)
 
     plan = [
         (fault, system, seed)
