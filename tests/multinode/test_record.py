@@ -619,6 +619,24 @@ def test_phones_time_of_writing_is_bounded_and_only_shown(
         assert order.is_delayed == bool(waited_seconds)
 
 
+def test_phone_whose_sign_in_has_ended_cannot_backdate_a_message(
+    incident: Incident,
+) -> None:
+    bert = incident.others[0]
+    result_of(bert.accounts.create_browser_token(bert.owner.id, "phone"))
+    (session,) = bert.accounts.sessions()
+    phone = caller_on(bert, session.id)
+    result_of(bert.accounts.revoke(session.id))
+
+    phone.note_written("token", phone.wall_ms() - 45_000)
+    result_of(bert.owner.sending.send(LOBBY, Say(text="order"), "token"))
+    incident.end()
+
+    *_, order = collect(export(incident.anna).messages())
+    assert order.text == "order"
+    assert not order.is_delayed
+
+
 def test_alert_from_a_server_with_a_slow_clock_is_not_delayed(
     incident: Incident,
 ) -> None:

@@ -80,6 +80,11 @@ MAX_UNREPEATED_CHECKS = 4
 """Number of checks after which a question that is not repeated may be outdated. The
 member stops asking if it takes us for dead, and its entries may then expire."""
 
+HANDOVER_CHECKS = 7
+"""Number of checks for which we must have had an entry before it can continue a warning
+about earlier ones. A younger one starts its own wait, which in a cluster of up to 16
+still reports it within a minute."""
+
 MAX_RANGES_PER_OFFER = 4
 """Number of a feed's newest ranges that a question lists."""
 
@@ -125,6 +130,8 @@ class _Question(Struct, kw_only=True):
     silent_checks: int = 0
     is_indirect: bool = False
     """Whether the question has gone unanswered, and now takes other paths as well."""
+    successors: list["_Question"] = []
+    """What the next question would have been at each recent check, oldest first."""
 
 
 class _Wait(Struct, kw_only=True):
@@ -145,6 +152,8 @@ class _Wait(Struct, kw_only=True):
     """How long no neighbor has advertised any of the entries."""
     is_continued: bool = False
     """Whether the wait took over the time of the previous one."""
+    is_last: bool = False
+    """Whether the member has no other entries to ask about."""
     silent_checks: int = 0
     """The number of checks since the member last repeated its question."""
     has_advanced: bool = False
@@ -154,6 +163,13 @@ class _Wait(Struct, kw_only=True):
     def is_outdated(self) -> bool:
         """Whether the member may no longer have the entries."""
         return self.silent_checks > MAX_UNREPEATED_CHECKS
+
+    @property
+    def is_over(self) -> bool:
+        """Whether nothing is missing, and no next question will take over the time."""
+        if self.missing:
+            return False
+        return self.is_last or self.is_outdated or self.seconds <= 0
 
     @property
     def was_offered(self) -> bool:
@@ -359,6 +375,8 @@ class DeliveryHealth:
             _count_silence(contact)
             if contact.silent_seconds:
                 self._assess_silence(contact)
+            if contact.question is not None:
+                self._note_successor(contact, contact.question)
             if contact.wait is not None:
                 effects += self._keep_waiting(contact, contact.wait)
         for contact in self._next_turns():
@@ -399,12 +417,26 @@ class DeliveryHealth:
             # has just got through, so this is the best time to tell it.
             is_outdated = answer.serial != question.serial
             return self._ask(contact, question) if is_outdated else []
-        contact.question = self._question_with_offers(contact)
+        contact.question = self._next_question(contact, question)
         contact.question.is_indirect = question.is_indirect
         if answer.has_all:
             contact.question.seconds = min(answer.seconds, MAX_WAITED_SECONDS)
             contact.question.answer = answer
         return self._ask(contact, contact.question)
+
+    def _note_successor(self, contact: _Contact, question: _Question) -> None:
+        """Record which entries are queuing up behind those of an open question."""
+        successor = self._question_with_offers(contact, skipped=question.changes)
+        question.successors.append(successor)
+        del question.successors[:-HANDOVER_CHECKS]
+
+    def _next_question(self, contact: _Contact, previous: _Question) -> _Question:
+        """Follow up on a digest that differs, or on a wait that has just ended."""
+        # Withdrawn entries never arrived, so their wait goes on with any later ones.
+        was_withdrawn = previous.first_serial is not None
+        if previous.digest or was_withdrawn or not previous.successors:
+            return self._question_with_offers(contact)
+        return replace(previous.successors[0], serial=next(self._serials))
 
     def _assess_silence(self, contact: _Contact) -> None:
         """Record whether a member's silence may be hiding stuck entries."""
@@ -476,16 +508,19 @@ class DeliveryHealth:
             digest=inventory.digest(),
         )
 
-    def _question_with_offers(self, contact: _Contact) -> _Question:
-        """List the most recently changed feeds that a member has not confirmed."""
+    def _question_with_offers(
+        self, contact: _Contact, *, skipped: Ranges = NO_RANGES
+    ) -> _Question:
+        """List the feeds of the latest changes that are not confirmed or skipped."""
         inventory = self._inventory
+        settled = contact.confirmed.union(skipped)
         offers: _Entries = {}
         room = MAX_OFFERED_RANGES
         covered_from = 1
         for signed, change in reversed(inventory.changes.items()):
-            if change <= contact.confirmed.prefix:
+            if change <= settled.prefix:
                 break
-            if contact.confirmed.covers(change):
+            if settled.covers(change):
                 continue
             ranges = Ranges(self._sendable(signed)[-MAX_RANGES_PER_OFFER:])
             room -= len(ranges)
@@ -494,7 +529,7 @@ class DeliveryHealth:
                 break
             if ranges:
                 offers[signed] = ranges
-        changes = span(covered_from, inventory.last_change).minus(contact.confirmed)
+        changes = span(covered_from, inventory.last_change).minus(settled)
         return _Question(serial=next(self._serials), changes=changes, offers=offers)
 
     def _ask(self, contact: _Contact, question: _Question) -> list[Effect]:
@@ -516,6 +551,7 @@ class DeliveryHealth:
             fault=contact.fault.value,
             is_indirect=question.is_indirect,
             seconds=question.seconds,
+            is_last=bool(question.successors) and not question.successors[-1].offers,
         )
         return _send(
             contact.member.key,
@@ -551,14 +587,14 @@ class DeliveryHealth:
         contact.last_asked = self._checks
         if question.digest:
             has_all = self._compare_digest(contact, question.digest)
-            seconds = contact.wait.seconds if contact.wait else 0.0
         else:
-            seconds = self._update_wait(contact, question)
+            self._update_wait(contact, question)
             has_all = contact.wait is None or not contact.wait.missing
         may_be_lacking = not question.offers and self._has_unconfirmed(contact)
         if may_be_lacking and self._may_ask(contact):
             contact.last_turn = self._checks
             contact.question = self._first_question(contact)
+        seconds = contact.wait.seconds if contact.wait else 0.0
         answer = self._answer(question.serial, has_all=has_all, seconds=seconds)
         return _send(sender, answer, is_indirect=question.is_indirect)
 
@@ -575,13 +611,15 @@ class DeliveryHealth:
     def _keep_waiting(self, contact: _Contact, wait: _Wait) -> list[Effect]:
         """Account for the time since the last check, and tell the member."""
         wait.silent_checks += 1
+        earlier_seconds = wait.seconds
         if wait.missing:
             self._count_wait(wait)
-        if not wait.missing and (wait.is_outdated or wait.seconds <= 0):
+        if wait.missing and wait.seconds < WARNING_DELAY <= earlier_seconds:
+            return []  # Like our own warning, the member's lasts for one more check.
+        if wait.is_over:
             contact.wait = None
-        answer = self._answer(
-            wait.serial, has_all=not wait.missing, seconds=wait.seconds
-        )
+        seconds = wait.seconds if contact.wait else 0.0
+        answer = self._answer(wait.serial, has_all=not wait.missing, seconds=seconds)
         return _send(contact.member.key, answer, is_indirect=wait.is_indirect)
 
     def _count_wait(self, wait: _Wait) -> None:
@@ -667,8 +705,8 @@ class DeliveryHealth:
         _confirm(contact, span(1, inventory.last_change))
         return True
 
-    def _update_wait(self, contact: _Contact, question: DeliveryQuestion) -> float:
-        """Wait for the entries that we lack, and return the time without progress."""
+    def _update_wait(self, contact: _Contact, question: DeliveryQuestion) -> None:
+        """Wait for the offered entries that we lack."""
         wait = contact.wait
         offered = {item.feed: Ranges(item.ranges) for item in question.offers}
         missing = self._missing(offered)
@@ -690,8 +728,8 @@ class DeliveryHealth:
         wait.silent_checks = 0
         wait.fault = LinkFault.from_wire(question.fault)
         wait.is_indirect = question.is_indirect
-        contact.wait = wait if wait.missing or wait.seconds > 0 else None
-        return wait.seconds
+        wait.is_last = question.is_last
+        contact.wait = None if wait.is_over else wait
 
     def _missing(self, offered: _Entries) -> _Entries:
         """Return the offered entries that belong on our disk, but are not there."""
@@ -743,8 +781,12 @@ class DeliveryHealth:
             is_stalled = LinkFault.STALLED in (contact.fault, their_fault)
             if is_stalled and not contact.member.address.is_relayed:
                 return False
+        # A silent link would hold up the entries even if the neighbor had kept them.
+        responsive = [
+            each for each in self._state.neighbors if each.silent_at < self._checked_at
+        ]
         return all(
-            ranges.highest <= self._state.floor_elsewhere(signed)
+            any(ranges.highest <= each.floors.get(signed, 0) for each in responsive)
             for signed, ranges in wait.missing.items()
         )
 

@@ -134,6 +134,8 @@ class DeliveryQuestion(ArrayMessage, frozen=True, tag=7):
     """Whether the direct path has failed, so that the answer must not rely on it."""
     seconds: Annotated[int, Meta(ge=0, le=MAX_WAITED_SECONDS)] = 0
     """How long the member had waited for the entries of the previous question."""
+    is_last: bool = False
+    """Whether the sender has no other entries with which a wait could continue."""
 
     def is_valid(self) -> bool:
         """Check the ranges."""

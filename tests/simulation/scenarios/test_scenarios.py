@@ -310,6 +310,29 @@ def test_stream_does_not_wait_for_an_entry_that_has_expired_two_hops_away() -> N
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("seed", [40111, 40170])
+def test_warning_does_not_continue_with_an_entry_that_was_just_written(
+    seed: int,
+) -> None:
+    assert_no_violations(BlockedMixedScenario(seed))
+
+
+@pytest.mark.full
+def test_warning_ends_promptly_although_questions_cross_a_stalling_link() -> None:
+    assert_no_violations(BlockedRetentionScenario(40093))
+
+
+@pytest.mark.full
+def test_warning_of_the_sender_outlasts_the_first_arrival_after_a_heal() -> None:
+    assert_no_violations(BlockedRetentionScenario(40160))
+
+
+@pytest.mark.full
+def test_retention_behind_a_silent_link_does_not_end_a_warning() -> None:
+    assert_no_violations(BlockedRetentionScenario(50105))
+
+
+@pytest.mark.full
 def test_true_warning_about_a_member_is_not_checked_against_its_clone() -> None:
     assert_no_violations(RestoreScenario(1798890459102))
 

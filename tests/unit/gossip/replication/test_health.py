@@ -90,10 +90,19 @@ LATER_OFFER = FeedRanges.of(next_batch(author(3)).feed, ((1, 1),))
 
 
 def ask(
-    node: ReplicationHarness, *offers: FeedRanges, serial: int, seconds: int = 0
+    node: ReplicationHarness,
+    *offers: FeedRanges,
+    serial: int,
+    seconds: int = 0,
+    is_last: bool = False,
 ) -> None:
     question = DeliveryQuestion(
-        session=1, serial=serial, digest=b"", offers=offers, seconds=seconds
+        session=1,
+        serial=serial,
+        digest=b"",
+        offers=offers,
+        seconds=seconds,
+        is_last=is_last,
     )
     node.handle(DatagramMessage(key(1), question))
 
@@ -151,6 +160,16 @@ def test_warning_about_expired_entries_waits_briefly_for_the_next_question() -> 
 
     node.advance(MAX_UNREPEATED_CHECKS * CHECK_INTERVAL)
     assert not warns(node)
+
+
+def test_warning_does_not_wait_for_a_next_question_if_none_is_coming() -> None:
+    node = node_that_warns()
+
+    ask(node, serial=2, is_last=True)
+    node.advance(1.5 * CHECK_INTERVAL)
+
+    assert not warns(node)
+    assert last_answer(node).seconds == 0
 
 
 def test_warning_continues_if_a_short_entry_arrives_and_a_later_one_does_not() -> None:
@@ -221,6 +240,34 @@ def test_wait_that_has_started_again_is_no_longer_passed_on() -> None:
         node.advance(1.5 * CHECK_INTERVAL)
 
         assert last_question(node).seconds == seconds
+
+
+def report_wait(node: ReplicationHarness, checks: int) -> None:
+    """Let time pass while member 1 answers that it still lacks the entries."""
+    for _ in range(checks):
+        answer = DeliveryAnswer(1, last_question(node).serial, False, seconds=45)
+        node.handle(DatagramMessage(key(1), answer))
+        node.advance(CHECK_INTERVAL)
+
+
+def test_warning_is_passed_on_only_to_entries_that_have_waited_too() -> None:
+    node = node_with_an_entry()
+    node.open_link(2)
+    node.advance(2 * CHECK_INTERVAL)
+    report_wait(node, checks=2)
+    assert last_question(node).is_last
+    old, young = next_batch(author(3)), next_batch(author(4))
+    for batch, checks in ((old, 10), (young, 2)):
+        node.receive_batches(2, batch)
+        node.handle(BatchesPersisted((batch,)))
+        report_wait(node, checks)
+    assert not last_question(node).is_last
+
+    answer = DeliveryAnswer(1, last_question(node).serial, has_all=True, seconds=45)
+    node.handle(DatagramMessage(key(1), answer))
+
+    assert [offer.feed for offer in last_question(node).offers] == [old.feed]
+    assert last_question(node).seconds == 45
 
 
 def stall(node: ReplicationHarness, seconds: float) -> None:

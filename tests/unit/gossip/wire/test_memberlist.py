@@ -93,7 +93,10 @@ def raw_alive(**overrides: object) -> bytes:
         (raw_message(ACK, [0, b"\1"]), Ack(0, b"\1")),
         (raw_message(ACK, [1, b"gc\2"]), Ack(1, b"gc\2")),
         # Datagrams from newer versions of gossipchat.
-        (raw_datagram([7, SENDER, 1, 2, HASH, [], 0, False, 0, "new field"]), DIGEST),
+        (
+            raw_datagram([7, SENDER, 1, 2, HASH, [], 0, False, 0, False, "new field"]),
+            DIGEST,
+        ),
         (raw_datagram([99, SENDER, "any"]), DatagramMessage(SENDER, UnknownFrame(99))),
         (
             raw_datagram([0, SENDER], version=3),
@@ -193,4 +196,6 @@ def test_empty_fields_are_encoded_as_nil_or_omitted_as_in_go() -> None:
 
 
 def test_datagram_is_encoded_as_an_ack_with_sequence_number_zero() -> None:
-    assert encode(DIGEST) == raw_datagram([7, SENDER, 1, 2, HASH, [], 0, False, 0])
+    assert encode(DIGEST) == raw_datagram(
+        [7, SENDER, 1, 2, HASH, [], 0, False, 0, False]
+    )
