@@ -900,7 +900,7 @@ class Replication:
             # newer ones that the graft causes to be pushed.
             *pull.next_wants(self.state, neighbor, now),
             *push.next_tree_changes(neighbor),
-            *pull.next_lacks(self.state, neighbor),
+            *pull.next_lacks(self.state, neighbor, now),
             *pull.next_haves(self.state, neighbor),
         ]
         if neighbor.digests.is_ready(is_advertising=bool(neighbor.haves)):

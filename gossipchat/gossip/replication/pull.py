@@ -51,6 +51,9 @@ neighbor's share starts a separate segment."""
 WANT_TIMEOUT = 5.0
 """Seconds after which requests expire if the neighbor delivers none of them."""
 
+FIRST_OFFER_DELAY = 1.0
+"""Seconds within which a new neighbor normally advertises the entries that we lack."""
+
 MAX_WANT_TIMEOUT = 30.0
 """Seconds after which a request expires even if the neighbor is delivering others."""
 
@@ -332,24 +335,35 @@ def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:
             sender.lacks[feed.id] = Ranges(lacking[:MAX_RANGES_PER_FEED])
 
 
-def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
+def next_lacks(state: ReplicationState, neighbor: Neighbor, now: float) -> list[Lack]:
     """Build the ``Lack`` frame for a neighbor's next flush, if one is needed."""
     items = []
     for feed, ranges in neighbor.lacks.items():
         # Entries may have arrived, and been advertised, since the request.
         ranges = ranges.minus(state.inventory.sendable(feed))
         if ranges:
-            floor, order_key = _highest_floor(state, feed)
+            floor, order_key = _highest_floor(state, feed, ranges, now)
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
             items.append(FeedRanges.of(feed, ranges, floor, floor_order_key=order_key))
     neighbor.lacks.clear()
     return [Lack(feeds=tuple(items), is_stuck=state.is_stuck)] if items else []
 
 
-def _highest_floor(state: ReplicationState, feed_id: FeedId) -> tuple[int, int]:
+def _may_offer(neighbor: Neighbor, feed: FeedId, ranges: Ranges, now: float) -> bool:
+    """Return whether a neighbor offers any of some entries, or has yet to say."""
+    if not neighbor.known:
+        return now - neighbor.opened_at < FIRST_OFFER_DELAY
+    return bool(ranges.intersection(neighbor.offered_ranges(feed)))
+
+
+def _highest_floor(
+    state: ReplicationState, feed_id: FeedId, lacking: Ranges, now: float
+) -> tuple[int, int]:
     """Return the highest floor of this node and its neighbors, and its order key."""
     feed = state.inventory[feed_id]
-    if state.is_stuck:
+    needed = state.inventory.missing(feed_id, lacking)
+    may_arrive = any(_may_offer(each, feed_id, needed, now) for each in state.neighbors)
+    if state.is_stuck or may_arrive:
         # Retention may not be what keeps the entries from us and our neighbors.
         return feed.floor, feed.floor_order_key
     elsewhere = [

@@ -333,6 +333,11 @@ def test_retention_behind_a_silent_link_does_not_end_a_warning() -> None:
 
 
 @pytest.mark.full
+def test_relay_does_not_report_an_entry_as_expired_while_it_is_fetching_it() -> None:
+    assert_no_violations(BlockedRetentionScenario(60049))
+
+
+@pytest.mark.full
 def test_true_warning_about_a_member_is_not_checked_against_its_clone() -> None:
     assert_no_violations(RestoreScenario(1798890459102))
 

@@ -17,7 +17,7 @@ from gossipchat.gossip.log.batch import footprint_of
 from gossipchat.gossip.log.feed import Segment, branch_of
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import CorruptionFound, LinkEnded
-from gossipchat.gossip.replication.pull import MAX_LINKS_PER_FEED
+from gossipchat.gossip.replication.pull import FIRST_OFFER_DELAY, MAX_LINKS_PER_FEED
 from gossipchat.gossip.replication.state import TimerKey
 from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack, Want
 from tests.unit.gossip.replication.builders import (
@@ -262,3 +262,28 @@ def test_neighbors_own_floor_does_not_replace_a_higher_one_that_it_passed_on() -
     node.receive(1, Have((replace(nothing, floor=2),)))
 
     assert node.core.state.floor_elsewhere(FEED) == 9
+
+
+def test_floor_is_not_passed_on_while_another_neighbor_may_have_the_entries() -> None:
+    node = ReplicationHarness(1, 2)
+    entries = FeedRanges.of(FEED, ((1, 9),))
+    node.receive(1, Lack((replace(entries, floor=9),)))
+    node.now += 2 * FIRST_OFFER_DELAY
+
+    def reported_floor() -> int:
+        node.drain_all()
+        node.receive(2, Want((entries,)))
+        [lack] = [each for each in node.frames_sent(2) if isinstance(each, Lack)]
+        return lack.feeds[0].floor
+
+    assert reported_floor() == 9
+
+    node.open_link(3)
+    assert reported_floor() == 0
+
+    node.receive(3, Have((entries,)))
+    node.now += 2 * FIRST_OFFER_DELAY
+    assert reported_floor() == 0
+
+    node.receive(3, Lack((entries,)))
+    assert reported_floor() == 9
