@@ -539,7 +539,11 @@ class DeliveryHealth:
             remaining = ranges.intersection(self._sendable(signed))[-len(ranges) :]
             if remaining:
                 offers[signed] = Ranges(remaining)
+        next_offers = question.successors[-1].offers if question.successors else None
         if question.offers and offers != question.offers:
+            # If none is left, listing the next ones at once saves a round trip, which
+            # takes many seconds on a link that stalls.
+            offers = offers or next_offers or {}
             question.offers = offers
             question.first_serial = question.first_serial or question.serial
             question.serial = next(self._serials)
@@ -551,7 +555,7 @@ class DeliveryHealth:
             fault=contact.fault.value,
             is_indirect=question.is_indirect,
             seconds=question.seconds,
-            is_last=bool(question.successors) and not question.successors[-1].offers,
+            is_last=next_offers in ({}, offers),
         )
         return _send(
             contact.member.key,

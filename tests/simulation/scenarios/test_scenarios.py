@@ -318,8 +318,11 @@ def test_warning_does_not_continue_with_an_entry_that_was_just_written(
 
 
 @pytest.mark.full
-def test_warning_ends_promptly_although_questions_cross_a_stalling_link() -> None:
-    assert_no_violations(BlockedRetentionScenario(40093))
+@pytest.mark.parametrize("seed", [40093, 70004])
+def test_warning_ends_promptly_although_questions_cross_a_stalling_link(
+    seed: int,
+) -> None:
+    assert_no_violations(BlockedRetentionScenario(seed))
 
 
 @pytest.mark.full
