@@ -173,7 +173,7 @@ class Caller(ClusterCaller):
             written_ms = max(written_ms, session.created_ms)
         elif self.is_remote:
             return
-        with suppress(RefusedError):  # A server has no person, but runs some commands.
+        with suppress(RefusedError):  # The request itself refuses a removed account.
             self.view.sending.note_wait(token, self.wall_ms() - written_ms)
 
     # --- Presence ---------------------------------------------------------------------

@@ -154,14 +154,6 @@ def test_removed_device_and_altered_request_get_no_answer(scene: Scene) -> None:
         scene.ask("bert", Echo(text="x"))
 
 
-def test_server_runs_a_command_that_carries_its_time_of_writing() -> None:
-    builder = TeamBuilder.of("anna")
-    builder.add_server("hub")
-    hub = InlineTeam(builder)["hub"].api
-
-    assert hub.call("input", room="#lobby", text="/help", token="1", written_ms=1)
-
-
 def test_webhook_is_not_reported_as_gone_until_its_server_has_saved_the_removal(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

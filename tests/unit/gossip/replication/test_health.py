@@ -252,14 +252,15 @@ def report_wait(node: ReplicationHarness, checks: int) -> None:
 
 def test_warning_is_passed_on_only_to_entries_that_have_waited_too() -> None:
     node = node_with_an_entry()
-    node.open_link(2)
     node.advance(2 * CHECK_INTERVAL)
     report_wait(node, checks=2)
     assert last_question(node).is_last
     old, young = next_batch(author(3)), next_batch(author(4))
-    for batch, checks in ((old, 10), (young, 2)):
-        node.receive_batches(2, batch)
+    for link, batch, checks in ((2, old, 10), (3, young, 2)):
+        node.open_link(link)
+        node.receive_batches(link, batch)
         node.handle(BatchesPersisted((batch,)))
+        assert node.core.persisted(batch.feed)
         report_wait(node, checks)
     assert not last_question(node).is_last
 
