@@ -303,10 +303,15 @@ def merge(
     if not state.work.has_room(size):
         return [Count("dropped.push_pull_limit")]
 
-    state.push_pull.is_due_after_stall = False
     state.push_pull.unconfirmed.difference_update(
         node.name for node in remote.nodes if node.state is State.ALIVE
     )
+    if state.push_pull.is_due_after_stall:
+        state.push_pull.is_due_after_stall = False
+        # A list omits the members that have been dead for a while.
+        listed = {node.name for node in remote.nodes}
+        for name in sorted(state.push_pull.unconfirmed - listed):
+            state.members.probe_soon(name)
     effects: list[Effect] = []
     if remote.rejected:
         effects.append(Count("dropped.node_state", amount=remote.rejected))
