@@ -541,9 +541,11 @@ class DeliveryHealth:
                 offers[signed] = Ranges(remaining)
         next_offers = question.successors[-1].offers if question.successors else None
         if question.offers and offers != question.offers:
-            # If none is left, listing the next ones at once saves a round trip, which
-            # takes many seconds on a link that stalls.
-            offers = offers or next_offers or {}
+            if not offers and next_offers and question.answer:
+                # Handing the wait over at once saves a round trip, which takes many
+                # seconds on a link that stalls.
+                offers = next_offers
+                question.seconds = min(question.answer.seconds, MAX_WAITED_SECONDS)
             question.offers = offers
             question.first_serial = question.first_serial or question.serial
             question.serial = next(self._serials)

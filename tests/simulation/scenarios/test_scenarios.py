@@ -151,6 +151,8 @@ NAT_SCRIPT_REGRESSIONS = (
     # The simulator reported a link as silent once a retransmission had got through, so
     # a paused laptop looked as if it had vanished.
     17000517,
+    # A laptop that woke up was slow to probe a member that the others no longer listed.
+    1798906907106,
 )
 
 FILE_SCENARIO_REGRESSIONS = (
@@ -338,6 +340,11 @@ def test_retention_behind_a_silent_link_does_not_end_a_warning() -> None:
 @pytest.mark.full
 def test_relay_does_not_report_an_entry_as_expired_while_it_is_fetching_it() -> None:
     assert_no_violations(BlockedRetentionScenario(60049))
+
+
+@pytest.mark.full
+def test_warning_survives_an_expiry_although_few_questions_get_through() -> None:
+    assert_no_violations(BlockedRetentionScenario(1798906907107))
 
 
 @pytest.mark.full
