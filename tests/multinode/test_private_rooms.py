@@ -6,9 +6,11 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from hashlib import sha256
+from itertools import chain, repeat
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -1252,6 +1254,24 @@ def test_no_keys_are_shared_while_a_rooms_members_cannot_be_read_from_disk() -> 
     assert dan.texts() == []
 
 
+@pytest.mark.full
+def test_keys_are_shared_although_their_room_could_not_be_read_once() -> None:
+    ann, _, _, dan, _ = family("bob say one; sync")
+    ann.key_searches_left = 0
+    ann.perform("invite", "dan history")
+    (search,) = (each for each in ann.effects if isinstance(each, FindRoomKeys))
+    ann.key_searches_left = 100
+    ann.access.known(ROOM).is_stale = True
+    rooms = ann.chat.private_rooms
+    results = chain([RefusedError("disk I/O error")], repeat(rooms.get(search.room)))
+
+    with patch.object(rooms, "get", side_effect=results):
+        ann.feed(ann.tables.room_keys.find_keys(search))
+
+    dan.receive(ann.batches())
+    assert dan.texts() == ["one"]
+
+
 def test_removal_that_could_not_be_read_from_disk_takes_effect_on_a_retry() -> None:
     ann, bob, *_ = family("ann kick cat")
     writes = bob.begin_writes(*ann.batches())
@@ -1411,6 +1431,20 @@ def test_answers_do_not_depend_on_which_rooms_are_cached() -> None:
         assert ann.texts(room) == dan.texts(room) == ["one", "two"]
         assert cat.texts(room) == ["one"]
     assert len(bob.chat.private_rooms.cache) == 1
+
+
+def test_sharing_of_keys_ends_although_the_rooms_evict_each_other() -> None:
+    nodes = family("ann say one")
+    ann, *_, dan, _ = nodes
+    play("ann found; ann say one", *nodes, room=WORK)
+    ann.chat.private_rooms.cache.limit = 0
+    ann.key_searches_left = 100
+
+    ann.feed(*(ann.request("invite", "dan history", room) for room in (ROOM, WORK)))
+    sync(*nodes)
+
+    assert dan.texts(ROOM) == dan.texts(WORK) == ["one"]
+    assert ann.key_searches_left > 0
 
 
 def test_room_without_local_members_is_not_loaded_into_memory() -> None:

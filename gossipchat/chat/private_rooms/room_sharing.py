@@ -59,8 +59,9 @@ class RoomSharing:
         self._rooms = rooms
         self._linked = linked
         self._append = append
-        self._unchecked: dict[bytes, None] = {}
-        """The IDs of the rooms that may have keys to send."""
+        self._unchecked: dict[bytes, set[KeyRecipient]] = {}
+        """The IDs of the rooms that may have keys to send, and who has had a turn since
+        each room changed. A room forgets that if it is evicted from the cache."""
         self._request: FindRoomKeys | None = None
         """The step that is in progress, until its keys are on disk."""
         self._resume_after = 0
@@ -75,7 +76,7 @@ class RoomSharing:
         """Look for keys to send in a room. Call this whenever the room changes."""
         if next(self._unserved(room), None) is None:
             return []
-        self._unchecked[room.id] = None
+        self._unchecked[room.id] = set()
         return self._state.call_later(SEND_DELAY, self._advance)
 
     def handle_persisted(self, write: Persist) -> list[Effect]:
@@ -139,11 +140,14 @@ class RoomSharing:
         """Start the next transfer, unless one is in progress."""
         while self._request is None and self._unchecked:
             room_id = next(iter(self._unchecked))
+            done = self._unchecked.pop(room_id)
             room = self._load(room_id)
-            recipient = None if room is None else next(self._unserved(room), None)
-            del self._unchecked[room_id]
-            if room is not None and recipient is not None:
-                self._unchecked[room_id] = None  # The rooms take turns.
+            if room is None:
+                continue
+            waiting = (each for each in self._unserved(room) if each not in done)
+            recipient = next(waiting, None)
+            if recipient is not None:
+                self._unchecked[room_id] = done | {recipient}  # The rooms take turns.
                 room.served.intersection_update(self._recipients(room))
                 room.served.add(recipient)
                 return self._find_keys(room_id, recipient, after=None)
@@ -192,11 +196,11 @@ class RoomSharing:
     def _is_still_wanted(self, request: FindRoomKeys) -> bool:
         """Return whether the recipient is unchanged since the store began its step."""
         room = self._load(request.room)
-        if room is None:
-            return False
-        if request.recipient in self._recipients(room):
-            return True
-        room.served.discard(request.recipient)
+        if room is not None:
+            if request.recipient in self._recipients(room):
+                return True
+            room.served.discard(request.recipient)
+        self._unchecked[request.room].discard(request.recipient)
         return False
 
     def _encryption_keys(self, request: FindRoomKeys, person: PersonId) -> Readers:
