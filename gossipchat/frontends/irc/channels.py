@@ -6,7 +6,7 @@ and sends the difference, so a change looks the same whichever client has made i
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from gossipchat.api import schema
 from gossipchat.api.private_room_text import (
@@ -104,6 +104,11 @@ class Channels:
         for note in channel.notes:
             if previous is None or note not in previous.notes:
                 self._output.notice(note, channel.name)
+
+    def show_topic(self, name: str, topic: str, source: str) -> None:
+        """Update only a channel's topic, which saves listing all of its members."""
+        if channel := self.joined.get(name):
+            self.show(replace(channel, topic=topic), source)
 
     def close(self, name: str, reason: str) -> None:
         """Take the client out of a channel, if it is in it."""

@@ -162,14 +162,21 @@ class MessageRelay:
 
     async def _refresh_channel(self, message: schema.Message) -> None:
         room = message.conversation
-        if message.kind is MessageKind.TOPIC and room in self._channels.joined:
+        channels = self._channels
+        if message.kind is MessageKind.TOPIC and room in channels.joined:
             # A topic that arrives late need not be the one that counts.
-            channel = await self._channels.look_up(room)
-            is_current = channel.topic == message.text
+            topic = (await self._api.request(schema.RoomRequest(room=room))).topic
+            is_current = topic == message.text
             sender = source_of(message.sender, message.nick)
-            self._channels.show(channel, sender if is_current else SERVER_NAME)
-        elif message.kind is MessageKind.ARCHIVE or self._may_open_channel(message):
-            await self._channels.refresh(room)
+            channels.show_topic(room, topic, sender if is_current else SERVER_NAME)
+        elif self._archives_own_room(message) or self._may_open_channel(message):
+            await channels.refresh(room)
+
+    def _archives_own_room(self, message: schema.Message) -> bool:
+        """Return whether a message archives or reopens a room that the person is in."""
+        room = message.conversation
+        is_member = room in self._channels.joined or room in self._channels.archived
+        return message.kind is MessageKind.ARCHIVE and is_member
 
     def _may_open_channel(self, message: schema.Message) -> bool:
         is_private = message.conversation.startswith("&")

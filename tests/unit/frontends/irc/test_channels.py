@@ -1,9 +1,12 @@
 """Tests that a client's channels follow its person's rooms."""
 
+from unittest.mock import patch
+
 from gossipchat.base.types import room_name
 from gossipchat.chat.model.bodies import Addition, Archive, Invitation, Kick, Say, Topic
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.frontends.irc.relay import MAX_MEMBERSHIP_DELAY_MS
+from gossipchat.node.services.messaging.rooms import RoomService
 from testbed.deferreds import result_of
 from tests.unit.frontends.irc.builders import (
     LOBBY,
@@ -79,6 +82,23 @@ def test_client_ends_up_with_the_current_topic_and_hears_of_it_once(
     bert.send(LOBBY, Topic(text="older"))
     bert.send(LOBBY, Topic(text="newer"))
     assert texts(client.receive(), "TOPIC") == ["newer"]
+
+
+def test_new_topics_and_other_peoples_archives_do_not_list_any_members(
+    server: Server,
+) -> None:
+    """A list takes time for everyone in the cluster, and messages wait behind it."""
+    bert = server.node.remote("bert")
+    client = server.sign_in()
+
+    with patch.object(
+        RoomService, "members", autospec=True, side_effect=RoomService.members
+    ) as members:
+        bert.send(OPS, Archive(is_archived=True))
+        bert.send(LOBBY, Topic(text="news"))
+        assert texts(client.receive(), "TOPIC") == ["news"]
+
+    members.assert_not_called()
 
 
 def test_archiving_closes_a_channel_and_restoring_opens_it(server: Server) -> None:
