@@ -25,7 +25,7 @@ from math import ceil
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.types import AuthorKey, FeedId, NodeName
+from gossipchat.base.types import AuthorKey, BoundedDict, FeedId, NodeName
 from gossipchat.gossip.effects import MemberIdentified
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication.events import (
@@ -91,6 +91,9 @@ MAX_RANGES_PER_OFFER = 4
 MAX_CONFIRMED_RANGES = 4
 """Number of separate ranges of confirmed changes that are remembered for a member. The
 changes in the others are confirmed again."""
+
+MAX_INTERRUPTED = 64
+"""Number of dead members whose open questions are remembered."""
 
 _Entries = dict[FeedId, Ranges]
 
@@ -269,6 +272,8 @@ class DeliveryHealth:
         self._inventory = state.inventory
         self._overlay = overlay
         self._contacts: dict[AuthorKey, _Contact] = {}
+        self._interrupted = BoundedDict[AuthorKey, _Contact](MAX_INTERRUPTED)
+        """The members that were declared dead while our question was open."""
         self._session = state.rng.getrandbits(32)
         self._incoming_fault = LinkFault.UNKNOWN
         self._checks = 0
@@ -339,10 +344,14 @@ class DeliveryHealth:
     def member_changed(self, member: MemberIdentified) -> None:
         """Record whether messages are expected to reach a member."""
         if not (member.reachable and member.has_log and self._state.has_log):
-            self._contacts.pop(member.key, None)
+            contact = self._contacts.pop(member.key, None)
+            if contact is not None and contact.question is not None:
+                contact.question.successors.clear()
+                self._interrupted.put(member.key, contact)
         elif member.key in self._contacts:
             self._contacts[member.key].member = member
         else:
+            self._interrupted.pop(member.key, None)
             self._contacts[member.key] = _Contact(member=member)
 
     def link_opened(self, peer: AuthorKey) -> None:
@@ -397,7 +406,7 @@ class DeliveryHealth:
         contact = self._contacts.get(sender)
         question = contact.question if contact else None
         if contact is None or question is None:
-            return []
+            return self._withdraw_expired(sender, answer)
         first_serial = question.first_serial or question.serial
         if not first_serial <= answer.serial <= question.serial:
             return []
@@ -423,6 +432,18 @@ class DeliveryHealth:
             contact.question.seconds = min(answer.seconds, MAX_WAITED_SECONDS)
             contact.question.answer = answer
         return self._ask(contact, contact.question)
+
+    def _withdraw_expired(
+        self, sender: AuthorKey, answer: DeliveryAnswer
+    ) -> list[Effect]:
+        """Tell a member that we list as dead if it waits for entries that are gone."""
+        contact = self._interrupted.get(sender)
+        if contact is None or contact.question is None:
+            return []
+        question = contact.question
+        effects = self._ask(contact, question)
+        was_withdrawn = question.first_serial is not None
+        return effects if was_withdrawn and answer.serial != question.serial else []
 
     def _note_successor(self, contact: _Contact, question: _Question) -> None:
         """Record which entries are queuing up behind those of an open question."""

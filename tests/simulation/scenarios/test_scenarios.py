@@ -348,6 +348,11 @@ def test_warning_survives_an_expiry_although_few_questions_get_through() -> None
 
 
 @pytest.mark.full
+def test_expired_offer_is_withdrawn_from_a_member_that_is_taken_for_dead() -> None:
+    assert_no_violations(BlockedRetentionScenario(80083))
+
+
+@pytest.mark.full
 def test_true_warning_about_a_member_is_not_checked_against_its_clone() -> None:
     assert_no_violations(RestoreScenario(1798890459102))
 
