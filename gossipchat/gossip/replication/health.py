@@ -868,11 +868,16 @@ def _send(
 
 def _note_session(contact: _Contact, session: int) -> None:
     # A member can restart with an older disk before anyone declares it dead.
-    if session != contact.session:
-        contact.session = session
-        contact.confirmed = NO_RANGES
-        contact.latest_serial = 0
-        contact.wait = None
+    if session == contact.session:
+        return
+    contact.session = session
+    contact.confirmed = NO_RANGES
+    contact.latest_serial = 0
+    if contact.wait is not None:
+        # The wait goes on if the new process offers the same entries. Starting over
+        # would hide a blockage for as long as a member and its clone ask in turn.
+        contact.wait.serial = 0
+        contact.wait.silent_checks = MAX_UNREPEATED_CHECKS + 1
 
 
 def _confirm(contact: _Contact, changes: Ranges) -> None:

@@ -353,6 +353,12 @@ def test_expired_offer_is_withdrawn_from_a_member_that_is_taken_for_dead() -> No
 
 
 @pytest.mark.full
+@pytest.mark.parametrize("seed", [24, 83])
+def test_questions_from_a_member_and_its_clone_do_not_restart_a_wait(seed: int) -> None:
+    assert_no_violations(FaultScenario(seed))
+
+
+@pytest.mark.full
 def test_true_warning_about_a_member_is_not_checked_against_its_clone() -> None:
     assert_no_violations(RestoreScenario(1798890459102))
 
