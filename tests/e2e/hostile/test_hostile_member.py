@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import pytest
 
+from gossipchat.base.errors import UsageError
 from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.gossip.log.batch import Batch
@@ -312,6 +313,13 @@ class HonestTeam:
 
         def is_intact(room: str) -> bool:
             checks[room] += 1
+            # Paging through a flood takes minutes, so it must not start too early.
+            latest = next(reversed(self._sent[room]))
+            try:
+                self.anna.request("message", target=latest)
+            except UsageError as exc:
+                damage[room] = [f"{latest}: {exc}"]
+                return False
             damage[room] = list(self._find_damage(room).values())
             return not damage[room]
 
