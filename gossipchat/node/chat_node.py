@@ -141,8 +141,19 @@ class ChatNode:
         self._shared_preferences: dict[PersonId, SharedPreferences] = {}
         self._views: dict[PersonId, PersonView] = {}
         self._followed_roster: TeamRoster | None = None
-        self._refreshes = RefreshScheduler(self._reactor, self._conversation_lists)
-        self._open_services(new_file_worker)
+
+        storage.connect(member)
+        self._build_people()
+        self._build_messaging(new_file_worker)
+        self._build_alerts()
+        self._build_team()
+
+        # Callbacks are registered last, so that none can find a part missing.
+        self._connect_storage()
+        self._connect_events()
+        self._connect_warnings()
+        if self.host is not None:
+            self._connect_shared_preferences()
 
     def view(self, person: PersonId) -> PersonView:
         """
@@ -204,82 +215,6 @@ class ChatNode:
         """
         return self._watching[kind].add(watcher)
 
-    def _open_services(self, new_file_worker: Callable[[], Executor]) -> None:
-        member = self.member
-        storage = self.storage
-        storage.connect(member)
-        storage.effects.on_delivered = self._handle_delivered
-        storage.on_trimmed = self._history_trimmed
-        # Most of chat's events are of no interest to the member, so they stop here.
-        member.driver.on_event = self._handle_event
-        self.revocations = Revocations(
-            StoredRevocationFeed(member, storage), self._reactor
-        )
-        self._follow_devices()
-        member.warnings.add_source(self.revocations.warnings)
-        self.people = PeopleService(
-            member.peer.chat,
-            member.driver.feed,
-            self._reactor.seconds,
-            member.peer.name_of,
-        )
-        member.warnings.add_source(member.peer.chat.people.trust.warnings)
-        member.warnings.add_source(member.peer.chat.private_rooms.warnings)
-        self.people.watch(PersonChanged, self._person_changed)
-        self.servers = Servers(member, self.people)
-        member.warnings.add_source(self.servers.warnings)
-        self.host_requests = HostRequests(member)
-        self.accounts = Accounts(
-            files=member.files,
-            people=self.people,
-            revocations=self.revocations,
-            wall_ms=wall_ms,
-        )
-        member.warnings.add_source(self.accounts.warnings)
-        self.push = PushSubscriptions(
-            member,
-            accounts=self.accounts,
-            revocations=self.revocations,
-            view=self.view,
-            web_url=lambda: self.web_url,
-        )
-        self.message_service = MessageService(
-            member, self._reactor, self._read_messages, storage.write
-        )
-        self.room_service = RoomService(member, self.message_service)
-        self.file_service = FileService(member, self._reactor, storage, new_file_worker)
-        disk_effects = get_args(files.DiskEffect)
-        member.driver.add_handlers(
-            dict.fromkeys(disk_effects, self.file_service.perform)
-        )
-        storage.file_usage = self.file_service.usage
-        storage.store.scrubber.on_erased = self._batches_erased
-        member.resources.on_close(self.file_service.close)
-        self._preferences = PreferenceFiles(
-            member.files,
-            member.settings.data,
-            rooms=self.member.peer.chat.private_rooms,
-            order_key=lambda: self.member.peer.chat.handovers.order_key,
-        )
-        member.resources.on_close(self._refreshes.stop)
-        self.outages = OutageLog(member, storage, self.people)
-        member.watch_members(self.outages.handle_member)
-        member.resources.on_close(self.outages.stop)
-        self._open_alerts()
-        if member.peer.chat.people.roster is not None:
-            self._open_host()
-        if member.peer.team is not None:
-            self.team_admin = TeamAdmin(
-                member, member.peer.team, self.people, self._reactor, storage
-            )
-            member.warnings.add_source(self.team_admin.warnings)
-            added_devices = AddedDevices(member.key, member.peer.team, self.people)
-            member.warnings.add_source(added_devices.problems)
-            member.resources.on_close(self.team_admin.stop)
-            self.hosting = Hosting(
-                member, self.people, self.servers, self.host_requests, self.team_admin
-            )
-
     def start(self) -> None:
         """
         Start the protocols and the file service.
@@ -297,6 +232,129 @@ class ChatNode:
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
+
+    # --- Building the parts -----------------------------------------------------------
+    # A part's cleanup is registered at once, because building a later part can fail.
+
+    def _build_people(self) -> None:
+        member = self.member
+        self.people = PeopleService(
+            member.peer.chat,
+            member.driver.feed,
+            self._reactor.seconds,
+            member.peer.name_of,
+        )
+        self.servers = Servers(member, self.people)
+        self.host_requests = HostRequests(member)
+        self.revocations = Revocations(
+            StoredRevocationFeed(member, self.storage), self._reactor
+        )
+        # Sessions and webhooks are checked against these devices as they are loaded.
+        self._follow_devices()
+        self.accounts = Accounts(
+            files=member.files,
+            people=self.people,
+            revocations=self.revocations,
+            wall_ms=wall_ms,
+        )
+
+    def _build_messaging(self, new_file_worker: Callable[[], Executor]) -> None:
+        member = self.member
+        storage = self.storage
+        self.message_service = MessageService(
+            member, self._reactor, self._read_messages, storage.write
+        )
+        self.room_service = RoomService(member, self.message_service)
+        self.file_service = FileService(member, self._reactor, storage, new_file_worker)
+        member.resources.on_close(self.file_service.close)
+        self._preferences = PreferenceFiles(
+            member.files,
+            member.settings.data,
+            rooms=member.peer.chat.private_rooms,
+            order_key=lambda: member.peer.chat.handovers.order_key,
+        )
+        self._refreshes = RefreshScheduler(self._reactor, self._conversation_lists)
+        member.resources.on_close(self._refreshes.stop)
+        self.outages = OutageLog(member, storage, self.people)
+        member.resources.on_close(self.outages.stop)
+
+    def _build_alerts(self) -> None:
+        member = self.member
+        self.push = PushSubscriptions(
+            member,
+            accounts=self.accounts,
+            revocations=self.revocations,
+            view=self.view,
+            web_url=lambda: self.web_url,
+        )
+        self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
+        self.interruptions = Interruptions(
+            member, people=self.people, servers=self.servers, push=self.push
+        )
+        self.warning_notifications = WarningNotifications(
+            member, readers=self._readers_to_notify
+        )
+        member.resources.on_close(self.warning_notifications.stop)
+
+    def _build_team(self) -> None:
+        member = self.member
+        if member.peer.chat.people.roster is not None:
+            self.host = Host(self)
+        if member.peer.team is not None:
+            self.team_admin = TeamAdmin(
+                member, member.peer.team, self.people, self._reactor, self.storage
+            )
+            member.resources.on_close(self.team_admin.stop)
+            self.hosting = Hosting(
+                member, self.people, self.servers, self.host_requests, self.team_admin
+            )
+
+    # --- Connecting the parts ---------------------------------------------------------
+
+    def _connect_storage(self) -> None:
+        storage = self.storage
+        storage.effects.on_delivered = self._handle_delivered
+        storage.on_trimmed = self._history_trimmed
+        storage.file_usage = self.file_service.usage
+        storage.store.scrubber.on_erased = self._batches_erased
+
+    def _connect_events(self) -> None:
+        member = self.member
+        # Most of chat's events are of no interest to the member, so they stop here.
+        member.driver.on_event = self._handle_event
+        disk_effects = get_args(files.DiskEffect)
+        member.driver.add_handlers(
+            dict.fromkeys(disk_effects, self.file_service.perform)
+        )
+        member.watch_members(self.outages.handle_member)
+        self.people.watch(PersonChanged, self._person_changed)
+        self.webhooks.serve(self.host_requests)
+
+    def _connect_warnings(self) -> None:
+        peer = self.member.peer
+        warnings = self.member.warnings
+        warnings.operator = self.interruptions.reader
+        warnings.label_of = self.people.member_label
+        warnings.add_source(self.revocations.warnings)
+        warnings.add_source(peer.chat.people.trust.warnings)
+        warnings.add_source(peer.chat.private_rooms.warnings)
+        warnings.add_source(self.servers.warnings)
+        warnings.add_source(self.accounts.warnings)
+        warnings.add_source(self.interruptions.problems)
+        if peer.team is not None and self.team_admin is not None:
+            warnings.add_source(self.team_admin.warnings)
+            added_devices = AddedDevices(self.member.key, peer.team, self.people)
+            warnings.add_source(added_devices.problems)
+
+    def _connect_shared_preferences(self) -> None:
+        people = [each.person for each in self.member.peer.chat.linked]
+        for person in dict.fromkeys([self.people.owner, *people]):
+            self._share_preferences(person)
+        shared = self._shared_preferences
+        self.member.warnings.add_source(shared[self.people.owner].warnings)
+        self.member.resources.on_close(self._stop_sharing_preferences)
+
+    # --- Running ----------------------------------------------------------------------
 
     async def _record_use_of_sessions(self) -> None:
         while True:
@@ -362,36 +420,12 @@ class ChatNode:
         self.member.driver.feed_from_thread(erased)
         self._reactor.callFromThread(self.file_service.records_changed)
 
-    def _open_alerts(self) -> None:
-        member = self.member
-        self.webhooks = Webhooks(member, self.people, self.revocations, self.view)
-        self.webhooks.serve(self.host_requests)
-        self.interruptions = Interruptions(
-            member, people=self.people, servers=self.servers, push=self.push
-        )
-        member.warnings.add_source(self.interruptions.problems)
-        member.warnings.operator = self.interruptions.reader
-        member.warnings.label_of = self.people.member_label
-        self.warning_notifications = WarningNotifications(
-            member, readers=self._readers_to_notify
-        )
-        member.resources.on_close(self.warning_notifications.stop)
-
     def _readers_to_notify(self) -> list[tuple[PersonView, WarningReader]]:
         with suppress(RefusedError):
             self.view(self.people.owner)  # No client may have connected yet.
         return [
             (view, self.interruptions.reader(view)) for view in self._views.values()
         ]
-
-    def _open_host(self) -> None:
-        self.host = Host(self)
-        people = [each.person for each in self.member.peer.chat.linked]
-        for person in dict.fromkeys([self.people.owner, *people]):
-            self._share_preferences(person)
-        shared = self._shared_preferences
-        self.member.warnings.add_source(shared[self.people.owner].warnings)
-        self.member.resources.on_close(self._stop_sharing_preferences)
 
     def _stop_sharing_preferences(self) -> None:
         for shared in self._shared_preferences.values():
