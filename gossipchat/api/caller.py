@@ -71,9 +71,11 @@ class Caller(ClusterCaller):
         self._registry = registry
 
     def close(self) -> None:
-        """Log out and discard all uploads, because the client has disconnected."""
+        """Go offline and discard all uploads, because the client has disconnected."""
         self.is_closed = True
-        self.log_out()
+        if self._login is not None:
+            self._login.end()
+            self._login = None
         for upload_id in list(self.uploads):
             self.discard_upload(upload_id)
 
@@ -188,23 +190,16 @@ class Caller(ClusterCaller):
         Show the connection's person as online.
 
         If ``bot`` is given, that bot goes online instead, and the connection acts as
-        the bot until it logs out.
+        the bot until it closes.
         """
         view = self.view_as(bot)
         if self._login is not None:
             if self._login.person != view.id:
                 raise RefusedError(
-                    "someone else is logged in on this connection; log out first"
+                    "someone else is logged in on this connection; open another one"
                 )
             return
         self._login = self.node.people.go_online(view.id)
-
-    def log_out(self, reason: str | None = None) -> None:
-        """End the online session that ``log_in`` started, if there is one."""
-        login = self._login
-        self._login = None
-        if login is not None:
-            login.end(reason)
 
     # --- Uploads ----------------------------------------------------------------------
 

@@ -131,12 +131,6 @@ def _login(caller: Caller, request: schema.LoginRequest) -> schema.PersonInfo:
 
 
 @HANDLERS.register
-def _logout(caller: Caller, request: schema.LogoutRequest) -> schema.Done:
-    caller.log_out(request.text)
-    return schema.Done()
-
-
-@HANDLERS.register
 async def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
     """Change the caller's handle or display name."""
     if request.nick is None and request.name is None:

@@ -229,16 +229,6 @@ class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="lo
     """The client's IANA time zone, for dates in searches and for new quiet hours."""
 
 
-class LogoutRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="logout"):
-    """
-    Go offline on this connection, with ``text`` as the reason. You stay signed in.
-    """
-
-    access = Access.SIGNED_IN
-
-    text: str | None = None
-
-
 class NickRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="nick"):
     """Change your handle, your display name or both."""
 

@@ -80,13 +80,11 @@ def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
         assert zoe_on(ann) == (False, "tea")
         lab.wait_for(lambda: zoe_on(bob) == (False, "tea"))
 
-        zoe.request("logout", text="good night")
-        assert zoe_on(ann) is None
+    def has_gone_offline() -> bool:
+        return not [row for row in updates.rows if row["nick"] == "zoe"][-1]["online"]
 
-    def reasons() -> list[str]:
-        return [row["reason"] for row in updates.rows if row.get("reason")]
-
-    lab.wait_for(lambda: reasons() == ["good night"])
+    lab.wait_for(lambda: zoe_on(ann) is None)
+    lab.wait_for(has_gone_offline)
     assert zoe_on(bob) is None
 
 

@@ -34,7 +34,7 @@ READS = """
 """.split()  # noqa: SIM905
 
 KEEP_NOTHING = """
-    away cancel_fetch cancel_upload logout resume send_test_push stop tags typing
+    away cancel_fetch cancel_upload resume send_test_push stop tags typing
 """.split()  # noqa: SIM905
 
 WRITE_LIKE_ANOTHER = {

@@ -184,7 +184,6 @@ PROBES: dict[str, list[JsonObject]] = {
     "archive": [{"room": ROOM}],
     "people": [*FOLLOW, {"online": True, "follow": True}],
     "login": [{"nick": "vera"}, {}],
-    "logout": NO_FIELDS,
     "nick": [{"nick": "vera"}, {"name": "vera"}],
     "away": [{"text": "tea"}],
     "verify": [{"user": "vera"}],

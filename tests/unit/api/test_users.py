@@ -46,7 +46,7 @@ def test_presence_lists_the_rooms_joined_by_any_of_a_persons_clients() -> None:
     assert presence(node) == [("alice", ("#garden",), None)]
 
 
-def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
+def test_users_request_reports_profiles_and_changes_in_presence() -> None:
     node = FakeNode()
     follower = InMemoryClient(node)
     follower.request(1, "people", online=True, follow=True)
@@ -56,13 +56,13 @@ def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
     zoe.call("join", room="lobby")
 
     (listed,) = zoe.items_of("people", online=True)
-    assert (listed["name"], listed["since"], listed["reason"]) == ("Zoe Lee", NOW, None)
+    assert (listed["name"], listed["since"]) == ("Zoe Lee", NOW)
 
     zoe.call("part", room="lobby")
-    zoe.call("logout", text="good night")
-    *_, parted, logged_out = items(follower.receive())
+    zoe.disconnect()
+    *_, parted, gone = items(follower.receive())
     assert (parted["online"], parted["rooms"]) == (True, [])
-    assert (logged_out["online"], logged_out["reason"]) == (False, "good night")
+    assert not gone["online"]
 
 
 def test_people_stream_includes_offline_people_and_reports_renaming_and_muting() -> (
@@ -95,11 +95,10 @@ def test_default_sender_is_the_logged_in_user_or_else_the_node_owner() -> None:
     client.request(2, "login", nick="zoe")
     client.request(3, "say", room="lobby", text="hi")
     client.request(4, "say", room="lobby", text="hi", nick="bot")
-    client.request(5, "logout")
-    client.request(6, "say", room="lobby", text="hi")
+    client.request(5, "say", room="lobby", text="hi")
 
     senders = [message["nick"] for message in client.items_of("tail")]
-    assert senders == ["alice", "zoe", "bot", "alice"]
+    assert senders == ["alice", "zoe", "bot", "zoe"]
 
 
 def test_away_request_is_refused_before_login() -> None:
@@ -110,7 +109,7 @@ def test_second_person_cannot_log_in_on_the_same_connection() -> None:
     client = InMemoryClient(FakeNode())
     client.call("login", nick="zoe")
 
-    assert "log out first" in client.error("login", nick="yan")
+    assert "open another one" in client.error("login", nick="yan")
 
 
 def test_slow_reader_receives_only_the_latest_state_of_each_user() -> None:
