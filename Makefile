@@ -9,7 +9,7 @@ PYTEST = tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
 	--no-fold-skipped
 MAIN_SUITE := (daily or not (processes or full))
 
-.PHONY: install run test test-full lint docs install-bench bench clean
+.PHONY: install run test test-full lint generate docs install-bench bench clean
 
 # Install gossipchat in .venv. To use it, run: source .venv/bin/activate
 install: .venv/installed
@@ -32,6 +32,11 @@ test-full: .venv/fully-tested optional-web-tools
 
 # Check style, types and layers. This needs Node.js 18 or newer and npm.
 lint: lint-web lint-python
+
+# Refresh every file that is derived from the code. An existing .venv is used as it is.
+generate: $(if $(wildcard .venv/tested),,.venv/tested)
+	$(BIN)/python -m tools.generate $(ARGS)
+	$(BIN)/python tools/web-api-types
 
 # Build the documentation site in build/docs. A broken link fails the build.
 docs: .venv/documented

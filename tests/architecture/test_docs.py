@@ -36,12 +36,12 @@ def load_example_config(page: str, directory: Path) -> NodeSettings:
 
 
 def test_table_of_data_files_is_up_to_date() -> None:
-    """To update it, run ``python -m tools.generate.data_files_page``."""
+    """To update it, run ``make generate``."""
     assert read_page("reference/storage-format.md") == render_data_files_page()
 
 
 def test_node_options_page_is_up_to_date() -> None:
-    """To update it, run ``python -m tools.generate.options_page``."""
+    """To update it, run ``make generate``."""
     assert read_page("reference/node-options.md") == render_options_page()
 
 

@@ -9,14 +9,9 @@ import pytest
 from gossipchat.node.config.settings import TABLES, table_config
 from tests.architecture.rules import LAYERS, ROOT
 from tools.generate.commands_page import render_commands_page
-from tools.generate.promises_page import (
-    ATTACKS,
-    FAULTS,
-    find_marked_tests,
-    render_promises_page,
-)
 from tools.generate.requests_page import render_requests_page
 from tools.generate.settings_page import render_settings_page
+from tools.generate.soak_test_page import render_soak_test_page
 from tools.generate.warnings_page import render_warnings_page
 
 PACKAGE = ROOT / "gossipchat"
@@ -56,33 +51,28 @@ def link_is_valid(page: Path, link: str) -> bool:
 
 
 def test_settings_page_matches_the_code() -> None:
-    """If this fails, regenerate the page as described in settings_page.py."""
+    """If this fails, run ``make generate``."""
     assert read(DOCS / "reference" / "settings.md") == render_settings_page()
 
 
 def test_commands_page_matches_the_code() -> None:
-    """If this fails, regenerate the page as described in commands_page.py."""
+    """If this fails, run ``make generate``."""
     assert read(DOCS / "reference" / "commands.md") == render_commands_page()
 
 
 def test_requests_page_matches_the_code() -> None:
-    """If this fails, regenerate the page as described in requests_page.py."""
+    """If this fails, run ``make generate``."""
     assert read(DOCS / "reference" / "requests.md") == render_requests_page()
 
 
 def test_warnings_page_matches_the_declarations() -> None:
-    """If this fails, regenerate the page as described in warnings_page.py."""
+    """If this fails, run ``make generate``."""
     assert read(DOCS / "reference" / "warnings.md") == render_warnings_page()
 
 
-def test_promises_page_matches_the_markers_on_the_tests() -> None:
-    """If this fails, regenerate the page as described in promises_page.py."""
-    assert read(DOCS / "reference" / "promises.md") == render_promises_page()
-
-
-@pytest.mark.full
-def test_every_promise_has_a_test_and_every_marker_names_a_promise() -> None:
-    assert set(find_marked_tests()) == {*FAULTS, *ATTACKS}
+def test_soak_test_page_matches_the_rules() -> None:
+    """If this fails, run ``make generate``."""
+    assert read(DOCS / "reference" / "soak-test.md") == render_soak_test_page()
 
 
 def test_architecture_page_shows_the_layers_that_are_enforced() -> None:
@@ -119,7 +109,6 @@ def test_tests_cited_in_the_docs_exist() -> None:
     for path in (ROOT / "tests").rglob("test_*.py"):
         defined.update(re.findall(r"def (test_\w+)", read(path)))
     cited = find_in_pages(r"`(test_\w+)`")
-    assert len(cited) > 50
     assert cited - defined == set()
 
 

@@ -22,7 +22,7 @@ def test_nothing_in_the_listing_has_been_removed_or_changed(promised: set[str]) 
 
     assert not broken, (
         f"The code no longer keeps these promises:\n{broken}\nRestore them. If they"
-        f" have never been released, run `{COMMAND} --replace`."
+        f" have never been released, run `{COMMAND} ARGS=--replace`."
     )
 
 

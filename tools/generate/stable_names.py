@@ -1,11 +1,9 @@
 """
 Generate docs/reference/stable-names.txt, the listing of everything that 1.x keeps.
 
-    python -m tools.generate.stable_names
-
 Each line is one promise. A compatible change only adds lines, so whatever must not grow
-is on one line, such as the required fields of a request. The command refuses to drop a
-line without ``--replace``, which is only for promises that have not been released.
+is on one line, such as the required fields of a request. ``make generate`` refuses to
+drop a line without ``ARGS=--replace``, which is only for unreleased promises.
 """
 
 import argparse
@@ -55,7 +53,7 @@ from tools.generate.stable_python import enumeration_lines, python_lines
 
 LISTING = Path(__file__).parents[2] / "docs" / "reference" / "stable-names.txt"
 
-COMMAND = "python -m tools.generate.stable_names"
+COMMAND = "make generate"
 
 HEADER = f"""\
 # Everything that every 1.x release keeps, one promise per line. See stability.md.
@@ -111,7 +109,7 @@ def main() -> None:
     sections = current_promises()
     dropped = set() if may_drop else listed_promises().difference(*sections.values())
     if dropped:
-        advice = "Restore these, or pass --replace if they were never released:"
+        advice = "Restore these, or pass ARGS=--replace if they were never released:"
         sys.exit("\n".join([advice, *sorted(dropped)]))
     blocks = [
         "\n".join([f"# {title}", *lines, ""]) for title, lines in sections.items()

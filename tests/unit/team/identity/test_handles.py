@@ -81,7 +81,7 @@ def test_every_unicode_confusable_is_detected_as_a_look_alike_of_its_prototype()
 
 def test_generated_table_of_confusable_characters_is_up_to_date() -> None:
     source = Path(confusables.__file__).read_text(encoding="ascii")
-    assert source == confusables_table.render() + "\n"
+    assert source == confusables_table.render()
 
 
 @pytest.mark.parametrize(
