@@ -626,9 +626,7 @@ class RemotePerson:
     def rename(self, handle: str, name: str | None = None) -> None:
         self.node.people.rename(self.id, handle=handle, name=name)
 
-    def set_presence(
-        self, *rooms: str, away: str | None = None, reason: str | None = None
-    ) -> None:
+    def set_presence(self, *rooms: str, away: str | None = None) -> None:
         """Report this person as online in exactly the given rooms."""
         wanted = [PublicRoom(room_name(room)) for room in rooms]
         for room in self.view.rooms.joined():
@@ -636,14 +634,14 @@ class RemotePerson:
                 self.view.sidebar.close(room)
         for room in wanted:
             self.view.sidebar.open(room)
-        self._set_sessions([SessionState(away=away)], reason)
+        self._set_sessions([SessionState(away=away)])
 
-    def go_offline(self, reason: str | None = None) -> None:
-        self._set_sessions([], reason)
+    def go_offline(self) -> None:
+        self._set_sessions([])
 
-    def _set_sessions(self, sessions: list[SessionState], reason: str | None) -> None:
+    def _set_sessions(self, sessions: list[SessionState]) -> None:
         self.node.wall_ms = self._observer.wall_ms
-        changed = SessionsChanged(person=self.id, sessions=sessions, reason=reason)
+        changed = SessionsChanged(person=self.id, sessions=sessions)
         self.node.driver.feed(changed)
         self.node.clock.advance(1)  # Presence is published at a limited rate.
 

@@ -446,8 +446,7 @@ def format_person_change(person: schema.PersonInfo) -> str:
     if person.is_removed:
         return f"{nick} is no longer here"
     if not person.online:
-        reason = escape_controls(f" ({person.reason})") if person.reason else ""
-        return f"{nick} is offline{reason}"
+        return f"{nick} is offline"
     node = escape_invisible(person.node or "")
     rooms = escape_controls(" ".join(person.rooms)) or "no rooms"
     availability = escape_controls(format_availability(person))

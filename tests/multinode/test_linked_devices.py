@@ -952,6 +952,6 @@ def test_person_is_listed_once_and_is_online_while_any_of_their_devices_is(
     assert all(change.online and change.reachable for change in changes)
     assert changes[-1].node == "phone"
 
-    on_phone.end("bye")
+    on_phone.end()
     bert.see(phone)
-    assert [change.reason for change in changes if not change.online] == ["bye"]
+    assert [change.node for change in changes if not change.online] == ["phone"]

@@ -35,9 +35,6 @@ ONE_PERSON_OUTSIDE_A_TEAM = (
     " their own node"
 )
 
-_PersonUpdate = tuple[PersonId, str | None]
-"""A person who has changed, and the reason that they gave for leaving, if any."""
-
 
 def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
     """Describe a person to the caller."""
@@ -92,15 +89,14 @@ def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
     else:
         initial = [person.id for person in people.table.all()]
 
-    def render(update: _PersonUpdate) -> schema.PersonInfo:
-        person, reason = update
-        info = replace(person_info(caller, people.table.get(person)), reason=reason)
+    def render(person: PersonId) -> schema.PersonInfo:
+        info = person_info(caller, people.table.get(person))
         return with_rooms(caller, info) if request.rooms else info
 
-    def watch(queue: Callable[[_PersonUpdate], None]) -> Unsubscribe:
+    def watch(queue: Callable[[PersonId], None]) -> Unsubscribe:
         def handle_person(person: PersonId) -> None:
             if not request.online or people.presence.get(person) is not None:
-                queue((person, None))
+                queue(person)
 
         def handle_membership(room: PublicRoom, person: PersonId) -> None:
             if request.rooms:
@@ -108,18 +104,17 @@ def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
 
         return call_all(
             caller.view.rooms.watch_members(handle_membership),
-            people.watch(Presence, lambda new: queue((new.person, new.reason))),
+            people.watch(Presence, lambda new: queue(new.person)),
             people.watch(PersonChanged, lambda new: handle_person(new.person.id)),
             caller.view.mutes.watch_people(handle_person),
             caller.view.do_not_disturb.watch(handle_person),
         )
 
-    updates: list[_PersonUpdate] = [(person, None) for person in initial]
     return Listing(
-        lambda: updates,
+        lambda: initial,
         render,
         watch=watch if request.follow else None,
-        key=lambda update: update[0],
+        key=lambda person: person,
     )
 
 

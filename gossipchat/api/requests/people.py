@@ -77,9 +77,6 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     """The public rooms that the person is in. Only ``people`` lists them."""
     away: Stable[str | None] = None
     since: IsoTime | None = None
-    reason: str | None = None
-    """The reason that the person gave for leaving. It is set only in a streamed
-    update."""
 
     def describe_devices(self) -> str:
         """List the devices by name, and mark the primary one if there are several."""

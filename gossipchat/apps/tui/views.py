@@ -181,8 +181,7 @@ def _describe_presence_change(
         # because their laptop is asleep.
         return None
     if not person.online:
-        reason = f" ({person.reason})" if person.reason else ""
-        return escape_controls(f"went offline{reason}")
+        return "went offline"
     if previous.nick != person.nick:
         return f"changed their nick from {escape_invisible(previous.nick)}"
     if previous.away == person.away:

@@ -25,8 +25,6 @@ class Profile(Struct, frozen=True, kw_only=True, omit_defaults=True):
     state: SessionState | None = None
     """None if the person has gone offline."""
     since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
-    reason: str | None = None
-    """The reason that the person gave when they went offline."""
 
 
 class Presence(SessionState, frozen=True, kw_only=True):
@@ -41,8 +39,6 @@ class Presence(SessionState, frozen=True, kw_only=True):
     """Whether this node considers the person's node alive."""
     online: bool = True
     """False in the notification that the person has gone offline."""
-    reason: str | None = None
-    """Set only in the notification that the person has gone offline."""
 
 
 class SessionsChanged(Struct, frozen=True, kw_only=True):
@@ -54,8 +50,6 @@ class SessionsChanged(Struct, frozen=True, kw_only=True):
 
     person: PersonId
     sessions: Sequence[SessionState] = ()
-    reason: str | None = None
-    """The reason to show if this change makes the person go offline."""
 
 
 class PeopleEdited(Struct, frozen=True):

@@ -12,7 +12,7 @@ from gossipchat.team.person import AccountId
 
 # This limit ensures that every accepted profile fits in a register entry.
 MAX_NOTE_BYTES = 200
-"""Maximum size of an away message or a reason for leaving."""
+"""Maximum size of an away message."""
 
 
 def validate_state(state: SessionState) -> SessionState:
@@ -71,12 +71,11 @@ def profiles_in(batch: Batch) -> dict[AccountId, Profile]:
         profiles[profile.account] = replace(
             profile,
             state=profile.state and _normalize(profile.state),
-            reason=truncate_note(profile.reason),
         )
     return profiles
 
 
-def truncate_note(text: str | None) -> str | None:
+def _truncate_note(text: str | None) -> str | None:
     """Return an optional text as a single line of at most ``MAX_NOTE_BYTES``."""
     if text is None:
         return None
@@ -85,4 +84,4 @@ def truncate_note(text: str | None) -> str | None:
 
 
 def _normalize(state: SessionState) -> SessionState:
-    return SessionState(away=truncate_note(state.away))
+    return SessionState(away=_truncate_note(state.away))

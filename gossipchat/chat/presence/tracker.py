@@ -35,7 +35,6 @@ from gossipchat.chat.presence.profiles import (
     combine_devices,
     combine_sessions,
     profiles_in,
-    truncate_note,
     validate_state,
 )
 from gossipchat.gossip.effects import MemberIdentified, Notify
@@ -184,7 +183,7 @@ class PresenceTable:
         if remaining > 0:
             effects += self._state.call_later(remaining, self._refresh_node, key)
         for profile in node.profiles.values():
-            effects += self._report(key, profile, reason=None)
+            effects += self._report(key, profile)
         return effects
 
     # --- Local people -----------------------------------------------------------------
@@ -210,7 +209,7 @@ class PresenceTable:
         if account is None or self._has_left:
             return []
         if not changed.sessions:
-            return self._go_offline(account, changed.reason)
+            return self._go_offline(account)
 
         effects: list[Effect] = []
         if not self._has_slot_for(account):
@@ -224,7 +223,7 @@ class PresenceTable:
         if was_speaker or profile.state is None:
             profile = self._online_from_now(profile)
         profile = replace(profile, state=combine_sessions(changed.sessions))
-        effects += self._update(profile, changed.reason)
+        effects += self._update(profile)
         return effects + self._registers.publish()
 
     def log_all_out(self) -> list[Effect]:
@@ -270,7 +269,7 @@ class PresenceTable:
         remaining = self._speakers[account] - self._state.now
         if remaining > 0:
             return self._state.call_later(remaining, self._expire_speaker, account)
-        return self._go_offline(account, reason=None)
+        return self._go_offline(account)
 
     def _local_profile(self, account: AccountId) -> Profile:
         return self._local.profiles.get(account) or Profile(account=account)
@@ -279,18 +278,17 @@ class PresenceTable:
         profiles = self._local.profiles
         return account in profiles or len(profiles) < self._state.config.max_local_users
 
-    def _go_offline(self, account: AccountId, reason: str | None) -> list[Effect]:
-        effects = self._update(Profile(account=account), reason)
+    def _go_offline(self, account: AccountId) -> list[Effect]:
+        effects = self._update(Profile(account=account))
         return effects + self._registers.publish()
 
-    def _update(self, profile: Profile, reason: str | None = None) -> list[Effect]:
-        """Store a local profile. ``reason`` says why the person went offline."""
+    def _update(self, profile: Profile) -> list[Effect]:
+        """Store a local profile."""
         previous = self._local_profile(profile.account)
         if profile == previous:
             return []
         if profile.state is None:
             self._speakers.pop(profile.account, None)
-            profile = replace(profile, reason=truncate_note(reason))
         self._registers.update(profile)
         return self._set_profiles(self._state.local_key, [profile])
 
@@ -306,30 +304,27 @@ class PresenceTable:
                 known.pop(profile.account, None)
             else:
                 known[profile.account] = profile
-            effects += self._report(key, profile, profile.reason)
+            effects += self._report(key, profile)
         return effects
 
-    def _report(
-        self, key: AuthorKey, profile: Profile, reason: str | None
-    ) -> list[Effect]:
+    def _report(self, key: AuthorKey, profile: Profile) -> list[Effect]:
         """Update a person's presence on one device, and report any visible change."""
         node = self._nodes[key]
         person = self._people.devices.person_on(key, profile.account)
         effects: list[Effect] = []
         listed_as = node.people.pop(profile.account, person)
         if listed_as != person:
-            effects += self._set_presence(listed_as, key, None, reason=None)
+            effects += self._set_presence(listed_as, key, None)
         on_device = self._describe(person, node, profile)
         if on_device is not None:
             node.people[profile.account] = person
-        return effects + self._set_presence(person, key, on_device, reason)
+        return effects + self._set_presence(person, key, on_device)
 
     def _set_presence(
         self,
         person: PersonId,
         key: AuthorKey,
         on_device: Presence | None,
-        reason: str | None,
     ) -> list[Effect]:
         devices = self._by_device.pop(person, {})
         devices.pop(key, None)
@@ -343,7 +338,7 @@ class PresenceTable:
             return []
         if current is None:
             last = self._listed.pop(person)
-            return [Notify(replace(last, online=False, reason=reason))]
+            return [Notify(replace(last, online=False))]
         self._listed[person] = current
         return [Notify(current)]
 

@@ -291,9 +291,7 @@ class Attacker:
     def profile(self, size: int) -> bytes:
         """Return the presence data of a fake person who is away."""
         state = SessionState(away=costly_text(self.rng, size))
-        profile = Profile(
-            account=self._account(), state=state, reason=costly_text(self.rng, size)
-        )
+        profile = Profile(account=self._account(), state=state)
         return msgpack.encode(profile)
 
     def message(self, size: int, kind: MessageKind = MessageKind.SAY) -> bytes:

@@ -150,10 +150,8 @@ class Node:
         account = AccountId(sha256(handle.encode()).hexdigest()[:32])
         return self.state.people.local.create_bot(account, handle).id
 
-    def set_sessions(
-        self, person: PersonId, *sessions: SessionState, reason: str | None = None
-    ) -> None:
-        change = SessionsChanged(person=person, sessions=sessions, reason=reason)
+    def set_sessions(self, person: PersonId, *sessions: SessionState) -> None:
+        change = SessionsChanged(person=person, sessions=sessions)
         self.perform(self.table.handle_sessions_changed(change))
 
     def speak(self, person: PersonId) -> None:
@@ -345,24 +343,6 @@ def test_sending_does_not_change_the_presence_of_a_person_with_a_session(
     assert ann.online() == []
 
 
-def test_reason_for_leaving_is_not_repeated_in_later_updates(
-    ann: Node, bob: Node
-) -> None:
-    steps = [
-        ([AWAY], None),
-        ([], "too loud"),
-        ([AWAY], None),
-        ([], "bye\ud800"),
-    ]
-    for sessions, reason in steps:
-        ann.advance(2)
-        ann.set_sessions(ann.owner, *sessions, reason=reason)
-        bob.meet(ann)
-
-    assert ann.updates == bob.updates
-    assert [update.reason for update in bob.updates] == [None, "too loud", None, "bye?"]
-
-
 def test_five_hundred_people_on_one_node_are_visible_on_another(
     ann: Node, bob: Node
 ) -> None:
@@ -397,7 +377,7 @@ def test_largest_valid_presence_profile_fits_in_one_entry(ann: Node) -> None:
     ann.advance(2)
 
     session = ann.table.validate_session(person, largest)
-    ann.set_sessions(person, session, reason="☃" * 500)
+    ann.set_sessions(person, session)
 
     assert len(ann.published[1].contents[0]) <= REGISTER_ENTRY_BYTES
 

@@ -294,17 +294,17 @@ class PeopleService:
             session.state = self.presence.validate_session(session.person, state)
             self._publish(session.person)
 
-    def _end(self, session: OnlineSession, reason: str | None) -> None:
+    def _end(self, session: OnlineSession) -> None:
         if not self._is_open(session):
             return
         self._sessions[session.person].remove(session)
         if not self._sessions[session.person]:
             del self._sessions[session.person]
-        self._publish(session.person, reason)
+        self._publish(session.person)
 
-    def _publish(self, id: PersonId, reason: str | None = None) -> None:
+    def _publish(self, id: PersonId) -> None:
         states = tuple(session.state for session in self._sessions.get(id, ()))
-        self._feed(SessionsChanged(person=id, sessions=states, reason=reason))
+        self._feed(SessionsChanged(person=id, sessions=states))
 
 
 class OnlineSession:
@@ -337,6 +337,6 @@ class OnlineSession:
         """
         self._service._update(self, replace(self.state, away=reason))
 
-    def end(self, reason: str | None = None) -> None:
-        """End the session, showing ``reason`` to other people. This is idempotent."""
-        self._service._end(self, reason)
+    def end(self) -> None:
+        """End the session. This is idempotent."""
+        self._service._end(self)

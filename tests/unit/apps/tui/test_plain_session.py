@@ -339,8 +339,8 @@ def test_presence_and_nick_changes_are_announced_only_in_rooms_that_the_person_i
     assert chat.refresh() == ["-- bob is away: tea"]
     bob.rename("rob")
     assert chat.refresh() == ["-- rob changed their nick from bob"]
-    bob.go_offline("good night")
-    assert chat.refresh() == ["-- rob went offline (good night)"]
+    bob.go_offline()
+    assert chat.refresh() == ["-- rob went offline"]
 
 
 @pytest.mark.parametrize("has_signed_in_again", [False, True])
