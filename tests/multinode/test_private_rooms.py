@@ -96,6 +96,29 @@ def test_invited_person_sees_the_inviter_and_can_join_or_decline() -> None:
         assert not corrupt_batches(node.reader)
 
 
+def test_kick_stops_counting_once_the_founder_has_confirmed_the_membership() -> None:
+    """
+    The founder's grant replaces an admin's kick, and continues the same membership.
+    Unlike a new invitation, it leaves no period in which Cat was not a member.
+    """
+    nodes = family("ann promote bob; sync")
+    ann, bob, cat, *_ = nodes
+    invitation = ann.access.known(ROOM).roster.decisions[cat.owner]
+    play("bob kick cat", *nodes)
+    sync(ann, bob)
+    kick = ann.access.known(ROOM).roster.decisions[cat.owner]
+    fields = {"replaces": (invitation.id, kick.id), "number": kick.grant.number + 1}
+
+    confirmation = ann.change(
+        cat, MEMBER, invitation=invitation.id, grant_fields=fields
+    )
+    bob.receive([ann.forge(confirmation)])
+
+    roster = bob.access.known(ROOM).roster
+    assert cat.owner in roster.members
+    assert roster.standing_of(invitation).cutoffs is None
+
+
 def test_invitation_shares_history_only_on_request() -> None:
     nodes = family("ann say before; ann promote bob; sync")
     *_, dan, eve = nodes

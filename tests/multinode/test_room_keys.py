@@ -26,6 +26,7 @@ from gossipchat.gossip.log.feed import Author
 from gossipchat.store import startup
 from gossipchat.store.private_rooms.room_keys import MAX_REREAD_BYTES
 from gossipchat.store.private_rooms.room_records import RoomRecords
+from gossipchat.store.writing import revisions
 from gossipchat.store.writing.tables import LogTables
 from gossipchat.team.roster.changes import sign_device_list
 from gossipchat.team.roster.statements import MAX_DEVICES, TeamRank
@@ -691,3 +692,26 @@ def test_keys_do_not_appear_in_log_output() -> None:
     shared = SharedRoomKeys(room=bytes(32), keys=(key,))
 
     assert "kkkk" not in repr([shared, events.RoomKeysFound(keys=(key,))])
+
+
+@pytest.mark.parametrize("has_all_senders", [True, False])
+def test_messages_are_checked_again_if_a_complete_check_omits_their_sender(
+    has_all_senders: bool,
+) -> None:
+    """Such a sender has lost its statement. A partial check says nothing about it."""
+    ann, bob, *_ = family("ann say hello; sync")
+    room = bob.access.known(ROOM).id
+    checked = events.CheckedRoom(id=room, summary=None, has_all_senders=has_all_senders)
+    senders: list[events.RoomSender] = []
+
+    request = events.Reread(
+        checked_rooms=(checked,),
+        checked=events.RoomsChecked(),
+        owners={room: senders.append},
+        unwrap=lambda *_: b"",
+        read=lambda *_: None,
+        wall_ms=WALL,
+    )
+    revisions.execute(bob.tables, request)
+
+    assert (ann.key in {sender.author for sender in senders}) is has_all_senders

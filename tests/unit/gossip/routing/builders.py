@@ -141,10 +141,12 @@ class RoutingHarness:
         self,
         setting: Reachable = Reachable.AUTO,
         counters: Mapping[str, int] | None = None,
+        *,
+        address: Address = LAN_ADDRESS,
     ) -> None:
         self.now = 1000.0
         self.routing = Routing(
-            key_of("me"), LAN_ADDRESS, setting, Random(1), counters or {}
+            key_of("me"), address, setting, Random(1), counters or {}
         )
         self.unresponsive: set[str] = set()
         self._timers: list[tuple[float, int, Any]] = []

@@ -447,6 +447,53 @@ def test_restarted_relay_can_ping_a_remembered_client_that_has_dialed_it() -> No
     assert node.hops(node.send(client)) == ["client"]
 
 
+@pytest.mark.parametrize(
+    ("address", "hops"), [(reachable("me").address, ["client"]), (LAN_ADDRESS, [])]
+)
+def test_relay_without_a_member_list_answers_over_a_link_only_if_its_address_is_public(
+    address: Address, hops: list[str]
+) -> None:
+    """
+    The only relay has lost its member list, so it has nobody to ask for a reachability
+    test. Its clients rejoin only if it responds to them.
+    """
+    node = RoutingHarness(address=address)
+    client = relayed("client", "me", status=Status.DEAD)
+
+    node.link("client", dialed=False)
+    node.learn(client)
+
+    assert node.hops(node.send(client)) == hops
+
+
+def test_restarted_relay_with_a_client_is_not_relayed_by_a_relayed_tester() -> None:
+    """
+    The relay does not list its client as alive yet. A newcomer would follow the tester
+    behind its relays, but here that would leave the cluster without any.
+    """
+    node = RoutingHarness()
+    node.link("client", dialed=False)
+
+    request = request_join(node, COLLEAGUE.address)
+    node.answer_test(
+        request, "colleague", connects=True, sees=LAN_ADDRESS.host, is_relayed=True
+    )
+
+    assert not node.routing.address.is_relayed
+
+
+def test_network_is_tested_again_if_its_first_tester_was_relayed() -> None:
+    """A relayed tester's result is no evidence, and there may be no other network."""
+    node = node_in_office()
+    request = request_join(node)
+    node.answer_test(request, "seed", connects=True, is_relayed=True)
+    neighbor = replace(reachable("neighbor"), address=SEED.address._replace(port=7947))
+
+    node.learn(neighbor)
+
+    assert [each.to for each in node.advance(1).of(OpenStream)] == [neighbor.address]
+
+
 def test_ack_with_a_malformed_or_unrelated_payload_is_not_a_testers_reply() -> None:
     unrelated = encode_datagram(
         DatagramMessage(key_of("seed"), TransferCall(key_of("seed")))

@@ -177,3 +177,13 @@ def test_dial_to_a_relayed_member_fails_unless_it_is_on_the_same_lan(
 )
 def test_malformed_route_tag_is_parsed_as_an_empty_tag(text: str) -> None:
     assert RouteTag.parse(text) == RouteTag()
+
+
+def test_relay_that_has_left_is_redialed_while_no_other_relay_works() -> None:
+    """A relay leaves whenever it is restarted, and cannot announce that it is back."""
+    node = RoutingHarness.behind_nat("r1")
+
+    node.learn(reachable("r1", Status.LEFT))
+    node.break_link("r1")
+
+    assert "r1" in node.advance(5).dials()

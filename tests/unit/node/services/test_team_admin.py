@@ -1,5 +1,7 @@
 """Tests for the changes to the roster that a node refuses, or makes by itself."""
 
+from collections.abc import Callable
+
 import pytest
 
 from gossipchat.base.errors import ConfirmationNeededError, RefusedError
@@ -8,7 +10,10 @@ from gossipchat.node.services.team.team_admin import MIN_ID_DIGITS, TURN_SECONDS
 from gossipchat.team.roster.edits import RosterEdit
 from gossipchat.team.roster.statements import TeamRank
 from testbed.team_builder import TeamBuilder
-from tests.unit.node.services.administered_team import AdministeredTeam
+from tests.unit.node.services.administered_team import (
+    MAX_WAIT_SECONDS,
+    AdministeredTeam,
+)
 
 
 @pytest.mark.full
@@ -214,3 +219,23 @@ def test_preview_of_a_removal_names_everyone_affected_and_changes_nothing() -> N
     with pytest.raises(RefusedError, match="the owner cannot be removed"):
         preview("anna", keep=None)
     assert builder.statements == statements
+
+
+def test_removal_is_published_only_after_the_log_is_on_disk(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The removal names entries of which the admin may have the only copy."""
+    builder = TeamBuilder.of("anna", "bert")
+    team = AdministeredTeam(builder)
+    admin = team.admin("anna")
+    removal = RosterEdit(person=builder.person("bert"), is_removal=True)
+    waiting: list[Callable[[None], None]] = []
+    monkeypatch.setattr(team["anna"].store, "when_written", waiting.append)
+
+    pending = admin.edit(removal, None, out_of_date=True)
+    team.run(MAX_WAIT_SECONDS)
+    assert removal.person in admin.roster.people
+
+    waiting.pop()(None)
+    team.wait(pending)
+    assert removal.person not in admin.roster.people

@@ -563,6 +563,21 @@ def test_search_gives_the_same_results_before_and_after_indexing(
         store.wait_for_index()
 
 
+def test_search_of_unindexed_messages_forgets_those_of_earlier_searches(
+    store: BlockingStore,
+) -> None:
+    """They go through a temporary table, which must not grow with every search."""
+    store.write("apple")
+    assert store.search("apple") == ["apple"]
+    store.wait_for_index()
+    store.write("pear")
+
+    assert store.search("pear") == ["pear"]
+
+    query = "SELECT rowid FROM temp.unindexed('apple')"
+    assert not store.read(lambda reader: reader.database.execute(query).fetchall())
+
+
 def test_search_finds_a_file_by_name_even_after_its_caption_is_edited(
     store: BlockingStore,
 ) -> None:

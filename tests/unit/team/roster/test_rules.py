@@ -445,3 +445,17 @@ def test_any_of_an_operators_devices_can_kick_and_reinvite_a_room_member(
     assert remaining == {creator.person, guest.person}
     with pytest.raises(DecodeError):
         RosterStatement.parse(team.team, statements[0].encoded)
+
+
+def test_ratified_grants_are_counted_in_the_same_order_in_every_process(
+    team: FakeTeam,
+) -> None:
+    """Their IDs are kept in a set, whose order depends on the process's hash seed."""
+    admin = team.invite(team.owner, ADMIN)
+    invited = [team.invite(admin, MEMBER) for _ in range(8)]
+    team.grant(team.owner, admin.person, None)
+
+    roster = team.roster()
+
+    ratified = {roster.people[each.person].grant for each in invited}
+    assert [id for id in roster.counting if id in ratified] == sorted(ratified)

@@ -4,6 +4,7 @@ import pytest
 
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.extensions.death_check import DEATH_CHECKS, PROMPTS
+from gossipchat.gossip.membership.extensions.verdicts import VERDICT_GOSSIP_TIME
 from gossipchat.gossip.wire.frames import ClaimKind
 from gossipchat.gossip.wire.memberlist import Ack, Dead, Ping, State, Suspect
 from tests.unit.gossip.membership import builders as b
@@ -143,3 +144,26 @@ def test_member_listed_as_dead_in_a_push_pull_is_only_prompted_to_refute(
     assert len(suspicions) == len(set(suspicions)) == expected_count
     assert all(suspicion.incarnation == incarnation for suspicion in suspicions)
     assert not node.effects.status_changes()
+
+
+@pytest.mark.parametrize(
+    ("incarnation", "response"),
+    [(1, dead(BOB, by=b.ME)), (2, suspect(BOB, incarnation=2, by=b.ME))],
+    ids=["missed verdict", "outdated verdict"],
+)
+def test_late_accuser_of_a_dead_member_is_sent_the_verdict_or_a_confirmation(
+    incarnation: int, response: Dead | Suspect
+) -> None:
+    """
+    Eve has slept through the verdict, so nobody else will confirm her suspicion. If Bob
+    has been alive since the verdict, it can only serve as a second accusation.
+    """
+    node = Harness(b.quiet_config(), auto_ack=True).start().add_nodes(BOB, EVE)
+    node.unresponsive.add(b.address_of(BOB))
+    node.receive(dead(BOB))
+    node.advance_until(BOB, Status.DEAD, limit=30)
+    node.advance(VERDICT_GOSSIP_TIME + 1)
+
+    effects = node.receive(suspect(BOB, incarnation), source=b.address_of(EVE))
+
+    assert effects.sent(type(response), to=EVE) == [response]

@@ -16,6 +16,7 @@ from gossipchat.gossip.membership.events import (
     Status,
     StreamResponseReceived,
 )
+from gossipchat.gossip.membership.extensions.names import RESULT_TTL
 from gossipchat.gossip.membership.identity import (
     IDENTITY_TAG,
     ROUTE_TAG,
@@ -374,3 +375,30 @@ def test_route_tag_is_omitted_if_it_would_exceed_the_size_limit_of_the_tags() ->
 
     assert with_route(tags, "short") == {**tags, ROUTE_TAG: "short"}
     assert with_route({**tags, ROUTE_TAG: "old"}, "long" * 10) == tags
+
+
+# --- Clones ---------------------------------------------------------------------------
+
+
+def test_member_that_pings_from_another_address_is_probed_soon_at_its_old_one() -> None:
+    """We may be the only node that knows it at the address of a destroyed clone."""
+    node = b.idle_node(BOB, *b.numbered_names(50))
+
+    node.receive(Ping(1, ME, source=NEW_ADDRESS, source_node=BOB), source=NEW_ADDRESS)
+    effects = node.advance(2 * b.LAN_CONFIG.probe_interval)
+
+    assert effects.sent(Ping, to=BOB)
+
+
+def test_rejected_address_is_accepted_soon_after_the_old_one_falls_silent() -> None:
+    """A member's clone responded at the old address, until it was destroyed."""
+    node = node_that_knows_bob()
+    node.receive(alive(BOB, incarnation=2, address=NEW_ADDRESS))
+    node.advance(1)
+    assert node.member(BOB).address == b.address_of(BOB)
+
+    node.unresponsive.add(b.address_of(BOB))
+    node.advance(RESULT_TTL / 2)
+
+    assert node.member(BOB).address == NEW_ADDRESS
+    assert node.status(BOB) is Status.ALIVE

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import Count, HandlingFailed, Notify
+from gossipchat.gossip.effects import Count, HandlingFailed, LinkMade, Notify
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.workload import (
@@ -23,6 +23,7 @@ from gossipchat.gossip.membership.events import (
     UserEventReceived,
 )
 from gossipchat.gossip.membership.extensions.push_pull import (
+    LONG_STALL,
     MAX_CATCH_UPS,
     MEMBERS_CHECKED_PER_STEP,
     catch_up,
@@ -559,3 +560,55 @@ def test_state_digest_covers_live_members_their_incarnations_and_user_events(
     assert (digest_of(unchanged) != digest_of(updated)) == changes_digest
     # Eve is a Serf agent, so she is not sent a digest.
     assert digest_of(unchanged, pinged_by=EVE) == b""
+
+
+# --- After a sleep --------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("seconds", "count"), [(LONG_STALL - 1, 0), (LONG_STALL, 2)])
+def test_only_a_long_stall_starts_push_pulls(seconds: float, count: int) -> None:
+    node = Harness(b.quiet_config()).start().add_nodes(*b.numbered_names(5))
+
+    assert len(node.stall(seconds).push_pulls()) == count
+
+
+def test_new_link_repeats_the_push_pull_after_a_sleep_until_a_list_arrives() -> None:
+    """The first attempts fail if the laptop's network is not back yet."""
+    node = Harness(b.quiet_config()).start().add_nodes(BOB, EVE)
+    for attempt, _ in node.stall(LONG_STALL).push_pulls():
+        node.handle(StreamFailed(attempt.stream, "network is unreachable"))
+
+    ((repeated, _),) = node.handle(LinkMade(b.key_of(BOB))).push_pulls()
+    assert repeated.to == b.address_of(BOB)
+
+    response = PushPull(join=False, nodes=(b.listed(BOB, meta=b.signed_meta(BOB)),))
+    node.handle(StreamResponseReceived(repeated.stream, response))
+    assert not node.handle(LinkMade(b.key_of(EVE))).push_pulls()
+
+
+def test_member_that_others_no_longer_list_is_probed_soon_after_a_sleep() -> None:
+    """A member list omits the members that have been dead for a while."""
+    names = b.numbered_names(50)
+    node = Harness(b.quiet_config(), auto_ack=True).start(BOB, *names)
+    node.advance(12)
+    node.stall(LONG_STALL)
+
+    node.receive_push_pull(*(b.listed(name) for name in names))
+    effects = node.advance(2 * b.LAN_CONFIG.probe_interval)
+
+    assert effects.sent(Ping, to=BOB)
+
+
+def test_member_that_refutes_or_dies_while_it_waits_for_a_probe_is_skipped() -> None:
+    """Members that are still in doubt would otherwise have to wait behind it."""
+    names = b.numbered_names(MAX_BACKGROUND_PROBES + 3)
+    *probed, refuter, leaver, silent = names
+    node = Harness(b.quiet_config(MembershipConfig())).start().add_nodes(*names)
+    report_dead(node, names)
+    node.advance(0)
+    node.receive(b.signed_alive(refuter, incarnation=2), dead(leaver, by=leaver))
+    pings = [ping for ping in node.effects.sent(Ping) if ping.node in probed]
+
+    effects = node.receive(*(Ack(ping.seq_no) for ping in pings))
+
+    assert [ping.node for ping in effects.sent(Ping)] == [silent]
