@@ -19,8 +19,8 @@ from testbed.simulator import scenarios
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.invariants import Guarantee, Violation
 from testbed.simulator.scenarios import (
+    BASIC_SCRIPT,
     POLL_INTERVAL,
-    SECOND_SCRIPT,
     Action,
     FaultScenario,
 )
@@ -241,10 +241,10 @@ def _relay_hostnames(scenario: FaultScenario) -> list[str]:
     return list(scenario.relays)
 
 
-# --- Scripts, which must not change once they have regression seeds -------------------
+# --- Scripts --------------------------------------------------------------------------
 
 NAT_SCRIPT: dict[Action, int] = {
-    **SECOND_SCRIPT,
+    **BASIC_SCRIPT,
     FaultScenario.heal: 4,
     forget_mappings: 3,
     fail_uplink: 2,

@@ -60,5 +60,4 @@ REMOTE_TEAM_SCRIPT: dict[Action, int] = {
     download: 6,
     corrupt_block: 3,
 }
-"""The actions of a team scenario, with the faults of routers, laptops and files. It
-must not change, because it has regression seeds."""
+"""The actions of a team scenario, with the faults of routers, laptops and files."""

@@ -143,7 +143,6 @@ class FaultScenario:
         self.cluster = SimulatedCluster(seed, LOSSY_NETWORK, **settings)
         self.checker = InvariantChecker(self.cluster)
         self.cluster.observer = self.checker
-        # Changing this string would invalidate all of the recorded regression seeds.
         self.rng = Random(f"disaster {seed}")
         self.clock_rng = Random(f"clocks {seed}")
         self.request_ids = count(1)
@@ -750,11 +749,9 @@ def revert_to_snapshot(scenario: FaultScenario) -> None:
 
 # --- Scripts --------------------------------------------------------------------------
 #
-# A script maps each action to its relative weight. Any change to a script changes what
-# every seed does, so old scripts are kept for the regression seeds that they found. To
-# add an action, define a new script and point SCRIPT at it.
+# A script maps each action to its relative weight.
 
-FIRST_SCRIPT: dict[Action, int] = {
+BASIC_SCRIPT: dict[Action, int] = {
     say: 10,
     reply: 6,
     crash: 3,
@@ -769,34 +766,28 @@ FIRST_SCRIPT: dict[Action, int] = {
     restore: 1,
     destroy_host: 1,
     forge: 1,
-}
-
-SECOND_SCRIPT: dict[Action, int] = {
-    **FIRST_SCRIPT,
     lose_power: 2,
     pause: 3,
     reject: 1,
     partition_one_way: 1,
     slow_disk: 1,
 }
+"""The common faults of processes, hosts, disks and the network."""
 
-THIRD_SCRIPT: dict[Action, int] = {
-    **SECOND_SCRIPT,
+SCRIPT: dict[Action, int] = {
+    **BASIC_SCRIPT,
     fail_disk: 1,
     start_clone: 1,
     FaultScenario.destroy_clone: 1,
-}
-
-FOURTH_SCRIPT: dict[Action, int] = {
-    **THIRD_SCRIPT,
     say: 4,
     say_secret: 8,
     edit: 3,
     delete: 6,
 }
+"""The default script, which has every kind of fault except snapshots and overload."""
 
 RESTORE_SCRIPT: dict[Action, int] = {
-    **FOURTH_SCRIPT,
+    **SCRIPT,
     reply: 0,
     reply_in_thread: 8,
     reboot: 2,
@@ -806,7 +797,7 @@ RESTORE_SCRIPT: dict[Action, int] = {
 message does not say which side of a fork it follows."""
 
 CLOCK_SCRIPT: dict[Action, int] = {
-    **FOURTH_SCRIPT,
+    **SCRIPT,
     reply_in_thread: 6,
     reboot: 6,
     break_clocks: 12,
@@ -836,6 +827,3 @@ OVERLOAD_SCRIPT: dict[Action, int] = {
     FaultScenario.heal: 2,
 }
 """A script in which failures have to be detected and repaired on busy hosts."""
-
-SCRIPT = FOURTH_SCRIPT
-"""The default script, which has every kind of fault except snapshots and overload."""

@@ -16,7 +16,15 @@ from testbed.simulator.invariants import (
     InvariantChecker,
 )
 from testbed.simulator.nat_scenarios import NAT_SCRIPT, NatScenario
-from testbed.simulator.scenarios import THIRD_SCRIPT, Action, FaultScenario
+from testbed.simulator.scenarios import (
+    SCRIPT,
+    Action,
+    FaultScenario,
+    delete,
+    edit,
+    say,
+    say_secret,
+)
 from testbed.simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
 from tests.simulation.builders import start_cluster
 from tests.simulation.scenarios.mutants import (
@@ -31,6 +39,9 @@ from tests.simulation.scenarios.mutants import (
 
 MAX_SEEDS = 200
 
+WITHOUT_AMENDMENTS = {**SCRIPT, say: 10, say_secret: 0, edit: 0, delete: 0}
+"""The script to which the mutants' known seeds refer, unless they name another."""
+
 STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 """Exceptions that suggest a mutant no longer matches the code that it overrides."""
 
@@ -40,7 +51,7 @@ STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 def test_node_with_a_planted_bug_violates_a_guarantee_in_some_scenario(
     name: str,
 ) -> None:
-    assert_caught(MUTANTS[name], FaultScenario, default_script=THIRD_SCRIPT)
+    assert_caught(MUTANTS[name], FaultScenario, default_script=WITHOUT_AMENDMENTS)
 
 
 @pytest.mark.soak
