@@ -31,8 +31,10 @@ from gossipchat.api.protocol import (
     INTERNAL_ENVELOPE_FIELDS,
     INTERNAL_ERROR_KINDS,
 )
+from gossipchat.apps.cli import main as cli
 from gossipchat.base.stability import stable_fields
 from gossipchat.base.status import MemoryStatus, NodeStatus, TeamStatus
+from gossipchat.base.system.platforms import DATA_DIR_ENV_VAR
 from gossipchat.base.types import DurationHistogram
 from gossipchat.base.warnings import KINDS
 from gossipchat.frontends.metrics import PATHS
@@ -160,6 +162,9 @@ def _field_lines(label: str, struct: type[Struct]) -> Iterator[str]:
 
 
 def _command_lines() -> Iterator[str]:
+    for name, status in vars(cli).items():
+        if name.startswith("EXIT_"):
+            yield f"exit status {status}: {name.removeprefix('EXIT_').lower()}"
     for entry in stable_commands():
         label = f"command {entry.path}"
         parameters = entry.command.params
@@ -194,6 +199,7 @@ def _choice_lines(label: str, parameter: click.Parameter) -> Iterator[str]:
 
 
 def _configuration_lines() -> Iterator[str]:
+    yield f"environment variable {DATA_DIR_ENV_VAR}"
     for option in sorted(COMMAND_LINE_OPTIONS, key=lambda each: each.name):
         label = f"node option --{option.name}"
         yield label if option.is_flag else f"{label} VALUE"

@@ -20,6 +20,7 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import MIB, MemoryCap, text_size
+from gossipchat.base.system.platforms import DATA_DIR_ENV_VAR
 from gossipchat.gossip.membership.events import Member, QueryReceived
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.config.settings import EventHandler
@@ -232,7 +233,7 @@ class EventHandlers:
             for name, value in variables.items():
                 environment[f"{prefix}_{name}"] = value
         # A handler that runs `gossipchat` should talk to this node.
-        environment["GOSSIPCHAT_DATA"] = str(self._node.settings.data)
+        environment[DATA_DIR_ENV_VAR] = str(self._node.settings.data)
 
         # A variable cannot contain NUL. It is escaped rather than removed, so that an
         # event named "de\0ploy" is not mistaken for "deploy".
