@@ -5,16 +5,31 @@ from pathlib import Path
 from typing import get_args
 
 import pytest
+from msgspec import Struct
+from msgspec.structs import fields
 
 from gossipchat.api.slash.table import COMMANDS
+from gossipchat.chat.core.encryption import RoomKey
+from gossipchat.chat.core.room_roster import RoomChange
 from gossipchat.chat.core.shared_items import ItemKind
 from gossipchat.chat.files.messages import TransferMessage
-from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.model.alerts import Alert
+from gossipchat.chat.model.attachments import Attachment, Thumbnail
+from gossipchat.chat.model.bodies import SendableBody
+from gossipchat.chat.model.entries import (
+    AuthorIntroduction,
+    BroadcastPayload,
+    EntryKind,
+    MessagePayload,
+    Revocation,
+)
+from gossipchat.chat.model.presence_types import Profile, SessionState
 from gossipchat.gossip.wire.datagrams import Datagram
 from gossipchat.gossip.wire.frames import Frame, UnknownFrame
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.store.engine.database import SCHEMA
 from gossipchat.tap import NodeOptions
+from gossipchat.team.identity.statements import NameStatement, ServerProfile
 from tools.generate.data_files_page import render_data_files_page
 from tools.generate.options_page import render_options_page
 
@@ -73,6 +88,37 @@ def test_wire_format_page_has_a_row_for_every_type_of_message_and_entry() -> Non
     rows += [f"| `{kind}` |" for kind in (*EntryKind, *ItemKind)]
 
     assert [row for row in rows if row not in text] == []
+
+
+DESCRIPTIONS: dict[type[Struct], str] = {
+    **{body: f"| `{body.__struct_config__.tag}` |" for body in get_args(SendableBody)},
+    MessagePayload: "| Key | Value |",
+    Attachment: "A `say` can have an `attachment`",
+    Thumbnail: "A thumbnail has",
+    Alert: "A `notice` can have an `alert`",
+    AuthorIntroduction: "| `open` |",
+    BroadcastPayload: "| `broadcast` |",
+    NameStatement: "| `person` | `account`",
+    Profile: "| `presence` |",
+    Revocation: "| `revocation` |",
+    RoomChange: "| `room-change` |",
+    RoomKey: "| `room-key` |",
+    ServerProfile: "| `person` | `account`",
+    SessionState: "| `presence` |",
+}
+"""The start of the row, table or paragraph that describes each struct."""
+
+
+@pytest.mark.parametrize("struct", DESCRIPTIONS)
+def test_wire_format_page_names_every_field_of_a_body(struct: type[Struct]) -> None:
+    _, _, section = read_page("reference/wire-format.md").partition("## Entry bodies")
+    start = DESCRIPTIONS[struct]
+    assert start in section
+    end = "\n" if start.startswith("| `") else "\n\n"
+    description, _, _ = section[section.index(start) :].partition(end)
+
+    names = [field.encode_name for field in fields(struct)]
+    assert [name for name in names if f"`{name}`" not in description] == []
 
 
 def test_storage_format_page_lists_every_table() -> None:
