@@ -39,7 +39,7 @@ class CatchUp:
     @property
     def is_linking(self) -> bool:
         """Whether this node is about to get further neighbors."""
-        return self._overlay.is_linking
+        return self._overlay.is_linking(self._overlay.own_ring)
 
     def unanswered(self, since: float) -> list[AuthorKey]:
         """Return the neighbors that owe an answer for a time, unless they are down."""
@@ -98,7 +98,7 @@ class CatchUp:
         if self.is_trying_seeds():
             return True
         overlay = self._overlay
-        if overlay.is_linking or not overlay.has_had_enough_links:
+        if self.is_linking or not overlay.has_had_enough_links(overlay.own_ring):
             return True
         others = [each for each in self._state.neighbors if each is not asker]
         for each in others:

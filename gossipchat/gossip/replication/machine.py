@@ -48,7 +48,7 @@ from gossipchat.gossip.replication import events, intake, pull, push
 from gossipchat.gossip.replication.allowance import RefusedAuthor
 from gossipchat.gossip.replication.catch_up import CatchUp
 from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.gossip.replication.events import Effect, Event, Link, Load, SendFrames
+from gossipchat.gossip.replication.events import Effect, Event, Link, Load
 from gossipchat.gossip.replication.health import CHECK_INTERVAL, DeliveryHealth
 from gossipchat.gossip.replication.history import History, salvaged_history
 from gossipchat.gossip.replication.intake import FROM_DISK
@@ -109,6 +109,7 @@ class Replication:
     Attributes:
         local_key: This node's identity.
         state: The protocol state. Other components must treat it as read-only.
+        overlay: The links, and how well they connect this node. It is read-only too.
         health: Whether messages get through. It is read-only too.
         catch_up: Whether this node has what its neighbors have.
     """
@@ -136,8 +137,8 @@ class Replication:
             feeds: The feeds on disk. The state machine takes ownership of them.
             author: The writer of the local feed. It is switched to a new epoch if
                 another process turns out to be writing the same feed.
-            has_log: Whether this node stores logs. If not, it maintains links only for
-                membership's frames.
+            has_log: Whether this node stores logs. If not, its links carry only the
+                frames of other state machines.
             roster: The team's roster, or None outside a team.
             received: The cost of the batches that each author has had stored so far.
             history: The last sequence number of each feed's history.
@@ -168,9 +169,9 @@ class Replication:
             pacer=PushPacer(burst=config.push_burst, interval=config.push_interval),
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
-        self._overlay = Overlay(self.state, is_team=roster is not None)
-        self.catch_up = CatchUp(self.state, self._overlay)
-        self.health = DeliveryHealth(self.state, self._overlay)
+        self.overlay = Overlay(self.state, is_team=roster is not None)
+        self.catch_up = CatchUp(self.state, self.overlay)
+        self.health = DeliveryHealth(self.state, self.overlay)
         if roster is not None:
             self.health.servers = frozenset(roster.servers)
         self._removals = (
@@ -460,7 +461,7 @@ class Replication:
         if isinstance(event, events.MembershipEvent):
             return self._handle_membership_event(event, now)
         if isinstance(event, events.RoutingEvent):
-            return self._overlay.handle_routing_event(event, now)
+            return self.overlay.handle_routing_event(event, now)
         if isinstance(event, events.StoreEvent):
             return self._handle_store_event(event, now)
         if isinstance(event, events.LimitEvent):
@@ -512,15 +513,15 @@ class Replication:
                 links[link].busy = False
             case events.LinkOpened():
                 self.health.link_opened(event.peer)
-                return self._overlay.link_opened(event, now)
+                return self.overlay.link_opened(event, now)
             case events.LinkSilent(link) if link in links:
                 self.health.link_silent(links[link].peer)
-                return self._overlay.link_silent(links[link], now)
+                return self.overlay.link_silent(links[link], now)
             case events.LinkEnded(link, reason) if link in links:
-                return self._overlay.link_ended(links[link], reason, now)
+                return self.overlay.link_ended(links[link], reason, now)
             case events.DialFailed(peer):
                 self.health.dial_failed(event)
-                return [Count("dials.failed"), *self._overlay.dial_failed(peer)]
+                return [Count("dials.failed"), *self.overlay.dial_failed(peer)]
         return []
 
     def _handle_chat_event(self, event: events.ChatEvent, now: float) -> list[Effect]:
@@ -547,18 +548,18 @@ class Replication:
         self, event: events.MembershipEvent, now: float
     ) -> list[Effect]:
         match event:
-            case shared.RoundTrip(peer, seconds) if self._overlay.is_live(peer):
+            case shared.RoundTrip(peer, seconds) if self.overlay.is_live(peer):
                 self.state.round_trips[peer] = seconds
             case shared.MemberIdentified():
                 return self._update_member(event, now)
             case events.JoinReported():
                 self.state.history.record_join(now)
             case shared.WantLink(peer, address):
-                return self._overlay.ensure_working_link(peer, address, now)
+                return self.overlay.ensure_working_link(peer, address, now)
             case shared.SendOverLinks(frame, to, exclude):
-                # Membership's frames are sent immediately, even over busy links.
+                # These frames are sent immediately, even over busy links.
                 return [
-                    SendFrames(link=neighbor.link, frames=(frame,))
+                    neighbor.send((frame,), now)
                     for neighbor in self.state.links.values()
                     if neighbor.peer != exclude and (not to or neighbor.peer in to)
                 ]
@@ -569,21 +570,16 @@ class Replication:
     ) -> list[Effect]:
         if member.reachable and member.key != self.local_key:
             self.state.history.record_join(now)
-        # A node that stores logs dials only other such nodes, so that they form a
-        # connected overlay of their own. A node without logs can dial any member.
-        is_suitable = member.has_log or not self.state.has_log
-        self._overlay.classify(member)
+        self.overlay.classify(member)
         self.health.member_changed(member)
-        if member.reachable and is_suitable:
-            if not self._overlay.is_live(member.key):
+        if member.reachable:
+            if not self.overlay.is_live(member.key):
                 self.state.recent_joins.add(member.key, now)
             self._inventory.member_up(member.key)
-            return self._overlay.member_up(
-                member.key, member.address, is_suspect=member.is_suspect
-            )
+            return self.overlay.member_up(member)
         self._inventory.member_down(member.key)
         self.state.round_trips.pop(member.key, None)
-        return self._overlay.member_down(member.key)
+        return self.overlay.member_down(member.key)
 
     def _handle_driver_event(
         self, event: events.DriverEvent, now: float
@@ -600,7 +596,7 @@ class Replication:
                     *self._schedule_health_check(),
                 ]
             case shared.Stalled():
-                for neighbor in self.state.neighbors:
+                for neighbor in self.state.links.values():
                     neighbor.restart_timeouts(now)
             case shared.LeaveRequest():
                 return self._leave(now)
@@ -617,7 +613,7 @@ class Replication:
             effects += push.release_held(self.state, now)
             for neighbor in self.state.neighbors:
                 effects += self._flush(neighbor, now)
-        return effects + self._overlay.leave(now)
+        return effects + self.overlay.leave(now)
 
     # --- Frames and datagrams ---------------------------------------------------------
 
@@ -640,7 +636,7 @@ class Replication:
             case DatagramMessage(sender, DeliveryAnswer() as answer):
                 return self.health.receive_answer(sender, answer)
             case DatagramMessage(sender, DialBack() as request):
-                return self._overlay.receive_dial_back(sender, request)
+                return self.overlay.receive_dial_back(sender, request)
         return []
 
     def _receive_frame(self, event: events.FrameReceived, now: float) -> list[Effect]:
@@ -648,6 +644,7 @@ class Replication:
         if sender is None or not sender.has_log:
             return []
         sender.last_active_at = now
+        sender.last_used_at = now
 
         effects: list[Effect] = []
         match event.frame:
@@ -701,7 +698,7 @@ class Replication:
                     )
         except DecodeError:
             effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
-            return effects + self._overlay.close(sender, INVALID_BATCH_REASON, now)
+            return effects + self.overlay.close(sender, INVALID_BATCH_REASON, now)
         return effects + self._enforce_limit(sender, now)
 
     def _receive_have(
@@ -750,7 +747,7 @@ class Replication:
     ) -> None:
         state = self.state
         ends = {feed: self._inventory[feed].ranges.highest for feed in feeds}
-        member = sender.peer if self._overlay.is_live(sender.peer) else None
+        member = sender.peer if self.overlay.is_live(sender.peer) else None
         # Both ends count from the link's opening, however long the digest has taken.
         joined_at = sender.opened_at - ms_since_join / 1000
         sender.shares_our_history = not state.history.has_joined_long_after(joined_at)
@@ -768,7 +765,7 @@ class Replication:
         memory.charge(neighbor.link, neighbor.footprint)
         effects: list[Effect] = []
         for link in memory.evict_largest():
-            effects += self._overlay.close(self.state.links[link], "overloaded", now)
+            effects += self.overlay.close(self.state.links[link], "overloaded", now)
         return effects
 
     # --- Events from the store --------------------------------------------------------
@@ -845,18 +842,18 @@ class Replication:
                 return push.handle_timer(self.state, key, now)
             case TimerKey.WANTS:
                 pull.expire_requests(self.state, now)
-                return self._overlay.close_stalled_links(now)
+                return self.overlay.close_stalled_links(now)
             case TimerKey.COMPARE:
                 return self._coalesce(intake.resume_comparisons(self.state, now))
             case TimerKey.DIGEST:
                 return self._maintain_links(now)
             case TimerKey.DIAL:
                 self._look_for_dropped_registers()
-                return self._overlay.dial_timer_fired()
+                return self.overlay.dial_timer_fired()
             case TimerKey.REPLACE_LINKS:
-                return self._overlay.replace_failed_links()
+                return self.overlay.replace_failed_links()
             case RedialDue(peer, serial):
-                return self._overlay.end_backoff(peer, serial)
+                return self.overlay.end_backoff(peer, serial)
         return []
 
     def _maintain_links(self, now: float) -> list[Effect]:
@@ -869,10 +866,10 @@ class Replication:
             effects += self._enforce_limit(neighbor, now)
         return [
             *effects,
-            *self._overlay.close_stalled_links(now),
+            *self.overlay.close_stalled_links(now),
             *self._schedule(TimerKey.DIGEST),
-            *self._overlay.close_spare_link(now),
-            *self._overlay.close_excess_link(now),
+            *self.overlay.close_spare_link(now),
+            *self.overlay.close_excess_link(now),
         ]
 
     def _look_for_dropped_registers(self) -> None:
@@ -935,9 +932,7 @@ class Replication:
             )
             effects.append(load)
         if outgoing:
-            neighbor.busy = True
-            neighbor.last_active_at = now
-            effects.append(SendFrames(link=neighbor.link, frames=tuple(outgoing)))
+            effects.append(neighbor.send(tuple(outgoing), now))
         return effects
 
     def _coalesce(self, effects: list[Effect]) -> list[Effect]:

@@ -5,6 +5,10 @@ In a small cluster, every member links to every other. In a larger one, a node l
 its successor on the ring of identity keys, which keeps the overlay connected, and to a
 few random members, which keeps paths short.
 
+These rules apply to the ring of all members, with or without a log. A member without a
+log forwards no entries, so those with one also apply the rules among themselves. A link
+counts in every ring that both of its ends belong to.
+
 There is at most one link per peer, and the number of inbound links is limited. A link
 stays open when its peer is declared dead, because a working connection is better
 evidence than gossip.
@@ -13,7 +17,7 @@ The overlay consists of the members that accept connections. A relayed member is
 dialed. It dials others in the usual way, and its links have a limit of their own.
 """
 
-from bisect import bisect_left, bisect_right, insort
+from collections.abc import Iterable
 
 from msgspec import Struct
 
@@ -32,6 +36,7 @@ from gossipchat.gossip.replication import pull, push
 from gossipchat.gossip.replication.digests import DigestExchange
 from gossipchat.gossip.replication.events import Dial, Effect, EndLink, LinkOpened
 from gossipchat.gossip.replication.outbox import Outbox
+from gossipchat.gossip.replication.ring import Ring
 from gossipchat.gossip.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.gossip.wire.datagrams import DialBack, SendDatagram
 
@@ -115,6 +120,9 @@ class Overlay:
 
     Attributes:
         members: The live members that we may dial.
+        whole_ring: The ring of all those members.
+        own_ring: The ring that this node connects first. If it stores logs, that is the
+            ring of the members that do so too. Otherwise it is ``whole_ring``.
     """
 
     def __init__(self, state: ReplicationState, *, is_team: bool = False) -> None:
@@ -124,8 +132,11 @@ class Overlay:
         self._config = state.config
         self._rng = state.rng
         self.members: dict[AuthorKey, Candidate] = {}
-        # The keys of ``members`` in ascending order.
-        self._ring: list[AuthorKey] = []
+        self.whole_ring = Ring(state.local_key, state.config, needs_log=False)
+        self._rings = [self.whole_ring]
+        if state.has_log:
+            self._rings.insert(0, Ring(state.local_key, state.config, needs_log=True))
+        self.own_ring = self._rings[0]
         # The peers whose links count toward our target. The value is True if we chose
         # to open the link, which means that we may also close it as a spare.
         self._linked: dict[AuthorKey, bool] = {}
@@ -139,38 +150,49 @@ class Overlay:
         self._backing_off: dict[AuthorKey, int] = {}
         self._last_serial = 0
         # How many members have died or returned since replacements were last postponed.
+        # Both counts cover only ``own_ring``, so that other members never delay logs.
         self._member_changes = 0
         # How many members have joined or returned since the dial timer last fired.
         self._arrivals = 0
         self._is_leaving = False
-        self._had_enough_links = False
 
     # --- How well this node is connected ----------------------------------------------
 
-    @property
-    def is_linking(self) -> bool:
-        """Whether this node wants more links, and has yet to try opening them."""
-        if self._is_full_mesh():
+    def is_linking(self, ring: Ring) -> bool:
+        """Return whether this node wants more links in a ring, and has yet to try."""
+        if ring.is_full_mesh:
             return any(
                 not (member.failures or member.is_suspect or self._link_to(peer))
                 for peer, member in self.members.items()
+                if peer in ring
             )
         is_dialing = bool(self._dialing) or TimerKey.DIAL in self._state.timers
-        return is_dialing and len(self._linked) < self._target_link_count()
+        return is_dialing and len(self._linked_in(ring)) < ring.target
 
-    @property
-    def has_had_enough_links(self) -> bool:
-        """Whether this node has had the links that it needs at some time."""
-        if self._had_enough_links:
+    def has_had_enough_links(self, ring: Ring) -> bool:
+        """Return whether this node has ever had the links that it needs in a ring."""
+        if ring.had_enough_links:
             return True
-        if self._is_full_mesh():
-            return self.members.keys() <= self._linked.keys()
-        return len(self._linked) >= min(self._config.min_links, len(self.members))
+        linked = self._linked_in(ring)
+        if ring.is_full_mesh:
+            return linked.issuperset(ring)
+        return len(linked) >= min(self._config.min_links, len(ring))
 
     def is_down(self, neighbor: Neighbor) -> bool:
         """Return whether a neighbor was a live member, and has died or left."""
         was_live = neighbor.last_address is not None or neighbor.peer in self._relayed
         return was_live and not self.is_live(neighbor.peer)
+
+    def _links_in(self, ring: Ring) -> Iterable[Neighbor]:
+        return self._state.neighbors if ring.needs_log else self._state.links.values()
+
+    def _linked_in(self, ring: Ring) -> set[AuthorKey]:
+        """Return the peers whose links count toward the target of a ring."""
+        return {each.peer for each in self._links_in(ring) if each.peer in self._linked}
+
+    def _rings_of(self, neighbor: Neighbor) -> list[Ring]:
+        """Return the rings that a link serves, starting with the smallest."""
+        return self._rings if neighbor.has_log else [self.whole_ring]
 
     # --- Choosing members to dial -----------------------------------------------------
 
@@ -183,9 +205,9 @@ class Overlay:
         if member.address.is_relayed:
             self._relayed.put(member.key, member.reachable)
             self._linked.pop(member.key, None)
-        elif self._relayed.pop(member.key, None) is not None:
-            neighbor = self._link_to(member.key)
-            if neighbor is not None and self._counts_toward_target(neighbor):
+        elif member.key in self._relayed:
+            del self._relayed[member.key]
+            if self._link_to(member.key) is not None:
                 self._linked[member.key] = False
 
     def handle_routing_event(
@@ -198,23 +220,26 @@ class Overlay:
         neighbor = self._link_to(event.peer)
         return self.close(neighbor, event.reason, now) if neighbor else []
 
-    def member_up(
-        self, peer: AuthorKey, address: Address, *, is_suspect: bool = False
-    ) -> list[Effect]:
+    def member_up(self, member: MemberIdentified) -> list[Effect]:
         """Make a live member available for dialing, and reset its backoff."""
+        peer = member.key
         if peer == self._state.local_key:
             return []
-        if address.is_relayed:
-            self._backing_off.pop(peer, None)
+        self._backing_off.pop(peer, None)
+        if member.address.is_relayed:
             self._remove_member(peer)
             return self._schedule_dial()
-        if peer not in self.members:
-            insort(self._ring, peer)
+        was_in_own_ring = peer in self.own_ring
+        for ring in self._rings:
+            if member.has_log or not ring.needs_log:
+                ring.add(peer)
+            else:
+                ring.discard(peer)
+        if peer in self.own_ring and not was_in_own_ring:
             self._arrivals += 1
             self._member_changes += 1
-        self.members[peer] = Candidate(address, is_suspect=is_suspect)
-        self._backing_off.pop(peer, None)
-        return [] if is_suspect else self._schedule_dial()
+        self.members[peer] = Candidate(member.address, is_suspect=member.is_suspect)
+        return [] if member.is_suspect else self._schedule_dial()
 
     def member_down(self, peer: AuthorKey) -> list[Effect]:
         """Stop dialing a member, and dial a replacement if one is needed."""
@@ -228,18 +253,17 @@ class Overlay:
 
     def dial_missing_links(self) -> list[Effect]:
         """Dial members if this node does not have all the links that it should."""
-        if self._is_leaving or not self.members:
-            return []
-        excluded = {*self._linked, *self._dialing, *self._backing_off}
-        if self._is_full_mesh():
-            return self._dial_full_mesh(excluded)
-
         effects: list[Effect] = []
-        successor = self._successor()
-        if successor not in excluded and not self.members[successor].is_suspect:
-            effects.append(self._dial(successor))
-            excluded.add(successor)
-        return effects + self._dial_random_member(excluded)
+        for ring in self._rings:
+            if self._is_leaving or not ring:
+                continue
+            if ring.is_full_mesh:
+                effects += self._dial_full_mesh(ring)
+                continue
+            if self._is_choosable(ring.successor):
+                effects.append(self._dial(ring.successor))
+            effects += self._dial_random_member(ring)
+        return effects
 
     def dial_timer_fired(self) -> list[Effect]:
         """
@@ -250,7 +274,7 @@ class Overlay:
         """
         arrivals = self._arrivals
         self._arrivals = 0
-        if arrivals <= MANY_MEMBER_CHANGES or not self._linked:
+        if arrivals <= MANY_MEMBER_CHANGES or not self._linked_in(self.own_ring):
             return self.dial_missing_links()
         delay = min(arrivals * DIAL_DELAY_PER_ARRIVAL, MAX_ARRIVAL_DELAY)
         return self._state.start_timer(TimerKey.DIAL, delay, jitter=0.6)
@@ -320,16 +344,25 @@ class Overlay:
         return self.dial_missing_links()
 
     def _remove_member(self, peer: AuthorKey) -> Candidate | None:
-        if peer in self.members:
-            del self._ring[bisect_left(self._ring, peer)]
+        if peer in self.own_ring:
             self._member_changes += 1
+        for ring in self._rings:
+            ring.discard(peer)
         return self.members.pop(peer, None)
 
-    def _dial_full_mesh(self, excluded: set[AuthorKey]) -> list[Effect]:
+    def _is_idle(self, peer: AuthorKey) -> bool:
+        """Return whether a member has no link, no dial and no backoff in progress."""
+        return not (
+            peer in self._linked or peer in self._dialing or peer in self._backing_off
+        )
+
+    def _is_choosable(self, peer: AuthorKey) -> bool:
+        return self._is_idle(peer) and not self.members[peer].is_suspect
+
+    def _dial_full_mesh(self, ring: Ring) -> list[Effect]:
         effects: list[Effect] = []
-        for peer, member in self.members.items():
-            if peer in excluded:
-                continue
+        for peer in filter(self._is_idle, ring):
+            member = self.members[peer]
             if self._state.local_key < peer or member.waited_for:
                 effects.append(self._dial(peer))
             else:
@@ -337,26 +370,26 @@ class Overlay:
                 effects += self._back_off(peer, MESH_DIAL_DELAY)
         return effects
 
-    def _dial_random_member(self, excluded: set[AuthorKey]) -> list[Effect]:
+    def _dial_random_member(self, ring: Ring) -> list[Effect]:
         """
-        Dial a random member if this node has fewer links than its target.
+        Dial a random member if this node has fewer links in a ring than its target.
 
         Members are dialed one at a time, so that inbound links that open in the
         meantime count toward the target.
         """
-        target = self._target_link_count()
         is_postponed = TimerKey.REPLACE_LINKS in self._state.timers
-        wanted = self._config.min_links if is_postponed else target
-        if len({*self._linked, *self._dialing}) >= wanted:
+        wanted = self._config.min_links if is_postponed else ring.target
+        # A dial to a peer that is not a live member may yet succeed, so it counts.
+        dialing = {
+            peer for peer in self._dialing if peer in ring or peer not in self.members
+        }
+        if len(self._linked_in(ring) | dialing) >= wanted:
             return []
         # If this many dials have failed, we are probably the one that is partitioned.
-        if len(self._backing_off) >= target or TimerKey.DIAL in self._state.timers:
+        failed = sum(peer in ring for peer in self._backing_off)
+        if failed >= ring.target or TimerKey.DIAL in self._state.timers:
             return []
-        candidates = [
-            peer
-            for peer, member in self.members.items()
-            if peer not in excluded and not member.is_suspect
-        ]
+        candidates = list(filter(self._is_choosable, ring))
         if not candidates:
             return []
         return [self._dial(self._rng.choice(candidates)), *self._schedule_dial()]
@@ -409,20 +442,6 @@ class Overlay:
             TimerKey.DIAL, self._config.dial_delay, jitter=0.5
         )
 
-    def _is_full_mesh(self) -> bool:
-        return self._cluster_size() <= self._config.full_mesh_size
-
-    def _cluster_size(self) -> int:
-        return len(self.members) + 1
-
-    def _target_link_count(self) -> int:
-        return self._config.links_for(self._cluster_size())
-
-    def _successor(self) -> AuthorKey:
-        """Return the member with the next larger key, wrapping around at the end."""
-        index = bisect_right(self._ring, self._state.local_key)
-        return self._ring[index % len(self._ring)]
-
     # --- Accepting links --------------------------------------------------------------
 
     def link_opened(self, event: LinkOpened, now: float) -> list[Effect]:
@@ -437,7 +456,7 @@ class Overlay:
             outbox=Outbox(state.inventory.cache, self._config.flush_bytes),
             digests=DigestExchange(state.inventory.buckets),
         )
-        if new.dialed or not self._counts_toward_target(new):
+        if new.dialed or new.peer in self._relayed:
             self._dialing.discard(new.peer)
 
         loser, reason = self._choose_link_to_close(new)
@@ -453,15 +472,14 @@ class Overlay:
         self._add_link(new)
         return [*effects, Notify(LinkMade(new.peer))]
 
-    def _counts_toward_target(self, neighbor: Neighbor) -> bool:
+    @property
+    def _inbound_limit(self) -> int:
         """
-        Return whether a link counts toward this node's target number of links.
+        The number of inbound links that replicate logs, and also of those that do not.
 
-        A link does not count if the peer is relayed, or if only one of the two nodes
-        replicates logs.
+        They are counted apart, so that members without logs cannot crowd out the rest.
         """
-        is_relayed = neighbor.peer in self._relayed
-        return neighbor.has_log == self._state.has_log and not is_relayed
+        return self._config.inbound_for(len(self.members) + 1)
 
     def _choose_link_to_close(self, new: Neighbor) -> tuple[Neighbor | None, str]:
         """
@@ -476,7 +494,8 @@ class Overlay:
         existing = self._link_to(new.peer)
         if existing is not None:
             return self._choose_duplicate_to_close(existing, new), "replaced"
-        if new.dialed or (self._is_full_mesh() and new.peer in self.members):
+        is_in_mesh = any(ring.is_full_mesh and new.peer in ring for ring in self._rings)
+        if new.dialed or is_in_mesh:
             return None, ""
 
         is_relayed = new.peer in self._relayed
@@ -491,7 +510,7 @@ class Overlay:
             limit = self._config.max_relay_links
         else:
             inbound = [other for other in inbound if other.has_log == new.has_log]
-            limit = self._config.inbound_for(self._cluster_size())
+            limit = self._inbound_limit
         if len(inbound) < limit:
             return None, ""
         # Links to dead members stay open, but must not keep a live member out.
@@ -523,15 +542,16 @@ class Overlay:
         if neighbor.has_log:
             state.neighbors.append(neighbor)
             push.link_opened(state, neighbor)
-        if self._counts_toward_target(neighbor):
+        if peer not in self._relayed:
             self._backing_off.pop(peer, None)
             self._linked[peer] = neighbor.dialed
             member = self.members.get(peer)
             if member is not None and member.on_request:
                 member.on_request = False
                 self._linked[peer] = False
-            # A link can open before this node has learned of any member.
-            self._had_enough_links |= bool(self.members) and self.has_had_enough_links
+            for ring in self._rings_of(neighbor):
+                # A link can open before this node has learned of any member.
+                ring.had_enough_links |= bool(ring) and self.has_had_enough_links(ring)
 
     # --- Closing links ----------------------------------------------------------------
 
@@ -548,7 +568,7 @@ class Overlay:
         self._state.remember_offers(neighbor, now)
         self._linked.pop(peer, None)
         effects: list[Effect] = [Notify(LinkLost(peer=peer, reason=reason))]
-        if reason in (None, "silent") and not self._is_full_mesh():
+        if reason in (None, "silent") and not self._rings_of(neighbor)[0].is_full_mesh:
             effects += self._postpone_replacements()
         if reason == "leaving" or peer not in self.members:
             return effects + self.member_down(peer)
@@ -578,10 +598,11 @@ class Overlay:
         to apply the heal. A silent link to a dead member is closed, and replaced later.
         """
         neighbor.silent_at = now
-        is_useless = not self.is_live(neighbor.peer) and not self._is_full_mesh()
+        ring = self._rings_of(neighbor)[0]
+        is_useless = not self.is_live(neighbor.peer) and not ring.is_full_mesh
         if neighbor.busy or is_useless:
             return [*self.close(neighbor, "silent", now), Count("links.aborted")]
-        if not self._is_full_mesh() and not self._should_redial(neighbor, now):
+        if not ring.is_full_mesh and not self._should_redial(neighbor, ring, now):
             return []
         member = self.members.get(neighbor.peer)
         address = member.address if member else neighbor.last_address
@@ -594,20 +615,19 @@ class Overlay:
             TimerKey.REPLACE_LINKS, REPLACEMENT_DELAY, jitter=0.25
         )
 
-    def _should_redial(self, neighbor: Neighbor, now: float) -> bool:
+    def _should_redial(self, neighbor: Neighbor, ring: Ring, now: float) -> bool:
         """Return whether a silent link is in use, and no other can stand in for it."""
         if neighbor.peer in self._retained_peers:
             return True
-        if not neighbor.has_log or now - neighbor.last_active_at >= STALL_TIMEOUT:
+        if now - neighbor.last_used_at >= STALL_TIMEOUT:
             return False
-        is_cut_off = all(_is_silent(each, now) for each in self._state.neighbors)
-        rank = bisect_left(self._ring, self._state.local_key)
-        return is_cut_off or rank < REDIALING_MEMBERS
+        is_cut_off = all(_is_silent(each, now) for each in self._links_in(ring))
+        return is_cut_off or ring.rank < REDIALING_MEMBERS
 
     def close_stalled_links(self, now: float) -> list[Effect]:
         """Close links that have pending work but have stopped making progress."""
         effects: list[Effect] = []
-        for neighbor in list(self._state.neighbors):
+        for neighbor in list(self._state.links.values()):
             has_pending_work = neighbor.busy or neighbor.requests
             if has_pending_work and now - neighbor.last_active_at >= STALL_TIMEOUT:
                 effects += self.close(neighbor, "stalled", now)
@@ -619,23 +639,30 @@ class Overlay:
         Close one link if membership changes have left us with too many.
 
         Only links that this node chose to open are considered, because peers may depend
-        on the others. The link to our successor on the ring of keys stays open, and no
-        link is closed during a backfill.
+        on the others. The links to our successors on the rings stay open, and no link
+        is closed during a backfill.
         """
-        limit = self._target_link_count() + SPARE_LINKS
-        if self._is_full_mesh() or len(self._linked) <= limit:
-            return []
-        successor = self._successor()
         candidates = [
-            self._link_to(peer)
-            for peer, is_our_choice in self._linked.items()
-            if is_our_choice and peer != successor and peer not in self._retained_peers
+            neighbor
+            for neighbor in self._state.links.values()
+            if self._linked.get(neighbor.peer)
+            and neighbor.peer not in self._retained_peers
+            and all(
+                self._can_spare(neighbor, ring) for ring in self._rings_of(neighbor)
+            )
         ]
-        spare = self._rng.choice(candidates or [None])
+        if not candidates:
+            return []
+        spare = self._rng.choice(candidates)
         is_fetching = any(neighbor.requests for neighbor in self._state.neighbors)
-        if spare is None or spare.outbox or is_fetching:
+        if spare.busy or spare.outbox or is_fetching:
             return []
         return self.close(spare, "spare", now)
+
+    def _can_spare(self, neighbor: Neighbor, ring: Ring) -> bool:
+        if ring.is_full_mesh or neighbor.peer == ring.successor:
+            return False
+        return len(self._linked_in(ring)) > ring.target + SPARE_LINKS
 
     def close_excess_link(self, now: float) -> list[Effect]:
         """
@@ -653,9 +680,11 @@ class Overlay:
             and neighbor.peer not in self._retained_peers
             and now - neighbor.opened_at >= self._config.min_link_lifetime
         ]
-        if len(inbound) <= self._config.inbound_for(self._cluster_size()):
-            return []
-        return self.close(inbound[-1], "full", now)
+        for has_log in (True, False):
+            alike = [neighbor for neighbor in inbound if neighbor.has_log == has_log]
+            if len(alike) > self._inbound_limit:
+                return self.close(alike[-1], "full", now)
+        return []
 
     def leave(self, now: float) -> list[Effect]:
         """Close all links, and stop dialing and accepting new ones."""

@@ -56,7 +56,8 @@ MAX_FOREIGN_RELAYS = 16
 
 LAN_LINK_COUNT = 3
 """Number of members on the LAN that this node dials. They are its successors in key
-order, so the LAN stays connected when its uplink fails."""
+order, so the LAN stays connected when its uplink fails. A node with chat also dials its
+successors among the members with chat."""
 
 
 # --- Links ----------------------------------------------------------------------------
@@ -401,14 +402,16 @@ def _choose_foreign_relays(state: RoutingState) -> list[AuthorKey]:
 
 def _choose_lan_peers(state: RoutingState, now: float) -> list[AuthorKey]:
     neighbors = [
-        member.key
+        member
         for member in state.members.relayed.values()
-        if member.is_live
-        and member.has_log == state.has_log
-        and state.lan_address_of(member, now) is not None
+        if member.is_live and state.lan_address_of(member, now) is not None
     ]
-    neighbors.sort(key=lambda key: (key < state.key, key))
-    return neighbors[:LAN_LINK_COUNT]
+    neighbors.sort(key=lambda member: (member.key < state.key, member.key))
+    chosen = neighbors[:LAN_LINK_COUNT]
+    if state.has_log:
+        # A node without chat cannot pass our messages on.
+        chosen += [member for member in neighbors if member.has_log][:LAN_LINK_COUNT]
+    return [member.key for member in chosen]
 
 
 def _may_relay(state: RoutingState, key: AuthorKey) -> bool:

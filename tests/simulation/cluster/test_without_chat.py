@@ -4,11 +4,13 @@ from functools import partial
 
 import pytest
 
+from gossipchat.gossip.effects import SendOverLinks
 from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.replication.events import SendFrames
-from gossipchat.gossip.wire.frames import MembershipFrame
+from gossipchat.gossip.wire.frames import MembershipFrame, RosterStatements
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import DEAD, members_reported_as
+from tests.simulation.cluster.relays import INTERNET, delivers_within
 
 
 def start_mixed_cluster(size: int) -> tuple[SimulatedCluster, list[str], list[str]]:
@@ -29,6 +31,17 @@ def start_mixed_cluster(size: int) -> tuple[SimulatedCluster, list[str], list[st
     assert cluster.run_until(cluster.membership_converged, timeout=30)
     cluster.run(15)
     return cluster, with_chat, without_chat
+
+
+def are_connected(nodes: list[SimulatedNode]) -> bool:
+    """Return whether the links among some nodes join all of them together."""
+    unreached = {node.key: node for node in nodes[1:]}
+    reached = nodes[:1]
+    for node in reached:
+        for link in node.running_peer.replication.state.links.values():
+            if link.peer in unreached:
+                reached.append(unreached.pop(link.peer))
+    return not unreached
 
 
 @pytest.mark.parametrize("size", [4, pytest.param(32, marks=pytest.mark.full)])
@@ -140,3 +153,52 @@ def test_ephemeral_nodes_heal_a_long_partition_without_their_seed(
     cluster.heal()
 
     assert cluster.run_until(cluster.membership_converged, timeout=10)
+
+
+@pytest.mark.full
+def test_link_across_a_short_partition_of_a_mixed_cluster_is_replaced_at_once() -> None:
+    """Nobody is declared dead, so no heal opens a link, and TCP has backed off."""
+    cluster, _, _ = start_mixed_cluster(16)
+    cluster.run(45)  # The links that replicate logs become idle.
+    names = list(cluster.nodes)
+    side = [cluster.nodes[name] for name in names[:8]]
+    others = {cluster.nodes[name].key for name in names[8:]}
+
+    def links_across() -> set[int]:
+        links = (node.running_peer.replication.state.links for node in side)
+        return {n for each in links for n, link in each.items() if link.peer in others}
+
+    old = links_across()
+    cluster.partition(names[:8], names[8:])
+    for node in cluster.running_nodes:
+        node.handle(SendOverLinks(RosterStatements(())))  # Its receivers ignore it.
+    cluster.run(1.7)
+    assert links_across() == old, "a link to a live member was given up"
+    cluster.heal()
+
+    assert cluster.run_until(lambda: bool(links_across() - old), timeout=0.5)
+    assert not members_reported_as(cluster, DEAD)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("size", [2, 10])
+def test_mixed_office_stays_connected_when_its_uplink_fails(size: int) -> None:
+    """Only the first and the last member of the office have chat, if there are many."""
+    cluster = SimulatedCluster(1, INTERNET)
+    cluster.start("relay")
+    office = cluster.add_site("office")
+    with_chat = ["n0", "n9"]
+    nodes = []
+    for name in (f"n{number}" for number in range(size)):
+        tags = {} if name in with_chat else {KIND_TAG: MEMBER_KIND}
+        nodes.append(cluster.start(name, ["relay"], site=office, tags=tags))
+    assert cluster.run_until(cluster.membership_converged, timeout=30)
+    cluster.run(5)
+
+    cluster.set_uplink(office, is_online=False)
+    cluster.run(20)
+
+    assert are_connected(nodes)
+    assert all(len(node.alive_members()) == size for node in nodes)
+    recipients = [name for name in with_chat if name in cluster.nodes]
+    assert delivers_within(cluster, 1, "n0", *recipients)

@@ -128,6 +128,7 @@ class ReplicationHarness:
         *links: int,
         feeds: Iterable[Feed] = (),
         roster: DeviceRoster | None = None,
+        has_log: bool = True,
         **settings: Any,
     ) -> None:
         """Start a node with the given idle links, stored feeds and settings."""
@@ -137,6 +138,7 @@ class ReplicationHarness:
             config=ReplicationConfig(**settings),
             rng=Random(1),
             feeds={feed.id: feed for feed in feeds},
+            has_log=has_log,
             roster=roster,
         )
         self.effects: list[Effect] = []
@@ -154,14 +156,16 @@ class ReplicationHarness:
                 self._timers.append(_Timer(self.now + effect.delay, effect.key))
         return effects
 
-    def open_link(self, link: int, *, dialed: bool = True) -> None:
+    def open_link(
+        self, link: int, *, dialed: bool = True, has_log: bool = True
+    ) -> None:
         """Open a link to the peer ``key(link)``, whose inventory matches ours."""
-        self.handle(LinkOpened(link, peer=key(link), dialed=dialed))
+        self.handle(LinkOpened(link, peer=key(link), dialed=dialed, has_log=has_log))
         self.drain(link)
         self.receive(link, Digest(self.core.state.inventory.digest()))
 
     def update_members(
-        self, *members: int | AuthorKey, is_live: bool = True
+        self, *members: int | AuthorKey, is_live: bool = True, has_log: bool = True
     ) -> list[Effect]:
         """Report members, given as keys or key numbers, as alive or dead."""
         effects: list[Effect] = []
@@ -171,6 +175,7 @@ class ReplicationHarness:
                 key=key(member) if isinstance(member, int) else member,
                 address=MEMBER_ADDRESS,
                 reachable=is_live,
+                has_log=has_log,
             )
             effects += self.handle(event)
         return effects

@@ -15,6 +15,8 @@ from gossipchat.gossip.effects import (
     LinkLost,
     MemberIdentified,
     Notify,
+    SendOverLinks,
+    Stalled,
     WantLink,
 )
 from gossipchat.gossip.replication.config import ReplicationConfig
@@ -38,6 +40,7 @@ from gossipchat.gossip.wire.datagrams import (
     DialBack,
     SendDatagram,
 )
+from gossipchat.gossip.wire.frames import Claims, RosterStatements
 from tests.unit.gossip.replication.builders import (
     LOCAL_KEY,
     MEMBER_ADDRESS,
@@ -482,3 +485,158 @@ def test_number_of_concurrent_dial_backs_is_limited() -> None:
         receive_datagram(node, request, sender=number)
 
     assert len(node.effects_of(Dial)) == MAX_DIAL_BACKS
+
+
+# --- Links without a log --------------------------------------------------------------
+
+EITHER_NODE = pytest.mark.parametrize("has_log", [True, False])
+"""Whether the local node stores logs. Its peers in these tests do not."""
+
+DATA = SendOverLinks(RosterStatements(()))
+"""A frame of a state machine that is neither membership nor replication."""
+
+
+def open_dialed_links(node: ReplicationHarness, without_log: range) -> list[int]:
+    """Let the node dial for a few seconds, and open each link at once."""
+    for _ in range(100):
+        for peer in dials(node.advance(0.05)):
+            node.open_link(peer, has_log=peer not in without_log)
+    return [peer[0] for peer in node.core.links()]
+
+
+def node_among_members_without_logs(
+    members: range, *, has_log: bool
+) -> tuple[ReplicationHarness, list[int]]:
+    """Return a node and its linked peers, to which it has just sent a frame."""
+    node = ReplicationHarness(has_log=has_log)
+    node.update_members(*members, has_log=False)
+    peers = open_dialed_links(node, without_log=members)
+    node.handle(DATA)
+    return node, peers
+
+
+@EITHER_NODE
+def test_link_without_a_log_is_closed_if_its_peer_stops_reading(has_log: bool) -> None:
+    """The node keeps writing, which must not pass for progress."""
+    node, _ = node_among_members_without_logs(range(110, 112), has_log=has_log)
+
+    for _ in range(30):
+        node.drain(111)
+        node.handle(SendOverLinks(Claims()))
+        node.advance(1)
+
+    assert node.effects_of(EndLink) == [EndLink(110, "stalled")]
+
+
+def test_link_without_a_log_is_not_blamed_for_a_local_stall() -> None:
+    node, _ = node_among_members_without_logs(range(110, 112), has_log=False)
+
+    node.now += 60
+    node.handle(Stalled(60))
+    node.advance(1)
+
+    assert not node.effects_of(EndLink)
+
+
+@EITHER_NODE
+def test_silent_link_without_a_log_is_redialed_once_no_other_link_works(
+    has_log: bool,
+) -> None:
+    node, peers = node_among_members_without_logs(range(1, 81), has_log=has_log)
+    node.drain_all()
+
+    *first, last = [dials(node.handle(LinkSilent(peer))) for peer in peers]
+
+    assert not any(first)
+    assert last == peers[-1:]
+
+
+@EITHER_NODE
+def test_member_with_one_of_the_lowest_keys_redials_a_silent_link_without_a_log(
+    has_log: bool,
+) -> None:
+    node, peers = node_among_members_without_logs(range(101, 181), has_log=has_log)
+    node.drain_all()
+
+    assert dials(node.handle(LinkSilent(peers[0]))) == peers[:1]
+
+
+def test_silent_link_that_carries_only_membership_frames_is_not_redialed() -> None:
+    node, peers = node_among_members_without_logs(range(101, 181), has_log=False)
+    node.drain_all()
+    node.advance(60)
+    node.handle(SendOverLinks(Claims()))
+    node.drain_all()
+
+    assert not dials(node.handle(LinkSilent(peers[0])))
+
+
+def test_node_with_a_log_dials_back_a_member_without_one() -> None:
+    node = ReplicationHarness()
+    node.update_members(110, has_log=False)
+
+    request = DialBack(requester=key(110), target=LOCAL_KEY)
+
+    assert dials(receive_datagram(node, request, sender=110)) == [110]
+
+
+def test_live_member_without_a_log_displaces_a_stranger_from_a_node_with_one() -> None:
+    node = ReplicationHarness()
+    node.update_members(*range(1, 30), has_log=False)
+    for stranger in range(120, 220):
+        node.open_link(stranger, dialed=False, has_log=False)
+
+    node.open_link(1, dialed=False, has_log=False)
+
+    assert key(1) in node.core.links()
+
+
+@pytest.mark.parametrize("members", [range(110, 112), range(110, 140)])
+def test_node_is_linking_to_members_without_logs_but_its_log_does_not_wait_for_them(
+    members: range,
+) -> None:
+    node = ReplicationHarness()
+    overlay = node.core.overlay
+
+    node.update_members(*members, has_log=False)
+    assert overlay.is_linking(overlay.whole_ring)
+    assert not overlay.has_had_enough_links(overlay.whole_ring)
+    assert not node.core.catch_up.is_linking
+
+    open_dialed_links(node, without_log=members)
+    assert not overlay.is_linking(overlay.whole_ring)
+    assert overlay.has_had_enough_links(overlay.whole_ring)
+
+
+@pytest.mark.parametrize("with_log", [range(200, 203), range(200, 215)])
+def test_node_keeps_enough_links_for_its_log_among_many_members_without_one(
+    with_log: range,
+) -> None:
+    without_log = range(101, 181)
+    node = ReplicationHarness()
+    node.update_members(*with_log)
+    node.update_members(*without_log, has_log=False)
+    open_dialed_links(node, without_log)
+    needed = {neighbor.peer for neighbor in node.core.state.neighbors}
+    assert len(needed) >= ReplicationConfig().links_for(len(with_log) + 1)
+
+    for peer in without_log[-20:]:
+        if key(peer) not in node.core.links():
+            node.open_link(peer, dialed=False, has_log=False)
+    for _ in range(300):
+        node.advance(1)
+        node.drain_all()
+
+    assert {*needed, key(with_log[0]), key(without_log[0])} <= set(node.core.links())
+
+
+def test_arrival_of_many_members_without_logs_does_not_delay_links_for_the_log() -> (
+    None
+):
+    node = ReplicationHarness()
+    node.open_link(1, has_log=False)
+
+    node.update_members(*range(1, 81), has_log=False)
+    node.update_members(110)
+
+    assert 110 in dials(node.advance(0.2))
