@@ -44,7 +44,11 @@ def test_two_computers_and_a_phone_are_set_up_using_only_the_web_ui(
         for ui in (first, second):
             ui.driver.get(sign_in_link(ui.node))
 
+        # A new browser also gets an offer of notifications, which must not come first.
+        set_notification_permission(first, "prompt")
         create_team(first)
+        first.wait_for_text("Your team is ready", ".banner")
+        set_notification_permission(first, "denied")
         join_team(second, inviter=first)
         second.say("hello from Theo")
         first.wait_for(lambda: first.messages == ["hello from Theo"], "the message")
@@ -55,6 +59,11 @@ def test_two_computers_and_a_phone_are_set_up_using_only_the_web_ui(
         # The second host's browser stands in for a phone on the same network.
         sign_in_phone(second, computer=first)
         assert not first.console_errors() + second.console_errors()
+
+
+def set_notification_permission(ui: Browser, setting: str) -> None:
+    change = {"permission": {"name": "notifications"}, "setting": setting}
+    ui.driver.execute_cdp_cmd("Browser.setPermission", change)
 
 
 def create_team(ui: Browser) -> None:

@@ -11,6 +11,7 @@ import {
   accountBanners,
   conversationHints,
   decisionBanners,
+  InviteOffer,
   setupBanners,
   teamBanners,
 } from "../team/banners.js";
@@ -93,6 +94,7 @@ function listBanners(conversation) {
       ...others,
       BackfillBanner(),
       ...(conversation ? conversationHints(conversation) : []),
+      InviteOffer(),
       NotificationOffer(),
       ...setupBanners(),
     ]

@@ -155,6 +155,17 @@ function HostBanner({ person }) {
   <//>`;
 }
 
+/** The first step for a new team. The other offers matter only once somebody else can write. */
+export function InviteOffer() {
+  const computers = devices.value.filter(({ serverName }) => !serverName);
+  const isOnlyOne = computers.length === 1 && !people.values().some(isPhoneOnly);
+  if (!canInvite.value || !hasMembers.value || !isOnlyOne) return null;
+  const invite = html`<${Button} variant="primary" onClick=${inviteSomeone}>Invite someone<//>`;
+  return html`<${Banner} icon="people" isInfo actions=${invite}>
+    <b>Your team is ready.</b> You’re the only one here so far.
+  <//>`;
+}
+
 export function setupBanners() {
   const snooze = () => {
     sessionStorage.setItem(SNOOZED_KEY, "");
@@ -170,13 +181,6 @@ export function setupBanners() {
       html`<${Banner} icon="laptop" isInfo class="autostart-offer" actions=${autostartActions}>
       <b>Start gossipchat when you log in?</b>
       ${!isPhone.value && " Otherwise you’ll miss alerts after a restart."}
-    <//>`,
-    canInvite.value &&
-      hasMembers.value &&
-      devices.value.filter(({ serverName }) => !serverName).length === 1 &&
-      !people.values().some(isPhoneOnly) &&
-      html`<${Banner} icon="people" isInfo actions=${action("Invite someone", inviteSomeone)}>
-      <b>Your team is ready.</b> You’re the only one here so far.
     <//>`,
     team.value?.recovery_key_path &&
       !isReminderSnoozed.value &&
