@@ -346,6 +346,9 @@ def check_order(entries: list[TimelineEntry], incident: Incident) -> None:
     for entry in entries:
         if isinstance(entry, ContactChange | SectionEnd):
             moment_ms = entry.time_ms
+        if isinstance(entry, SectionEnd) and entry.is_complete:
+            arrivals = [fact.had_ms or END_OF_TIME for _, fact in above]
+            assert max(arrivals) <= moment_ms + PROMPT_MS, "it had not arrived yet"
         if not isinstance(entry, TimelineMessage):
             continue
         fact = incident.facts[entry.message.id]
@@ -555,6 +558,31 @@ def test_warning_that_arrives_at_the_first_step_of_a_repair_is_known_from_then_o
     ]
     assert sides == [True, True, False, True]
     assert entries.count(SplitChange.START) == 2
+
+
+def test_export_says_that_delayed_entries_arrived_only_if_all_of_them_had(
+    incident: Incident,
+) -> None:
+    """Other members pass on two messages, whose senders both stay unreachable."""
+    anna = incident.anna
+    bert, cara = incident.others
+    anna.set_reachable(bert, cara, is_reachable=False)
+    bert.say(LOBBY, "do NOT purge")
+    cara.say(LOBBY, "hello?")
+    incident.wait(20)
+    anna.pull(cara)
+    incident.wait(5)
+    anna.say(LOBBY, "purging")
+    incident.wait(49)
+    arrived_ms = read_wall_clock()
+    anna.receive(bert.batches())
+    incident.wait(3)
+
+    timeline = export(anna)
+    (end,) = [each for each in collect(timeline.entries()) if type(each) is SectionEnd]
+
+    assert timeline.describe_end(end).startswith("Some entries above were still")
+    assert clock_near(arrived_ms, timeline.describe_end(end))
 
 
 @pytest.mark.parametrize("kind", ["say", "edit", "react", "delete", "pin", "topic"])

@@ -62,8 +62,6 @@ _SPLIT_START = """\
 <div class="columns"><p>Received at the time</p> <p>Received afterward</p></div>
 """
 
-_ARRIVAL = "Delayed entries arrived"
-
 
 async def as_html(timeline: ExportedTimeline) -> AsyncIterator[str]:
     """Yield the page in pieces."""
@@ -85,7 +83,9 @@ async def as_html(timeline: ExportedTimeline) -> AsyncIterator[str]:
             case SplitChange.END:
                 yield "</section>\n"
             case SectionEnd():
-                yield _moment_html("restored", timeline.clock(entry.time_ms), _ARRIVAL)
+                kind = "restored" if entry.is_complete else "lost"
+                text = timeline.describe_end(entry)
+                yield _moment_html(kind, timeline.clock(entry.time_ms), text)
             case ContactChange():
                 kind = "restored" if entry.is_restored else "lost"
                 yield _moment_html(kind, timeline.clock(entry.time_ms), entry.text)

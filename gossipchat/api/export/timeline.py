@@ -80,6 +80,13 @@ class SectionEnd(Struct, frozen=True):
     """The moment at which a section ended, although its outage went on."""
 
     time_ms: int
+    complete_ms: int
+    """When the last of all the entries above it arrived, which may be much later."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether this device had every entry above it by then."""
+        return self.complete_ms - self.time_ms <= TRANSIT_MS
 
 
 class TimelineMessage(Struct, frozen=True, kw_only=True):
@@ -178,6 +185,13 @@ class ExportedTimeline:
     def clock(self, time_ms: int) -> str:
         """Format a time with seconds, and with its date if it precedes the period."""
         return self._time_near(time_ms, max(time_ms, self._since_ms))
+
+    def describe_end(self, end: SectionEnd) -> str:
+        """Say what this device had received when a section ended."""
+        if end.is_complete:
+            return "Delayed entries arrived"
+        last = self._time_near(end.complete_ms, end.time_ms)
+        return f"Some entries above were still missing, the last until {last}"
 
     async def read_image(self, message: schema.Message) -> tuple[str, bytes] | None:
         """Return the media type and the content of a message's image, if available."""
@@ -415,6 +429,8 @@ class _Columns:
         self._outage_until_ms = 0
         """The end of an outage that has begun, and has no open section."""
         self._until_ms = 0
+        self._complete_ms = 0
+        """The latest arrival of an entry that has been placed."""
 
     def place_change(self, change: ContactChange) -> Iterator[TimelineEntry]:
         """Yield a loss or return of contact, after closing a section that it ends."""
@@ -430,7 +446,8 @@ class _Columns:
         if self._is_open and placed.time_ms >= self._until_ms:
             yield from self.close()
             if self._has_second_column:
-                yield SectionEnd(self._until_ms)
+                yield SectionEnd(time_ms=self._until_ms, complete_ms=self._complete_ms)
+        self._complete_ms = max(self._complete_ms, message.arrived_ms)
         if self._fits_neither_column(placed):
             if self._is_open:
                 self._outage_until_ms = self._until_ms  # The next entry reopens it.
