@@ -123,6 +123,8 @@ class FakeMember(InlineMember):
         super().__init__(name, data_dir, node.clock)
         self._node = node
         self.by_name: dict[str, Member] = {name: node.make_member(name)}
+        self.answering: set[str] = set()
+        """The members that ack probes. The others are merely listed."""
 
     # --- Members ----------------------------------------------------------------------
 
@@ -149,6 +151,9 @@ class FakeMember(InlineMember):
     def has_seen_go(self, member: Member) -> bool:
         """Interpret a ``member.changed_at`` of 0 or less as a time of sleep."""
         return member.changed_at > 0
+
+    def has_answered_since(self, name: NodeName, time: float) -> bool:
+        return name in self.answering
 
     def forget(self, name: str) -> Deferred[None]:
         if name not in self.by_name:

@@ -62,6 +62,9 @@ class StatusWarning(Result, frozen=True, kw_only=True):
     """The member concerned, or None if the warning is not about a single member."""
     members: Stable[tuple[NodeName, ...]] = ()
     """The members concerned, if there are several."""
+    name_count: int = 0
+    """The number of people and servers that a warning about several absences names.
+    A person can have several of the ``members``, or only a phone that one hosts."""
     id: Stable[str]
     """Identifies the warning for as long as it lasts, even if its text changes."""
     summary: str

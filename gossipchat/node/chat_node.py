@@ -327,6 +327,8 @@ class ChatNode:
             dict.fromkeys(disk_effects, self.file_service.perform)
         )
         member.watch_members(self.outages.handle_member)
+        self.interruptions.unstable.failures.add(self.outages.handle_failure)
+        self.outages.is_offline = self.interruptions.is_offline
         self.people.watch(PersonChanged, self._person_changed)
         self.webhooks.serve(self.host_requests)
 

@@ -11,10 +11,14 @@ from gossipchat.base.types import Address
 from gossipchat.base.warnings import (
     CLOCKS_DISAGREE,
     DEVICE_ADDED,
+    MEMBER_CANNOT_STORE,
+    NOT_DELIVERING,
     RESTART_SECONDS,
     SILENCE_SECONDS,
+    WarningKind,
 )
 from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.identity import RUN_TAG
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
@@ -25,6 +29,10 @@ from tests.unit.api.builders import InMemoryClient, items
 from tests.unit.frontends.irc.builders import Server
 
 LOST = ("The server monitor is unreachable", "Alerts in #ops cannot arrive.")
+FLAPPING = (
+    "The server monitor keeps dropping out",
+    "Alerts in #ops may be delayed or lost.",
+)
 UNROUTABLE = Address("fe80::1", 7946)
 
 
@@ -62,6 +70,18 @@ def return_at(node: TeamNode, other: TeamNode, at: float) -> None:
     node.update_member(replace(alive, key=other.key, changed_at=at))
 
 
+def start_run(node: TeamNode, other: TeamNode, run: int) -> None:
+    alive = node.make_member(other.name)
+    node.update_member(replace(alive, key=other.key, tags={RUN_TAG: str(run)}))
+
+
+def fail_once(node: TeamNode, other: TeamNode, *, run: int, next_run: int) -> None:
+    """Report a member as dead for three seconds."""
+    lose(node, other, at=100, tags={RUN_TAG: str(run)})
+    node.clock.pump([1] * 3)
+    start_run(node, other, next_run)
+
+
 def shown_later(node: TeamNode) -> list[tuple[str, list[str]]]:
     """Return the warnings once their delays are over."""
     shown(node)
@@ -86,10 +106,18 @@ def test_lost_server_is_shown_after_seconds_and_notifies_once_after_a_minute(
 ) -> None:
     bert = team["bert"]
     phone = Phone(bert)
-    for seconds, expected in [(40, []), (40, []), (200, [LOST]), (56, [LOST])]:
+    # Nobody else answers, so these losses do not add up to flapping.
+    outages = [
+        (4, 40, []),
+        (4, 40, []),
+        (4, 200, [LOST]),
+        (4, 70, []),
+        (64, 56, [LOST]),
+    ]
+    for recovery, seconds, expected in outages:
         report(bert, Status.ALIVE, team["monitor"])
-        assert phone.after(4) == []
         assert shown(bert) == []
+        assert phone.after(recovery) == []
         report(bert, status, team["monitor"])
         assert shown(bert) == []
         assert phone.after(int(RESTART_SECONDS)) == []
@@ -133,7 +161,7 @@ def test_lone_laptop_on_its_usual_network_notifies_the_first_client_that_connect
 
     ((title, body),) = Phone(bert).after()
     assert re.fullmatch("The servers hub.* monitor are unreachable", title)
-    assert body == f"{LOST[1]} This device may be offline."
+    assert body == f"{LOST[1]} No other device is reachable."
     assert Phone(bert).after() == []
 
 
@@ -274,6 +302,22 @@ def test_cut_cable_gives_one_warning_and_one_notification(team: InlineTeam) -> N
     assert phone.after(100) == []
 
 
+@pytest.mark.full
+def test_crash_just_after_a_partition_has_its_own_notification(
+    team: InlineTeam,
+) -> None:
+    anna, bert, _, monitor = team.nodes.values()
+    phone = Phone(bert)
+    lose(bert, anna, monitor, at=100)
+    assert len(phone.after(70)) == 1
+    report(bert, Status.ALIVE, anna, monitor)
+    phone.after(4)
+
+    lose(bert, monitor, at=200, crash_confirmed=True)
+
+    assert phone.after(70) == [LOST]
+
+
 def test_laptop_that_wakes_and_reaches_nobody_has_one_warning_for_all_lost_alerts(
     team: InlineTeam,
 ) -> None:
@@ -403,3 +447,151 @@ def test_warning_for_one_person_notifies_nobody_else_on_their_node(
 
     assert len(fays_phone.after(200)) == 1
     assert wrens_phone.after() == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("failure", ["crash", "hang", "unnoticed restart"])
+def test_server_that_keeps_failing_has_one_warning_until_it_has_stayed_for_a_minute(
+    team: InlineTeam, failure: str
+) -> None:
+    _, bert, hub, monitor = team.nodes.values()
+    phone = Phone(bert)
+    changes: list[bool] = []
+    bert.member.warnings.changes.add(lambda each: changes.append(each.has_ended))
+    start_run(bert, monitor, 0)
+    if failure == "hang":
+        bert.member.answering.add(hub.name)
+
+    notified = []
+    for number in range(8):
+        assert shown(bert) == ([("server_unreachable", ["#ops"])] if number > 2 else [])
+        if failure == "crash":
+            fail_once(bert, monitor, run=number, next_run=number + 1)
+        elif failure == "hang":
+            fail_once(bert, monitor, run=0, next_run=0)
+        else:
+            start_run(bert, monitor, number + 1)
+        notified += phone.after(10)
+
+    assert notified == [FLAPPING]
+    assert phone.after(49) == []
+    assert changes == [False]
+    assert not bert.api.call("status")["healthy"]
+    bert.clock.advance(1)
+    assert shown(bert) == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("period", "expected"), [(140, [FLAPPING]), (160, [])])
+def test_slow_crash_loop_notifies_once_if_three_crashes_fit_into_five_minutes(
+    team: InlineTeam, period: int, expected: object
+) -> None:
+    _, bert, _, monitor = team.nodes.values()
+    phone = Phone(bert)
+
+    notified = []
+    for number in range(6):
+        start_run(bert, monitor, number)
+        notified += phone.after(period)
+
+    assert notified == expected
+
+
+@pytest.mark.parametrize("others", ["unprobed", "suspected", "first to answer"])
+def test_bad_wifi_does_not_count_against_a_server(
+    team: InlineTeam, others: str
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+
+    for _ in range(4):
+        report(bert, Status.SUSPECT, monitor)
+        if others == "suspected":
+            report(bert, Status.SUSPECT, anna, hub)
+            bert.member.answering.add(anna.name)
+        lose(bert, monitor, at=100)
+        if others == "first to answer":
+            bert.member.answering.add(anna.name)
+        bert.clock.pump([1] * 3)
+        report(bert, Status.ALIVE, anna, hub, monitor)
+        bert.member.answering.clear()
+        assert shown(bert) == []
+
+
+def test_loss_counts_if_a_witness_answers_only_after_the_verdict(
+    team: InlineTeam,
+) -> None:
+    anna, bert, _, monitor = team.nodes.values()
+
+    for _ in range(3):
+        lose(bert, monitor, at=100)
+        bert.member.answering.add(anna.name)
+        bert.clock.pump([1] * 4)
+        bert.member.answering.clear()
+        report(bert, Status.ALIVE, monitor)
+
+    assert shown(bert) == [("server_unreachable", ["#ops"])]
+
+
+def test_relay_that_keeps_crashing_explains_the_members_behind_it(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, _ = team.nodes.values()
+    for run in range(4):
+        start_run(bert, hub, run)
+
+    lose(bert, anna, hub, at=100)
+
+    assert shown_later(bert) == [("server_unreachable", [])]
+
+
+def test_computer_with_a_webhook_that_keeps_crashing_is_shown_in_its_room(
+    team: InlineTeam,
+) -> None:
+    anna, bert, *_ = team.nodes.values()
+    anna.api.call("add_webhook", room="#lobby", nick="ci")
+    team.run()
+
+    for run in range(3):
+        fail_once(bert, anna, run=run, next_run=run + 1)
+
+    assert shown(bert) == [("webhook_host_unreachable", ["#lobby"])]
+
+
+@pytest.mark.full
+def test_server_that_comes_and_goes_does_not_hide_one_that_stays_away(
+    team: InlineTeam,
+) -> None:
+    _, bert, hub, monitor = team.nodes.values()
+    phone = Phone(bert)
+    lose(bert, monitor, at=0)
+    notified = phone.after(30)
+
+    for _ in range(5):
+        lose(bert, hub, at=0)
+        notified += phone.after(3)
+        report(bert, Status.ALIVE, hub)
+        assert shown(bert) == [("server_unreachable", ["#ops"])]
+        notified += phone.after(8)
+
+    assert [body for _, body in notified] == [LOST[1]]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", [NOT_DELIVERING, MEMBER_CANNOT_STORE])
+def test_problem_that_never_lasts_a_minute_but_keeps_returning_notifies_once(
+    team: InlineTeam, kind: WarningKind
+) -> None:
+    bert = team["bert"]
+    phone = Phone(bert)
+
+    notified = []
+    for number in range(5):
+        bert.warn(kind.problem("", summary="It fails"))
+        notified += phone.after(20)
+        bert.warn()
+        assert shown(bert) == ([(kind.code, [])] if number >= 2 else [])
+        notified += phone.after(10)
+
+    assert notified == [("It fails, on and off", "")]
+    assert phone.after(50) == []
+    assert shown(bert) == []

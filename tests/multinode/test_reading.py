@@ -10,11 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import CHOICES_FILE
-from gossipchat.base.types import AuthorKey, RoomName
+from gossipchat.base.types import Address, AuthorKey, RoomName
 from gossipchat.chat.model.alerts import Alert
 from gossipchat.chat.model.bodies import Addition, Notice
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.identity import RUN_TAG
 from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.services.messaging.outage_history import contact_changes
 from gossipchat.node.services.messaging.outages import SERVER_ABSENCE_MS
@@ -29,13 +30,14 @@ from gossipchat.node.services.people.choices import (
 )
 from gossipchat.node.services.people.server_names import without_key_suffix
 from gossipchat.node.services.people.shared_preferences import RECORDS_PER_STEP
-from gossipchat.store.reading.outages import END_OF_TIME, read_contact_state
+from gossipchat.store.reading.outages import END_OF_TIME, Outage, read_contact_state
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock
 from tests.unit.frontends.irc.builders import FakeClient, Server, texts
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 OPS = PublicRoom(RoomName("#ops"))
+UNROUTABLE = Address("fe80::1", 7946)
 
 
 @pytest.fixture
@@ -476,14 +478,41 @@ def test_flapping_link_leaves_one_pair_of_lines_and_one_notice(team: Devices) ->
     ]
 
 
-def test_device_that_loses_everyone_says_that_it_was_offline(team: Devices) -> None:
+def lose_everyone(team: Devices, *, seconds_without_network: int) -> None:
+    """Cut the laptop off for three minutes, at first perhaps without any route."""
     laptop, *others = team.all
-    laptop.set_reachable(*others, is_reachable=False)
+    laptop.set_reachable(laptop, is_reachable=True)  # This gives its record its key.
+    laptop.outages.start()
+    for other in others if seconds_without_network else ():
+        dead = laptop.make_member(other.name, Status.DEAD)
+        laptop.update_member(replace(dead, key=other.key, address=UNROUTABLE))
     team.bert.say(LOBBY, "is Anna there?")
-    laptop.settle(180)
-
+    for elapsed in range(0, 180, 5):
+        if elapsed == seconds_without_network:
+            laptop.set_reachable(*others, is_reachable=False)
+        laptop.settle(5)
     laptop.set_reachable(*others, is_reachable=True)
     laptop.pull(team.bert)
+
+
+@pytest.mark.parametrize("seconds_without_network", [0, 20])
+def test_device_that_has_a_network_says_only_that_it_lost_contact(
+    team: Devices, seconds_without_network: int
+) -> None:
+    lose_everyone(team, seconds_without_network=seconds_without_network)
+
+    assert moments(team.laptop) == [
+        "Lost contact with bert",
+        "Contact with bert restored after 3 minutes",
+    ]
+    (notice,) = notices(team.laptop)
+    assert notice.describe() == "bert was unreachable for 3 minutes."
+
+
+def test_device_without_a_network_says_that_it_was_offline(team: Devices) -> None:
+    laptop = team.laptop
+
+    lose_everyone(team, seconds_without_network=180)
 
     assert moments(laptop) == [
         "This device was offline",
@@ -575,6 +604,41 @@ def test_crash_of_a_server_during_a_partition_is_at_once_an_outage_of_its_own(
 
     assert partition is not None
     assert outage_of(hub, on=laptop) not in (None, partition)
+
+
+@pytest.mark.parametrize("failure", ["crash", "hang", "unnoticed restart"])
+def test_brief_failures_of_a_server_are_recorded_from_the_first_once_there_are_three(
+    team: Devices, hub: Device, failure: str
+) -> None:
+    laptop = team.laptop
+    alive = replace(laptop.make_member("hub"), key=hub.key, tags={RUN_TAG: "first"})
+    laptop.update_member(alive)
+    is_missed = failure != "unnoticed restart"
+    if failure == "hang":
+        laptop.member.answering.add(team.bert.name)
+
+    def recorded() -> list[Outage]:
+        return result_of(
+            laptop.owner.partitions.outages_in(
+                [LOBBY], 0, END_OF_TIME, even_if_quiet=True
+            )
+        )
+
+    for run in range(3):
+        assert recorded() == []
+        if is_missed:
+            laptop.update_member(replace(alive, status=Status.DEAD, changed_at=1))
+        laptop.settle(3)
+        if failure != "hang":
+            alive = replace(alive, tags={RUN_TAG: str(run)})
+        laptop.update_member(alive)
+        laptop.settle(20)
+
+    (outage,) = recorded()
+    changes = contact_changes(outage.episodes, laptop.people.table)
+    lines = [each.text.replace("the server hub", "X") for each in changes]
+    missed = ["Lost contact with X", "Contact with X restored after 3 seconds"]
+    assert lines == 3 * (missed if is_missed else ["Saw X restart"])
 
 
 def test_death_of_a_former_member_name_is_no_absence_of_the_device(

@@ -54,6 +54,11 @@ def _describe_display(kind: WarningKind) -> Iterator[str]:
         yield "A server also reports it to the team's admins."
     if kind.notifies:
         yield "If it lasts for `chat.server_grace`, people get a notification."
+    if kind.is_held_if_flapping:
+        yield (
+            "If it appears three times in five minutes, it stays until the problem has"
+            " been gone for a minute."
+        )
     if kind.hidden_by:
         links = (f"[{each.code}](#{each.code})" for each in kind.hidden_by)
         yield f"It is hidden by {', '.join(links)}."

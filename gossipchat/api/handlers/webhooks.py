@@ -162,7 +162,7 @@ async def _ask_all(caller: Caller) -> tuple[dict[_Host, WebhookList], list[str]]
             if each.is_online
         ]
         warnings += [
-            f"The webhooks of {each.name} are unknown, because it is offline."
+            f"The webhooks of {each.name} are unknown, because it is unreachable."
             for each in servers
             if not each.is_online
         ]

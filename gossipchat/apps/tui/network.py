@@ -74,7 +74,6 @@ class NetworkSummary:
 
     Attributes:
         devices: The devices, including servers and those that are offline.
-        partitioned: The devices behind a partition.
     """
 
     def __init__(
@@ -89,7 +88,6 @@ class NetworkSummary:
         roster = _roster_devices(people, servers)
         self._by_id = _match_members(roster, members, partitioned, is_team=is_team)
         self.devices = list(self._by_id.values())
-        self.partitioned = [each for each in self.devices if each.is_partitioned]
 
     @property
     def members(self) -> list[schema.MemberInfo]:

@@ -324,8 +324,6 @@ def cluster_status(network: NetworkSummary, missing_count: int, columns: int) ->
         missing_count: The number of log entries that the node is still fetching.
         columns: The width of the screen.
     """
-    if network.partitioned:
-        return [("bar error", f" {len(network.partitioned)} unreachable ")]
     if network.suspect_names:
         return [("bar unread", _list_suspects(network.suspect_names, columns))]
     if missing_count:

@@ -33,6 +33,9 @@ starts, so nobody waits for it to return, even if it has a configured name."""
 ROUTE_TAG = "gc-route"
 """The tag in which a relayed member says how to reach it. See ``routing.directory``."""
 
+RUN_TAG = "gc-run"
+"""The tag of a team's member whose value is different each time the member starts."""
+
 STORE_TAG = "gc-store"
 """The tag that a member has, with the value ``failing``, while it stores nothing."""
 

@@ -53,7 +53,9 @@ def make_peer(
         has_log=storage.has_log,
         roster=roster,
     )
-    local_node = _make_local_node(settings, transport, routing, stored)
+    local_node = _make_local_node(
+        settings, transport, routing, stored, is_team=team is not None
+    )
     membership = Membership(
         local_node,
         settings.config_for("membership"),
@@ -71,7 +73,12 @@ def make_peer(
 
 
 def _make_local_node(
-    settings: NodeSettings, transport: Transport, routing: Routing, stored: Remembered
+    settings: NodeSettings,
+    transport: Transport,
+    routing: Routing,
+    stored: Remembered,
+    *,
+    is_team: bool,
 ) -> LocalNode:
     def identity_tag(name: NodeName) -> str:
         return identity.identity_tag(transport.identity, name, transport.label)
@@ -79,6 +86,8 @@ def _make_local_node(
     name = NodeName(settings.name or _default_name(transport.key))
     tags = dict(settings.tags)
     tags[identity.IDENTITY_TAG] = identity_tag(name)
+    if is_team:
+        tags[identity.RUN_TAG] = secrets.token_hex(4)
     if not transport.has_log:
         is_ephemeral = settings.data_dir is None
         kind = identity.EPHEMERAL_KIND if is_ephemeral else identity.MEMBER_KIND

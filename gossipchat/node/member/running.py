@@ -365,6 +365,11 @@ class RunningMember:
         """
         return self.peer.membership.state.has_seen_go(member.name)
 
+    def has_answered_since(self, name: NodeName, time: float) -> bool:
+        """Return whether a member has acked a probe since a time on the reactor."""
+        record = self.peer.membership.state.members.get(name)
+        return record is not None and record.acked_at > time
+
     @deferred
     async def forget(self, name: str) -> None:
         """

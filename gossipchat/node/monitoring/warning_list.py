@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from msgspec import Struct
+from msgspec import Struct, field
+from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base import warnings
@@ -17,6 +18,7 @@ from gossipchat.gossip.membership.events import MemberChanged, Status
 from gossipchat.gossip.replication.events import ForkSeen
 from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.node.async_utils import CoalescedCall, Watchers
+from gossipchat.node.monitoring.flapping import FlapDetector
 
 CHECK_INTERVAL = 5.0
 """Seconds between checks of the sources. Each request for the status also checks."""
@@ -34,6 +36,9 @@ SLEEP_GAP = 5.0
 SETTLING_TIME = 2.0
 """Seconds for which a source's problem must last to be reported as a change. Without
 this, every start would log that the node has not joined yet."""
+
+TOGETHER_SECONDS = warnings.SYMPTOM_SECONDS
+"""A failure that is found more than this long after another has a different cause."""
 
 SINCE_TOLERANCE_MS = 5000
 """Sources work out a problem's start from its age, so the result varies a little. A
@@ -96,11 +101,20 @@ class WarningChange(Struct, frozen=True, kw_only=True):
 class _Sighting(Struct, kw_only=True):
     """What is known about one of a problem's ``failures``."""
 
+    first_found_at: float
     found_at: float
     """When its delay began."""
     since_ms: int
     companions: tuple[str, ...] = ()
-    """All ``failures`` of the problem that last covered it."""
+    """The ``failures`` of the problem that last covered it, except for later ones."""
+
+
+class _Recurrence(Struct, kw_only=True):
+    """The recent past of a problem whose kind ``is_held_if_flapping``."""
+
+    problem: Problem
+    """The problem as it was last found."""
+    detector: FlapDetector = field(default_factory=FlapDetector)
 
 
 class WarningList:
@@ -134,6 +148,7 @@ class WarningList:
         self._sources: list[Callable[[], Iterable[Problem]]] = []
         self._added: dict[str, Problem] = {}
         self._sightings: dict[str, _Sighting] = {}
+        self._recurrences: dict[str, _Recurrence] = {}
         self._pending: list[Problem] = []
         self._checked_at = self._now()
         self._latest: list[Problem] = []
@@ -199,6 +214,8 @@ class WarningList:
         found = dict(self._added)
         for source in self._sources:
             found.update((problem.key, problem) for problem in source())
+        self._update_recurrences(found)
+        found.update((problem.key, problem) for problem in self._held_problems())
         self._update_sightings(found.values())
         lasting = [each for each in found.values() if self._age(each) >= each.delay]
         self._pending = []
@@ -233,6 +250,7 @@ class WarningList:
             since_ms=min(self._sightings[each].since_ms for each in problem.failures),
             member=problem.member,
             members=problem.members,
+            name_count=problem.name_count,
             id=problem.key,
             summary=summary,
             text=text,
@@ -240,7 +258,7 @@ class WarningList:
             rooms=rooms,
             is_room_only=kind.is_room_only,
             is_quiet=problem.is_quiet,
-            is_separation=kind.is_separation,
+            is_separation=kind.is_separation and problem.flapping_since is None,
         )
 
     def list(self, reader: WarningReader | None = None) -> tuple[StatusWarning, ...]:
@@ -257,6 +275,30 @@ class WarningList:
         """Return whether a failure was found last time, even if it is not listed."""
         return failure in self._sightings
 
+    def _update_recurrences(self, found: dict[str, Problem]) -> None:
+        now = self._now()
+        for key, problem in found.items():
+            if not problem.kind.is_held_if_flapping:
+                continue
+            recurrence = self._recurrences.setdefault(key, _Recurrence(problem=problem))
+            recurrence.problem = problem
+            if not recurrence.detector.is_failing:
+                recurrence.detector.fail(now)
+                recurrence.detector.count()
+        for key in self._recurrences.keys() - found.keys():
+            detector = self._recurrences[key].detector
+            detector.recover(now)
+            if detector.has_forgotten(now):
+                del self._recurrences[key]
+
+    def _held_problems(self) -> Iterator[Problem]:
+        for recurrence in self._recurrences.values():
+            since = recurrence.detector.flapping_since(self._now())
+            if since is not None:
+                problem = recurrence.problem
+                summary = f"{problem.summary}, on and off"
+                yield replace(problem, summary=summary, flapping_since=since)
+
     def _update_sightings(self, problems: Iterable[Problem]) -> None:
         now = self._now()
         if self._is_running and now - self._checked_at > SLEEP_GAP:
@@ -268,17 +310,29 @@ class WarningList:
         self._sightings = {}
         covering = {failure: each for each in problems for failure in each.failures}
         for failure, problem in covering.items():
+            claimed_ms = self._claimed_start_ms(problem)
             sighting = previous.get(failure) or _Sighting(
-                found_at=now, since_ms=problem.since_ms or self._wall_ms()
+                first_found_at=now, found_at=now, since_ms=claimed_ms or self._wall_ms()
             )
-            claimed_ms = problem.since_ms or sighting.since_ms
-            if abs(claimed_ms - sighting.since_ms) > SINCE_TOLERANCE_MS:
+            if claimed_ms and abs(claimed_ms - sighting.since_ms) > SINCE_TOLERANCE_MS:
                 sighting.since_ms = claimed_ms
             # What was lost together usually returns together, but not all at once.
             if not all(each in covering for each in sighting.companions):
                 sighting.found_at = now
-            sighting.companions = problem.failures
             self._sightings[failure] = sighting
+        # A server that comes and goes must not hide another that was gone before.
+        for failure, sighting in self._sightings.items():
+            latest = sighting.first_found_at + TOGETHER_SECONDS
+            sighting.companions = tuple(
+                each
+                for each in covering[failure].failures
+                if self._sightings[each].first_found_at <= latest
+            )
+
+    def _claimed_start_ms(self, problem: Problem) -> int | None:
+        if problem.flapping_since is None:
+            return problem.since_ms
+        return self._wall_ms() - round(1000 * (self._now() - problem.flapping_since))
 
     def _restart_delay(self, failures: Iterable[str]) -> None:
         for failure in failures:
@@ -333,7 +387,9 @@ def _write(
     """Return a warning's summary and its full text."""
     alerts = ""
     if silent_rooms:
-        alerts = f"Alerts in {list_names(silent_rooms)} cannot arrive."
+        is_constant = problem.flapping_since is None
+        effect = "cannot arrive" if is_constant else "may be delayed or lost"
+        alerts = f"Alerts in {list_names(silent_rooms)} {effect}."
     if problem.summary:
         sentences = [f"{problem.summary}.", alerts, problem.detail]
         return problem.summary, " ".join(filter(None, sentences))

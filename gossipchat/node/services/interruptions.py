@@ -7,7 +7,8 @@ Nodes do not coordinate, which is why this also works on each side of a partitio
 
 Members that went together have one cause, and so share one warning. A node that was
 asleep, stopped or cut off knows neither when nor why the others went. It reports only
-the servers and the sources of alerts that are missing.
+the servers and the sources of alerts that are missing. One of those that keeps failing
+has a single warning, whether or not it is missing at the moment.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.push import PushSubscriptions
 from gossipchat.node.services.team.servers import Servers
+from gossipchat.node.services.unstable_members import UnstableMembers
 from gossipchat.node.services.webhooks import MAX_WEBHOOKS
 from gossipchat.team.person import PersonId, Role
 
@@ -58,6 +60,9 @@ class Interruptions:
         people: The people, bots and servers, with what they have announced.
         servers: The team's servers.
         push: This node's push subscriptions.
+
+    Attributes:
+        unstable: Counts the failures of servers and of computers with webhooks.
     """
 
     def __init__(
@@ -77,6 +82,7 @@ class Interruptions:
         self._live: set[AuthorKey] = set()
         self._reconnected_at = float("-inf")
         """When a server last returned or, without one, the first of any members."""
+        self.unstable = UnstableMembers(member, is_vital=self._is_vital)
         member.watch_members(self._handle_member)
         member.resources.add_job(self._keep_listing_alert_hosts)
 
@@ -90,6 +96,10 @@ class Interruptions:
                 subject=id,
                 person=id,
             )
+
+    def is_offline(self) -> bool:
+        """Return whether this computer has no route to any member of its team."""
+        return self._is_offline(self._members_by_key())
 
     def reader(
         self,
@@ -124,13 +134,16 @@ class Interruptions:
         members = sorted(self._member.members(), key=_is_live)
         return {each.key: each for each in members if each.key is not None}
 
-    def _is_lost(self, device: AuthorKey, members: Members) -> bool:
+    def _is_vital(self, node: AuthorKey) -> bool:
+        return node in self._servers.names() or bool(self._webhook_bots(node))
+
+    def _is_expected(self, device: AuthorKey) -> bool:
         if self._member.is_leaving or self._people.devices.is_local_device_removed:
             return False
-        is_expected = device != self._member.key and self._people.devices.is_admitted(
-            device
-        )
-        return is_expected and not _is_live(members.get(device))
+        return device != self._member.key and self._people.devices.is_admitted(device)
+
+    def _is_lost(self, device: AuthorKey, members: Members) -> bool:
+        return self._is_expected(device) and not _is_live(members.get(device))
 
     def _lost_servers(self, members: Members) -> list[AuthorKey]:
         profiles = self._people.server_profiles()
@@ -163,11 +176,35 @@ class Interruptions:
             yield self._describe_offline(servers | computers)
             return
 
+        flapping = {
+            key: since
+            for key, since in self.unstable.flapping().items()
+            if self._is_expected(key) and self._is_vital(key)
+        }
+        yield from self._describe_flapping(flapping, members)
+        groups = [
+            {key: each for key, each in group.items() if key not in flapping}
+            for group in self._groups_that_went(members)
+            # A server that keeps failing explains those that go along with it.
+            if not servers & flapping.keys() & group.keys()
+        ]
+        yield from self._lasting_absences(
+            groups, servers - flapping.keys(), computers - flapping.keys(), members
+        )
+
+    def _lasting_absences(
+        self,
+        groups: list[Members],
+        servers: set[AuthorKey],
+        computers: set[AuthorKey],
+        members: Members,
+    ) -> Iterator[Problem]:
+        """Yield the problems for some lost servers and computers with webhooks."""
         # A node that reaches nobody names all lost alerts in its warning about servers.
         separate = computers if self._has_company(members) or not servers else set()
         went_offline: Members = {}
         partitioned: Members = {}
-        for group in self._groups_that_went(members):
+        for group in groups:
             stopped = servers & group.keys()
             silent = {key: each for key, each in group.items() if _is_silent(each)}
             is_vital = bool(stopped or computers & silent.keys())
@@ -222,7 +259,6 @@ class Interruptions:
         }
 
     def _is_offline(self, members: Members) -> bool:
-        """Return whether this computer has no route to any member of its team."""
         if self._people.roster is None:
             return False
         direct = [
@@ -255,9 +291,11 @@ class Interruptions:
         is_team = self._people.roster is not None
         vital = servers or set(filter(self._webhook_bots, lost))
         effects = self._effects_of_losing(servers, members)
+        names = self._names_of_the_lost(lost, members)
         return warnings.PARTITION.problem(
             " ".join(effects) or "Both sides will catch up afterward.",
-            summary=f"Lost contact with {self._name_the_lost(lost, members)}",
+            summary=f"Lost contact with {list_names(names)}",
+            name_count=len(names),
             members=tuple(member.name for member in lost.values()),
             alerts_from=self._silenced_with(lost, members),
             since_ms=min(map(self._member.changed_ms, lost.values())),
@@ -284,6 +322,39 @@ class Interruptions:
             parts=_parts(lost),
         )
 
+    def _describe_flapping(
+        self, flapping: dict[AuthorKey, float], members: Members
+    ) -> Iterator[Problem]:
+        """Describe the members that keep failing, in words that fit every phase."""
+        names = self._servers.names()
+        if servers := sorted(flapping.keys() & names.keys()):
+            listed = list_names(names[key] for key in servers)
+            is_single = len(servers) == 1
+            subject = (
+                f"server {listed} keeps" if is_single else f"servers {listed} keep"
+            )
+            yield warnings.SERVER_UNREACHABLE.problem(
+                "",
+                summary=f"The {subject} dropping out",
+                subject=servers[0].hex(),
+                members=tuple(members[key].name for key in servers if key in members),
+                alerts_from=tuple(servers),
+                flapping_since=min(flapping[key] for key in servers),
+                delay=0,
+                parts=_parts(servers),
+            )
+        for key in sorted(flapping.keys() - names.keys()):
+            name = self._name_of(key, members)
+            yield warnings.WEBHOOK_HOST_UNREACHABLE.problem(
+                "",
+                summary=f"The computer {name} keeps dropping out",
+                subject=key.hex(),
+                alerts_from=(key,),
+                flapping_since=flapping[key],
+                delay=0,
+                parts=_parts([key]),
+            )
+
     def _silenced_with(
         self, lost: Collection[AuthorKey], members: Members
     ) -> tuple[AuthorKey, ...]:
@@ -293,7 +364,11 @@ class Interruptions:
         return (*lost, *self._lost_computers(members))
 
     def _effects_of_losing(self, lost: set[AuthorKey], members: Members) -> list[str]:
-        """Say what stops without some of the servers, apart from their alerts."""
+        """
+        Say what stops without some of the servers, apart from their alerts.
+
+        They may be running, and serving everyone whom they can still reach.
+        """
         roster = self._people.roster
         if roster is None or not lost:
             return []
@@ -302,36 +377,40 @@ class Interruptions:
         effects = []
         if hosts:
             listed = list_names(name for key, name in names.items() if key in hosts)
-            effects.append(f"Phones that use {listed} get no notifications.")
+            effects.append(f"Phones that use {listed} get your messages later.")
         if not any(self._is_online(members, key) for key in lost):
-            effects.append("This device may be offline.")
+            effects.append("No other device is reachable.")
         elif not any(_can_relay(members.get(server)) for server in names):
             effects.append("People on other networks get your messages later.")
         return effects
 
+    def _name_of(self, computer: AuthorKey, members: Members) -> str:
+        member = members.get(computer)
+        known_as = member.name if member else self._people.devices.name_of(computer)
+        return escape_invisible(known_as or computer.hex()[:8])
+
     def _describe_computer(self, key: AuthorKey, members: Members) -> Problem:
-        member = members.get(key)
-        known_as = member.name if member else self._people.devices.name_of(key)
-        name = escape_invisible(known_as or key.hex()[:8])
         return warnings.WEBHOOK_HOST_UNREACHABLE.problem(
             "",
-            summary=f"The computer {name} is unreachable",
+            summary=f"The computer {self._name_of(key, members)} is unreachable",
             subject=key.hex(),
             alerts_from=(key,),
             parts=_parts([key]),
         )
 
     def _describe_went_offline(self, lost: Members, members: Members) -> Problem:
+        names = self._names_of_the_lost(lost, members)
         return warnings.WENT_OFFLINE.problem(
             "They get your messages when they are back.",
-            summary=f"{self._name_the_lost(lost, members)} went offline",
+            summary=f"{list_names(names)} went offline",
+            name_count=len(names),
             members=tuple(member.name for member in lost.values()),
             since_ms=min(map(self._member.changed_ms, lost.values())),
             # With a server, a failed network takes that too, and has its own warning.
             is_quiet=bool(self._servers.names()),
         )
 
-    def _name_the_lost(self, lost: Members, members: Members) -> str:
+    def _names_of_the_lost(self, lost: Members, members: Members) -> set[str]:
         """Name the people, or only a device if its owner still has another."""
         devices = self._people.devices
         servers = self._servers.names()
@@ -350,7 +429,7 @@ class Interruptions:
                 names.add(person.nick)
             elif key in lost:
                 names.add(f"{person.nick}'s {lost[key].name}")
-        return list_names(names)
+        return names
 
     def _webhook_bots(self, node: AuthorKey) -> dict[PersonId, tuple[str, ...]]:
         """Return a node's bots that have webhooks, with their public rooms."""

@@ -4,21 +4,55 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
+from msgspec import Struct
+
 from gossipchat.base.system.data_files import NOTIFIED_FILE
-from gossipchat.base.warnings import Problem
+from gossipchat.base.warnings import Problem, WarningKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.node.async_utils import CoalescedCall
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.monitoring.flapping import FLAP_WINDOW, STEADY_SECONDS
 from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.services.messaging.person_view import PersonView
 
 CHECK_INTERVAL = 2.0
 """Seconds between checks of such a warning. They are counted instead of timed, so that
 the time for which this computer slept does not count."""
+
+FLAPPING_GAP = FLAP_WINDOW / 2
+"""Seconds for which a failure that has flapped must be gone before it notifies again.
+The warning about a slow crash loop ends between two crashes, but not for this long."""
+
+
+class _KnownFailure(Struct, kw_only=True):
+    """A failure that people have been notified of."""
+
+    forget_at: float
+    """When it is over, unless it is found again."""
+    kind: WarningKind | None = None
+    """The kind of warning that last covered it."""
+    has_recovered: bool = False
+
+    def update(self, listed: Problem | None, now: float, *, is_found: bool) -> None:
+        """Note whether the failure goes on, and which problem in the list covers it."""
+        if not is_found:
+            self.has_recovered = True
+            return
+        if self.has_recovered and now >= self.forget_at:
+            return  # This computer slept through the time in between.
+        self.forget_at = max(self.forget_at, now + STEADY_SECONDS)
+        if listed is None:
+            return
+        if listed.flapping_since is not None:
+            self.forget_at = now + FLAPPING_GAP
+        elif self.has_recovered and self.kind not in (None, listed.kind):
+            self.forget_at = now  # A crash just after a partition is a new event.
+        self.kind = listed.kind
+        self.has_recovered = False
 
 
 class WarningNotifications:
@@ -40,7 +74,10 @@ class WarningNotifications:
         self._readers = readers
         self._is_running = False
         self._grace = member.settings.config_for("chat").server_grace
+        self._now = member.reactor.seconds
         self._checks: Counter[str] = Counter()
+        """For how many checks each failure has been worth a notification."""
+        self._known: dict[str, _KnownFailure] = {}
         self._outages: dict[str, str] = (
             member.files.read(NOTIFIED_FILE, dict[str, str]) or {}
         )
@@ -65,24 +102,44 @@ class WarningNotifications:
 
     def _check(self) -> None:
         problems = self._warnings.problems()
-        for key in [key for key in self._outages if not self._warnings.was_found(key)]:
-            del self._outages[key]
-            self._file.changed()
+        self._forget_ended(problems)
         waiting = [
             problem
             for problem in problems
             if problem.kind.notifies and not self._outages.keys() >= {*problem.failures}
         ]
-        if waiting or self._outages:
+        if waiting or self._outages or self._checks:
             self._check_soon()
-        counted = [problem for problem in waiting if problem.notifies]
-        self._checks = Counter(
-            {each.key: self._checks[each.key] + 1 for each in counted}
-        )
-        for problem in counted:
-            shown_for = self._checks[problem.key] * CHECK_INTERVAL
-            if problem.delay + shown_for >= self._grace:
+        for problem in waiting:
+            if not problem.notifies:
+                continue
+            unknown = [each for each in problem.failures if each not in self._outages]
+            self._checks.update(unknown)
+            if self._duration_of(problem, unknown) >= self._grace:
                 self._notify(problem)
+
+    def _duration_of(self, problem: Problem, failures: list[str]) -> float:
+        if problem.flapping_since is not None:
+            return self._now() - problem.flapping_since
+        checks = max((self._checks[each] for each in failures), default=0)
+        return problem.delay + checks * CHECK_INTERVAL
+
+    def _forget_ended(self, problems: Sequence[Problem]) -> None:
+        """Forget the failures that are over. A moment of recovery does not end one."""
+        now = self._now()
+        was_found = self._warnings.was_found
+        for failure in [each for each in self._checks if not was_found(each)]:
+            del self._checks[failure]
+        listed = {failure: each for each in problems for failure in each.failures}
+        for failure in list(self._outages):
+            known = self._known.setdefault(
+                failure, _KnownFailure(forget_at=now + STEADY_SECONDS)
+            )
+            known.update(listed.get(failure), now, is_found=was_found(failure))
+            if now >= known.forget_at:
+                del self._outages[failure]
+                del self._known[failure]
+                self._file.changed()
 
     def _notify(self, problem: Problem) -> None:
         outage = secrets.token_hex(8)

@@ -44,6 +44,8 @@ class AbsenceCause(StrEnum):
     """It stopped responding, as it would behind a partition."""
     CRASH = "crash"
     SHUTDOWN = "shutdown"
+    NEW_RUN = "new run"
+    """It restarted too quickly to be missed, so the absence has no length."""
     RESTART = "restart"
     """This node restarted."""
     NEVER_SEEN = "never seen"
@@ -71,7 +73,7 @@ class Absence(Struct, kw_only=True, omit_defaults=True):
     hosted: tuple[AuthorKey, ...] = ()
     """Its hosted devices whose people had no other device on this side."""
     was_offline: bool = False
-    """Whether this node could reach nobody else either."""
+    """Whether this node had no network from its start to its end."""
 
     @property
     def until_ms(self) -> int | None:
@@ -132,7 +134,7 @@ class Outage(Struct, frozen=True, kw_only=True):
 
     @property
     def was_offline(self) -> bool:
-        """Whether it was this node that lost everyone."""
+        """Whether this node knows that it had no network throughout."""
         return all(each.was_offline for each in self.absences)
 
     @property

@@ -32,6 +32,13 @@ SETTLING_TIME = 20.0
 """Seconds after a node's return in which it may still be declared dead, or declare
 others dead, because of its absence."""
 
+DROPOUTS = (3.5, 5.0)
+"""The range of seconds for which bad Wi-Fi carries nothing. That is long enough for
+members to be declared dead, and too short for the delay of a warning."""
+
+RESTART_DELAY = 3.0
+"""Seconds after which the systemd unit restarts a node."""
+
 SERVER_OPTIONS = ("--web", "tcp:8080", "--no-certificate")
 
 RETENTION = "[store]\nmax_age = 150\ntrim_interval = 5\n"
@@ -223,11 +230,12 @@ class Team:
 
     def live_for(self, seconds: float) -> None:
         """Go through all kinds of event in random order, again and again."""
-        events = [
+        events: list[Callable[[], None]] = [
             self.closed_lid,
             self.meeting,
             self.commute,
             self.train_ride,
+            self.bad_wifi,
             self.night,
             self.restart,
             self.newcomer,
@@ -272,6 +280,19 @@ class Team:
         self._note(f"{laptop.name} has a network again")
         self.wait_until_together()
         laptop.may_say_offline = False
+        laptop.disturbed_until = time.monotonic() + SETTLING_TIME
+
+    def bad_wifi(self, laptop: Computer | None = None) -> None:
+        """Keep working on a laptop whose packets stop getting through, four times."""
+        laptop = laptop or self._rng.choice(self.laptops)
+        laptop.disturbed_until = inf
+        for _ in range(4):
+            self._note(f"{laptop.name}'s Wi-Fi drops out")
+            self.lab.silence(laptop.name)
+            self.watch(self._rng.uniform(*DROPOUTS))
+            self.lab.unsilence(laptop.name)
+            self.wait_until_together()
+            self.watch(self._rng.uniform(0, max(self._absences) / 3))
         laptop.disturbed_until = time.monotonic() + SETTLING_TIME
 
     def night(self) -> None:
@@ -320,6 +341,15 @@ class Team:
         self.watch(self._rng.uniform(0, 2))
         self.lab.unsilence(laptop.name)
         laptop.disturbed_until = time.monotonic() + SETTLING_TIME
+
+    def crash(self, server: Computer) -> None:
+        """Kill a server, and start it again as its supervisor would."""
+        self._note(f"{server.name} crashes")
+        server.screen.close()
+        server.node.kill()
+        pause(RESTART_DELAY)
+        server.node.start()
+        server.screen = Screen(server.node)
 
     def _step_away(self, laptops: Sequence[Computer]) -> None:
         for laptop in laptops:
@@ -378,13 +408,19 @@ class Team:
         status: Row = self.phone.request("status")["ok"]
         return status
 
-    def wait_until_together(self) -> None:
+    def is_listed_as_alive(self, computer: Computer) -> bool:
+        statuses = (each.node.status_of(computer.name) for each in self.computers)
+        return all(status == "alive" for status in statuses)
+
+    def wait_until_together(self, seconds: float = DEADLINE) -> None:
         def is_together(computer: Computer) -> bool:
             status = computer.screen.status
             is_alive = status["members"]["alive"] == len(self.computers)
             return is_alive and not banners(status)
 
-        self.wait_for(lambda: all(map(is_together, self.computers)), "all are together")
+        self.wait_for(
+            lambda: all(map(is_together, self.computers)), "all are together", seconds
+        )
 
     def wait_for(
         self, condition: Callable[[], object], what: str, seconds: float = DEADLINE
@@ -406,8 +442,10 @@ class Team:
         problems = []
         for computer in self.computers:
             computer.screen.update()
-            problems += [f"{computer.name}: {each}" for each in self._alarms(computer)]
-        assert not (problems and self.expects_quiet), f"{problems}\n{self.diary()}"
+            if self.expects_quiet:
+                alarms = self._alarms(computer)
+                problems += [f"{computer.name}: {each}" for each in alarms]
+        assert not problems, f"{problems}\n{self.diary()}"
 
     def _alarms(self, computer: Computer) -> Iterable[str]:
         screen = computer.screen

@@ -12,6 +12,7 @@ from random import Random, randrange
 
 import pytest
 
+from gossipchat.node.monitoring.flapping import FLAP_COUNT, STEADY_SECONDS
 from testbed.lab import Row
 from testbed.lab.nat import NatLab
 from testbed.lab.push import PushService
@@ -31,6 +32,9 @@ AWAKE_TIME = 10.0
 
 OUTAGE_DEADLINE = 15.0
 """Seconds within which every client shows an outage, unless the machine is busy."""
+
+MAX_CRASHES = 30
+"""Enough for a crash loop to outlast ``chat.server_grace``."""
 
 
 def soak_rng() -> Random:
@@ -89,6 +93,36 @@ def check_failed_uplink(team: Team, deadline: float) -> None:
     )
 
 
+def check_crash_loop(team: Team, deadline: float) -> None:
+    """Kill the monitoring host soon after each start, until everyone is notified."""
+    monitor = team.servers[-1]
+    screens = [each.screen for each in team.laptops]
+    assert team.phone is not None
+    phone = team.phone
+
+    def pushed() -> list[Row]:
+        return [each for each in phone.notifications if each.get("outage")]
+
+    team.expects_quiet = False
+    for _ in range(MAX_CRASHES):
+        team.crash(monitor)
+        team.wait_for(lambda: team.is_listed_as_alive(monitor), "it is back", deadline)
+        team.watch(2)
+        if pushed() and all(each.notifications for each in screens):
+            break
+    assert shows_outage(team.phone_status())
+    team.wait_until_together(STEADY_SECONDS + deadline)
+
+    summary = "The server monitor keeps dropping out"
+    assert [each["title"] for each in pushed()] == [summary]
+    for screen in screens:
+        assert [each["title"] for each in screen.notifications] == [summary]
+    for computer in team.laptops:
+        assert [each["summary"] for each in computer.screen.banners] == [summary]
+        page = computer.node.run_in_process("export", "alerts", "--format=html").stdout
+        assert page.count("Lost contact with the server monitor") >= FLAP_COUNT
+
+
 def check_failed_switch(team: Team, deadline: float) -> None:
     """Cut all laptops off from each other, while one is asleep."""
     *awake, sleeper = team.laptops
@@ -137,12 +171,23 @@ def test_night_on_one_lan_is_quiet_and_a_failed_switch_is_stated_calmly(
 
 
 @pytest.mark.soak
-def test_ordinary_days_with_servers_are_quiet_and_a_failed_uplink_is_not(
+def test_bad_wifi_is_quiet_and_a_crash_loop_is_not(internet: NatLab) -> None:
+    with team_with_servers(internet, Random(0), BRIEF_ABSENCES) as team:
+        for laptop in team.laptops[:2]:  # One is in the office, and one at home.
+            team.bad_wifi(laptop)
+        team.catch_up()
+        check_crash_loop(team, DEADLINE)
+
+
+@pytest.mark.soak
+def test_ordinary_days_with_servers_are_quiet_and_an_outage_is_not(
     internet: NatLab,
 ) -> None:
-    with team_with_servers(internet, soak_rng(), ABSENCES) as team:
+    rng = soak_rng()
+    check_outage = rng.choice([check_failed_uplink, check_crash_loop])
+    with team_with_servers(internet, rng, ABSENCES) as team:
         team.live_for(60 * MINUTES)
-        check_failed_uplink(team, OUTAGE_DEADLINE)
+        check_outage(team, OUTAGE_DEADLINE)
 
 
 @pytest.mark.soak

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import AuthorKey
 from gossipchat.client.files import upload_file
+from gossipchat.gossip.membership.identity import RUN_TAG
 from gossipchat.gossip.wire.frames import (
     MAX_EVIDENCE_BYTES,
     MAX_FRAME_BYTES,
@@ -286,6 +287,26 @@ def test_admin_is_warned_before_a_server_has_used_up_its_allowance(lab: Lab) -> 
 
     warning = "hub needs attention. Storage limit: you have used most of your allowance"
     lab.wait_for(lambda: warning in str(anna.status()["warnings"]), "anna is warned")
+
+
+def test_only_other_member_is_warned_of_a_server_that_restarts_three_times(
+    lab: Lab,
+) -> None:
+    """Without a witness, only the server's new run shows whose fault it was."""
+    team = TeamBuilder.of("anna")
+    team.add_server("hub")
+    anna, hub = lab.start_team(team, "anna", "hub")
+
+    def run_seen_by(node: NodeProcess) -> str:
+        return str(node.member("hub")["tags"][RUN_TAG])
+
+    for _ in range(3):
+        assert "dropping out" not in str(anna.status()["warnings"])
+        hub.kill()
+        hub.start()
+        lab.wait_for(lambda: run_seen_by(anna) == run_seen_by(hub), "it is back")
+
+    assert "keeps dropping out" in str(anna.status()["warnings"])
 
 
 def test_server_stays_healthy_when_the_last_laptop_has_gone(lab: Lab) -> None:

@@ -191,17 +191,12 @@ class FullScreenSession(ChatSession):
         """Render the state of the network, for the status bar."""
         if self.is_removed:
             return [("bar error", " Removed from the team ")]
-        outage = next((each.code for each in self._outages), None)
-        if outage == OFFLINE.code:
-            return [("bar unread", " This computer is offline ")]
-        if outage == SERVER_UNREACHABLE.code:
-            return [("bar error", " Server unreachable ")]
-        if outage not in (None, PARTITION.code):
-            return [("bar error", " Not delivering ")]
+        if self._outages:
+            return _outage_status(self._outages[0])
         for each in self.warnings:
-            if each.code == WENT_OFFLINE.code and each.is_outage and outage is None:
+            if each.code == WENT_OFFLINE.code and each.is_outage:
                 time = format_since(each)
-                return [("bar", f"{len(each.members)} went offline at {time} ")]
+                return [("bar", f"{each.name_count} went offline at {time} ")]
         missing_count = count_missing_entries(self.node_status)
         return cluster_status(self.network, missing_count, columns)
 
@@ -458,3 +453,16 @@ class FullScreenSession(ChatSession):
     def request_bare_view(self) -> None:
         """Show recent messages as unformatted text, which is easier to copy."""
         self.bare_view_requested = True
+
+
+def _outage_status(outage: schema.StatusWarning) -> Row:
+    """Render a critical warning in a few words, for the status bar."""
+    if outage.code == OFFLINE.code:
+        return [("bar unread", " This computer is offline ")]
+    if outage.code == PARTITION.code:
+        return [("bar error", f" {outage.name_count} unreachable ")]
+    if outage.code != SERVER_UNREACHABLE.code:
+        return [("bar error", " Not delivering ")]
+    # A server that keeps dropping out may be connected at the moment.
+    state = "unreachable" if outage.is_separation else "unstable"
+    return [("bar error", f" Server {state} ")]

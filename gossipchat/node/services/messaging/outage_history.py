@@ -28,6 +28,7 @@ THIS_DEVICE = "This device"
 _CAUSES = {
     AbsenceCause.CRASH: " (crashed)",
     AbsenceCause.SHUTDOWN: " (shut down)",
+    AbsenceCause.NEW_RUN: " (restarted)",
     AbsenceCause.RESTART: " (unreachable since startup)",
 }
 
@@ -104,6 +105,8 @@ def _losses_in(outage: Outage, people: People, subject: str) -> Iterator[Contact
         outage, outage.absences, lambda absence: max(absence.lost_ms, since_ms)
     )
     for group in groups:
+        if _is_only_a_restart(outage, group):
+            continue
         names = join_with_and(name_absent(group, people))
         time_ms = _start_of(outage, group)
         if outage.was_offline:
@@ -127,12 +130,20 @@ def _returns_in(
     for group in _group_by_time(outage, returned, _back_ms):
         back_ms = _back_ms(group[-1])
         length = describe_length(outage, group, back_ms)
+        names = join_with_and(name_absent(group, people))
         if outage.was_offline:
             text = f"{subject} was back online after {length}"
+        elif _is_only_a_restart(outage, group):
+            text = f"Saw {names} restart"
         else:
-            names = join_with_and(name_absent(group, people))
             text = f"Contact with {names} restored after {length}"
         yield ContactChange(time_ms=back_ms, outage=outage, is_restored=True, text=text)
+
+
+def _is_only_a_restart(outage: Outage, absences: Sequence[Absence]) -> bool:
+    """Return whether there was no loss of contact to report, so one line says all."""
+    is_restart = all(each.cause is AbsenceCause.NEW_RUN for each in absences)
+    return is_restart and not outage.is_intermittent
 
 
 def _group_by_time(

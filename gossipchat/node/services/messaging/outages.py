@@ -10,7 +10,7 @@ arrives. An entry is marked as delayed for one of two reasons:
   conversation before it arrived, so it would seem to have been known by then.
 
 An absence is an outage only if this node waited for one of its entries, or if a server
-crashed or stayed away. Each decision is made once and stored.
+crashed, stayed away or kept failing. Each decision is made once and stored.
 
 The time in an entry is only a claim. It counts if this node has compared clocks with
 the sender. Otherwise, and for crossings, the order keys tell how old an entry is.
@@ -19,6 +19,7 @@ the sender. Otherwise, and for crossings, the order keys tell how old an entry i
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from functools import partial
 
 import msgspec
@@ -37,9 +38,11 @@ from gossipchat.gossip.log.clock import COUNTER_BITS, MAX_TIME_ERROR_MS
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.node.async_utils import CoalescedCall, Watchers, deferred
 from gossipchat.node.member.running import RunningMember
+from gossipchat.node.monitoring.flapping import FLAP_COUNT
 from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.people.directory import PeopleService
+from gossipchat.node.services.unstable_members import CountedFailure
 from gossipchat.store.reading.outages import (
     END_OF_TIME,
     Absence,
@@ -85,6 +88,8 @@ class OutageLog:
 
     Attributes:
         wall_ms: The node's wall clock.
+        is_offline: Returns whether this computer is known to have no network. Silence
+            does not tell, because the only relay may have failed instead.
         dismissed: The outages that people no longer want a notice about.
         watchers: Notified when an outage is recorded, or changes.
     """
@@ -94,6 +99,7 @@ class OutageLog:
     ) -> None:
         saved = storage.stored.contacts
         self.wall_ms = wall_ms
+        self.is_offline: Callable[[], bool] = lambda: False
         self.dismissed = deque(saved.dismissed, maxlen=MAX_DISMISSALS)
         self.watchers: Watchers[None] = Watchers()
         self._member = member
@@ -114,14 +120,15 @@ class OutageLog:
         recorded = [each for each in saved.absences if each.outage]
         self._latest = max(recorded, key=_last_change_ms, default=None)
         """The recorded absence that has changed most recently."""
-        self._reachable: set[AuthorKey] = set()
+        self._failures = BoundedDict[AuthorKey, deque[Absence]](MAX_DEVICES)
+        """The latest failures of each server, which may be the start of a series."""
         self._silenced_ms = 0
         """When a device last fell silent."""
         self._marked_ms = 0
         """When a delayed entry last arrived."""
         self._saved_ms = 0
         self._offline = range(0)
-        """The latest time in which this node had lost several devices, and had none."""
+        """The latest time in which this computer had no network."""
         self._unsaved_absences: dict[tuple[AuthorKey, int], Absence] = {}
         self._unsaved_marks: dict[int, int] = {}
         self._cached_marks = BoundedDict[int, None](MAX_CACHED_MARKS)
@@ -136,6 +143,8 @@ class OutageLog:
         now_ms = self._now()
         self._has_heartbeat = True
         self._heartbeat.schedule(HEARTBEAT_INTERVAL)
+        if self._offline.stop == END_OF_TIME:
+            self._check_network(now_ms)
         # A crash must not erase how long this node has waited for a device. The saves
         # get further and further apart, so that the disk can rest.
         if now_ms - self._saved_ms > (self._saved_ms - self._silenced_ms) / 2:
@@ -169,6 +178,31 @@ class OutageLog:
             self._handle_return(absence, now_ms)
         elif not is_reachable and absence.back_ms is not None:
             self._handle_loss(absence, _cause_of(member), now_ms)
+
+    def handle_failure(self, failure: CountedFailure) -> None:
+        """Record all of a server's failures, however brief, once it keeps failing."""
+        member = failure.member
+        if member.key is None or self._is_stopped or not self._member.is_server(member):
+            return
+        self.handle_member(member)  # The member's watchers may not all have run yet.
+        now_ms = self._now()
+        absence = self._absence_of(member.key)
+        if not failure.was_lost:
+            absence = Absence(
+                device=member.key,
+                cause=AbsenceCause.NEW_RUN,
+                lost_ms=now_ms,
+                unconfirmed_ms=now_ms,
+                back_ms=now_ms,
+                name=absence.name,
+                is_server=True,
+            )
+        series = self._failures.get(member.key) or deque(maxlen=FLAP_COUNT)
+        series.append(absence)
+        self._failures.put(member.key, series)
+        for each in series if failure.is_flapping else ():
+            if not each.outage:
+                self._record(each, each.lost_ms)
 
     def handle_message(self, message: ChatMessage) -> None:
         """Mark an entry that has just arrived, if it was delayed."""
@@ -241,6 +275,15 @@ class OutageLog:
                     self._handle_loss(previous, AbsenceCause.RESTART, now_ms)
         return now_ms
 
+    def _check_network(self, now_ms: int) -> None:
+        """Note the start or the end of a time without a network."""
+        was_offline = self._offline.stop == END_OF_TIME
+        is_offline = self.is_offline()
+        if is_offline and not was_offline:
+            self._offline = range(now_ms, END_OF_TIME)
+        elif was_offline and not is_offline:
+            self._offline = range(self._offline.start, now_ms)
+
     def _run_that_awaited(self, written_ms: int) -> Run | None:
         """Return the run in which this node could have had an entry, if any."""
         if written_ms >= self._run.start_ms:
@@ -281,31 +324,21 @@ class OutageLog:
             is_server=previous.is_server,
         )
         self._absences.put(absence.device, absence)
-        self._reachable.discard(absence.device)
         self._save_timer.schedule(SAVE_DELAY)
         if cause is AbsenceCause.CRASH and absence.is_server:
             self._record(absence, now_ms)
         elif cause is AbsenceCause.SILENCE:
             self._silenced_ms = now_ms
-            # If there was only one other device, either end could be the one at fault.
-            if not self._reachable and self._count_just_silenced(now_ms) > 1:
-                self._offline = range(now_ms, END_OF_TIME)
+            self._check_network(now_ms)
 
     def _handle_return(self, absence: Absence, now_ms: int) -> None:
         absence.back_ms = now_ms
-        self._reachable.add(absence.device)
         self._offline = range(self._offline.start, min(self._offline.stop, now_ms))
         self._save_timer.schedule(SAVE_DELAY)
         if absence.outage:
             self._put(absence)
         elif absence.is_server:
             self._check_server(absence, now_ms)
-
-    def _count_just_silenced(self, now_ms: int) -> int:
-        return sum(
-            each.cause is AbsenceCause.SILENCE and now_ms - each.lost_ms <= DETECTION_MS
-            for each in self._absences.values()
-        )
 
     def _check_server(self, absence: Absence, now_ms: int) -> None:
         """Record a server's absence if this node has seen it last for long enough."""
@@ -469,8 +502,9 @@ class OutageLog:
         back_ms = absence.back_ms or END_OF_TIME
         absence.was_offline = (
             absence.cause is AbsenceCause.SILENCE
-            and abs(absence.lost_ms - self._offline.start) <= DETECTION_MS
-            and back_ms <= self._offline.stop + DETECTION_MS
+            and self._offline.start - NOTICEABLE_DELAY_MS <= absence.lost_ms
+            and absence.lost_ms < self._offline.stop
+            and back_ms <= self._offline.stop + NOTICEABLE_DELAY_MS
         )
         self._latest = absence
         self._unsaved_absences[absence.device, absence.lost_ms] = replace(absence)

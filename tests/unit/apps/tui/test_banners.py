@@ -213,6 +213,7 @@ def test_partition_banner_names_a_lost_server_and_those_who_have_only_it() -> No
     assert "Lost contact with cleo, the server hub and wren." in str(
         SessionDriver(node).first_output
     )
+    assert ScreenDriver(node, size=(100, 24)).status_bar.endswith(" 3 unreachable")
 
 
 def test_colleagues_who_go_together_without_a_server_get_no_banner() -> None:

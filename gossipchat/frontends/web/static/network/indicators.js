@@ -145,7 +145,7 @@ function summarize() {
   const departure = shown.find(({ code }) => code === "went_offline");
   if (departure) {
     return {
-      label: `${departure.members.length} went offline`,
+      label: `${departure.name_count} went offline`,
       detail: formatTime(departure.since_ms),
     };
   }
@@ -157,7 +157,9 @@ function summarize() {
 }
 
 /** @param {StatusWarning} outage */
-function labelOf({ code, members }) {
-  if (code === "partition") return `${members.length} unreachable`;
-  return code === "server_unreachable" ? "Server unreachable" : "Not delivering";
+function labelOf({ code, name_count: count, is_separation: isSeparation }) {
+  if (code === "partition") return `${count} unreachable`;
+  if (code !== "server_unreachable") return "Not delivering";
+  // A server that keeps dropping out may be connected at the moment.
+  return isSeparation ? "Server unreachable" : "Server unstable";
 }
