@@ -7,6 +7,10 @@ them at once. That is repeated for every port and every greeting. Meanwhile, a p
 that is signed in sends one request after another. The stall is the phone's longest
 wait. The processor time that the server uses during a wait depends less on other load.
 
+Greetings include costly certificates. The server is also made to call the stranger, as
+a link's peer, a push service and a certificate authority, and gets them in response.
+Finally, a newcomer joins the team while costly certificates keep arriving.
+
 The setups are a team's server that is ordering a certificate (acme), one with `ssl:`
 endpoints (ssl), and a server that has not joined a team (new). That one has no phone,
 so its local API is asked instead.
@@ -16,17 +20,15 @@ Examples:
     bench/strangers.py --setups ssl --megabytes 1
 """
 
-import os
 import socket
 import ssl
 import threading
 import time
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, dataclass
-from pathlib import Path
 from typing import cast
 
 if not __package__:
@@ -37,9 +39,13 @@ if not __package__:
 from bench.harness import options
 from bench.harness.labs import open_lab
 from bench.harness.results import markdown_table, print_report, save_results
+from testbed.costly_tls import Flight, costly_flights
 from testbed.greetings import COSTLY_HELLOS, ENDLESS_GREETINGS, Greeting, client_hello
-from testbed.lab.exposed_server import SETUPS, ExposedServer, exposed_server
+from testbed.lab.exposed_server import OUTGOING, SETUPS, ExposedServer, exposed_server
+from testbed.lab.invites import start_alone
 from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.node import NodeProcess
+from testbed.lab.servers import wait_for_server
 from testbed.network.config import NetworkConfig
 
 CONNECTIONS = 250
@@ -55,9 +61,14 @@ MEMBER_LIST = Greeting(
 )
 """An encrypted push/pull, which has to arrive in full before it can be refused."""
 
+FLIGHT_BYTES = 15_000
+"""The size of the largest flights, from which their number is calculated."""
+
+CLUSTER_PORT = 7946
+
 TABLE_HEADER = [
     "Setup",
-    "Port",
+    "Port or call",
     "Worst greeting",
     "Stall (s)",
     "CPU (s)",
@@ -67,10 +78,10 @@ TABLE_HEADER = [
 
 @dataclass(frozen=True, kw_only=True)
 class Result:
-    """What one greeting did to one port."""
+    """What one greeting did to one port, or to one kind of outgoing connection."""
 
     setup: str
-    port: int
+    target: str
     greeting: str
     stall: float
     stall_cpu: float
@@ -91,70 +102,138 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def measure(setup: str, size: int, connections: int) -> list[Result]:
-    """Send ``size`` bytes of each greeting to each port, on at most ``connections``."""
-    results = []
+    """
+    Send ``size`` bytes of each greeting to each port, on at most ``connections``.
+
+    Raises:
+        AssertionError: The newcomer's message has not reached the server.
+    """
     with (
         open_lab(NetworkConfig()) as lab,
         exposed_server(cast(NamespaceLab, lab), setup) as server,
+        server.costly_server() as costly,
     ):
-        baseline = server.process.memory()
+        meter = _Meter(server, setup)
         for address in server.ports("tcp"):
-            greetings = [MEMBER_LIST, *ENDLESS_GREETINGS]
-            if server.answers_with_tls(address, client_hello()):
-                greetings += COSTLY_HELLOS
-            else:
-                greetings = [each for each in greetings if not each.is_inside_tls]
-            for greeting in greetings:
-                count = min(connections, -(-size // len(greeting.data)))
-                stall, stall_cpu = _attack(server, address, greeting, count)
-                result = Result(
-                    setup=setup,
-                    port=address[1],
-                    greeting=greeting.name,
-                    stall=stall,
-                    stall_cpu=stall_cpu,
-                    memory=server.process.peak_memory() - baseline,
-                )
-                results.append(result)
-    return results
+            for greeting in _greetings_for(server, address):
+                is_flight = isinstance(greeting, Flight)
+                each = FLIGHT_BYTES if is_flight else len(cast(Greeting, greeting).data)
+                count = min(connections, -(-size // each))
+                with meter.measuring(str(address[1]), greeting.name):
+                    for sent in range(0, count, CONNECTIONS):
+                        together = min(CONNECTIONS, count - sent)
+                        _send_together(server, address, greeting, together)
+        for kind in OUTGOING[setup]:
+            presented = costly.presented
+            with (
+                meter.measuring(f"{kind} (outgoing)", "costly chain"),
+                server.calling(kind),
+            ):
+                lab.wait_for(lambda: costly.presented > presented)  # noqa: B023
+                _wait_until_idle(server)
+        if server.laptop is not None:
+            with meter.measuring("a newcomer joins", "costly chain"):
+                _join_under_attack(server, server.laptop)
+    return meter.results
 
 
-def _attack(
-    server: ExposedServer, address: tuple[str, int], greeting: Greeting, count: int
-) -> tuple[float, float]:
-    """Send a greeting many times, and return the longest wait and processor time."""
-    is_over = threading.Event()
-    with ThreadPoolExecutor(max_workers=1) as pool:
-        waits = pool.submit(_keep_asking, server, is_over)
+class _Meter:
+    """Collects the results for one server."""
+
+    def __init__(self, server: ExposedServer, setup: str) -> None:
+        self.results: list[Result] = []
+        self._server = server
+        self._setup = setup
+        self._baseline = server.process.memory()
+
+    @contextmanager
+    def measuring(self, target: str, greeting: str) -> Iterator[None]:
+        """Add the result of the attack in the ``with`` block."""
+        is_over = threading.Event()
+        with ThreadPoolExecutor(max_workers=1) as pool:
+            waits = pool.submit(_keep_asking, self._server, is_over)
+            try:
+                yield
+            finally:
+                is_over.set()
+            stall, stall_cpu = waits.result()
+        result = Result(
+            setup=self._setup,
+            target=target,
+            greeting=greeting,
+            stall=stall,
+            stall_cpu=stall_cpu,
+            memory=self._server.process.peak_memory() - self._baseline,
+        )
+        self.results.append(result)
+
+
+def _greetings_for(
+    server: ExposedServer, address: tuple[str, int]
+) -> list[Greeting | Flight]:
+    greetings = [MEMBER_LIST, *ENDLESS_GREETINGS]
+    if server.answers_with_tls(address, client_hello()):
+        return [*greetings, *COSTLY_HELLOS, *costly_flights()]
+    return [each for each in greetings if not each.is_inside_tls]
+
+
+def _join_under_attack(server: ExposedServer, laptop: NodeProcess) -> None:
+    """Have a newcomer join, and get a message to the server over a link of its own."""
+    lab = server.lab
+    hub = cast(NodeProcess, server.process)
+    address = (lab.host_of(hub.name), CLUSTER_PORT)
+    _, chain, _ = costly_flights()
+    has_joined = threading.Event()
+
+    def attack() -> None:
+        while not has_joined.is_set():
+            _send_together(server, address, chain, CONNECTIONS, is_patient=False)
+
+    with ThreadPoolExecutor(max_workers=1) as pool, server.calling("push"):
+        attacked = pool.submit(attack)
         try:
-            for sent in range(0, count, CONNECTIONS):
-                _send_together(
-                    server, address, greeting, min(CONNECTIONS, count - sent)
-                )
+            newcomer = start_alone(lab, "newcomer")
+            newcomer.accept(laptop.request("invite")["code"])
+            wait_for_server(newcomer, hub)
+            laptop.stop()
+            newcomer.say("I have joined")
+            lab.wait_for(lambda: "I have joined" in hub.texts(), "the message arrives")
         finally:
-            is_over.set()
-        return waits.result()
+            has_joined.set()
+        attacked.result()
 
 
 def _send_together(
-    server: ExposedServer, address: tuple[str, int], greeting: Greeting, count: int
+    server: ExposedServer,
+    address: tuple[str, int],
+    greeting: Greeting | Flight,
+    count: int,
+    *,
+    is_patient: bool = True,
 ) -> None:
+    """Complete a greeting on many connections, once the server is idle if patient."""
     with ExitStack() as cleanup:
-        streams: list[socket.socket] = []
+        endings: dict[socket.socket, bytes] = {}
         for connection in server.new_sockets(address, count):
             cleanup.enter_context(connection)
             with suppress(ConnectionError, TimeoutError, ssl.SSLError):
+                if isinstance(greeting, Flight):
+                    connection.connect(address)
+                    endings[connection] = greeting.prepare(connection)
+                    continue
                 stream = cleanup.enter_context(
                     server.begin(connection, address, greeting)
                 )
                 stream.settimeout(PATIENCE)
                 stream.sendall(greeting.data[:-1])
-                streams.append(stream)
-        _wait_until_idle(server)
-        for stream in streams:
+                endings[stream] = greeting.data[-1:]
+        if is_patient:
+            _wait_until_idle(server)
+        for stream, ending in endings.items():
             with suppress(OSError):
-                stream.sendall(greeting.data[-1:])
-        _wait_until_idle(server)
+                stream.sendall(ending)
+        if is_patient:
+            _wait_until_idle(server)
 
 
 def _keep_asking(
@@ -164,10 +243,10 @@ def _keep_asking(
     stall_cpu = 0.0
     while True:
         started = time.monotonic()
-        used = _processor_time(server)
+        used = server.process.processor_time()
         server.ask()
         stall = max(stall, time.monotonic() - started)
-        stall_cpu = max(stall_cpu, _processor_time(server) - used)
+        stall_cpu = max(stall_cpu, server.process.processor_time() - used)
         if is_over.wait(PHONE_INTERVAL):
             return stall, stall_cpu
 
@@ -176,32 +255,26 @@ def _wait_until_idle(server: ExposedServer) -> None:
     """Wait until answering the phone is most of what the server does."""
     interval = 0.1
     while True:
-        used = _processor_time(server)
+        used = server.process.processor_time()
         time.sleep(interval)
-        if _processor_time(server) - used < interval / 3:
+        if server.process.processor_time() - used < interval / 3:
             return
 
 
-def _processor_time(server: ExposedServer) -> float:
-    fields = Path(f"/proc/{server.process.pid}/stat").read_text().rpartition(")")[2]
-    user, system = map(int, fields.split()[11:13])
-    return (user + system) / os.sysconf("SC_CLK_TCK")
-
-
 def _worst_rows(results: Sequence[Result]) -> list[list[str]]:
-    by_port: dict[tuple[str, int], list[Result]] = {}
+    by_target: dict[tuple[str, str], list[Result]] = {}
     for result in results:
-        by_port.setdefault((result.setup, result.port), []).append(result)
+        by_target.setdefault((result.setup, result.target), []).append(result)
     return [
         [
             setup,
-            str(port),
+            target,
             max(group, key=lambda each: each.stall_cpu).greeting,
             f"{max(each.stall for each in group):.2f}",
             f"{max(each.stall_cpu for each in group):.2f}",
             f"{max(each.memory for each in group) / 1e6:.0f}",
         ]
-        for (setup, port), group in by_port.items()
+        for (setup, target), group in by_target.items()
     ]
 
 

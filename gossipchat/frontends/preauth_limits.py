@@ -38,8 +38,9 @@ from gossipchat.base.types import BoundedDict
 from gossipchat.node.async_utils import CoalescedCall
 from gossipchat.node.config.settings import is_loopback
 from gossipchat.node.net.addresses import canonical_address
-from gossipchat.node.net.connections import limit_read_size, site_of
-from gossipchat.node.net.tls import MAX_HANDSHAKE_BYTES, LimitedTLSProtocol
+from gossipchat.node.net.connections import has_limited_reads, limit_read_size, site_of
+from gossipchat.node.net.tls import LimitedTLSProtocol
+from gossipchat.node.net.tls_screen import MAX_HANDSHAKE_BYTES, FrontendScreen
 from twisted import __version__ as twisted_version
 
 log = Logger()
@@ -141,38 +142,59 @@ def uses_tls(transport: Any) -> bool:
 
 class _PacedTLSProtocol(LimitedTLSProtocol, BufferingTLSTransport):
     """
-    A TLS connection whose handshake waits for a reactor turn that has time for it.
+    A TLS connection whose input waits for a reactor turn with time, until it signs in.
 
-    A greeting within the size limit can still take 10 ms, and a stranger can complete
-    hundreds of them at once. Handshakes are never refused because of their rate.
+    A greeting that passes the screen can still take 10 ms, and a stranger can complete
+    hundreds of them at once. After the handshake, it can send key updates, which no
+    frontend sees or counts. Input is never refused because of its rate.
     """
 
     factory: FrontendTLSFactory
     transport: Any
 
+    def __init__(self, factory: FrontendTLSFactory, wrapped: Protocol) -> None:
+        super().__init__(factory, wrapped)
+        self.screen = FrontendScreen()
+        self._is_waiting = False
+        self._is_paused_by_frontend = False
+
     def dataReceived(self, data: bytes) -> None:
-        if self.is_handshaking() and not self.factory.pacer.has_time():
+        is_stranger = self.is_handshaking() or has_limited_reads(self.transport)
+        if is_stranger and not self.factory.pacer.has_time():
+            self._is_waiting = True
             self.transport.pauseProducing()
             self.factory.pacer.wait().addCallback(lambda _: self._resume(data))
         else:
             super().dataReceived(data)
 
-    def _resume(self, data: bytes) -> None:
-        if self.connected:
+    def pauseProducing(self) -> None:
+        self._is_paused_by_frontend = True
+        self.transport.pauseProducing()
+
+    def resumeProducing(self) -> None:
+        self._is_paused_by_frontend = False
+        # New input must not overtake the input that is waiting.
+        if not self._is_waiting:
             self.transport.resumeProducing()
+
+    def _resume(self, data: bytes) -> None:
+        self._is_waiting = False
+        if self.connected:
+            if not self._is_paused_by_frontend:
+                self.transport.resumeProducing()
             # The connection's deadline closes it after a failure.
-            with log.failuresHandled("unexpected error during a TLS handshake"):
+            with log.failuresHandled("unexpected error while reading from a client"):
                 super().dataReceived(data)
 
 
 class FrontendTLSFactory(TLSMemoryBIOFactory):
     """
-    Serve TLS, with limits on the size of a handshake and on the time that it takes.
+    Serve TLS, with limits on the memory and the time that strangers can take.
 
     Args:
         options: The certificate.
         wrapped: Creates the protocols that run inside TLS.
-        pacer: Is shared by all the handshakes on a port.
+        pacer: Is shared by all the strangers on a port.
         clock: The reactor.
     """
 

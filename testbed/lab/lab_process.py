@@ -1,5 +1,6 @@
 """Start, signal and inspect a process that belongs to a lab."""
 
+import os
 import re
 import signal
 import subprocess
@@ -93,6 +94,13 @@ class LabProcess(ABC):
     def peak_memory(self) -> int:
         """Return the highest resident set size since the process started, in bytes."""
         return self._memory_figure("VmHWM")
+
+    def processor_time(self, *, only_main_thread: bool = False) -> float:
+        """Return the seconds of processor time that the process has used."""
+        thread = f"/task/{self.pid}" if only_main_thread else ""
+        fields = Path(f"/proc/{self.pid}{thread}/stat").read_text().rpartition(")")[2]
+        user, system = map(int, fields.split()[11:13])
+        return (user + system) / os.sysconf("SC_CLK_TCK")
 
     def _memory_figure(self, name: str) -> int:
         status = Path(f"/proc/{self.pid}/status").read_text(encoding="ascii")

@@ -237,10 +237,7 @@ class Phone:
 
     def subscribe(self, **fields: object) -> Row:
         """Subscribe, optionally with other values, and return the response."""
-        point = self._key.public_key().public_bytes(
-            serialization.Encoding.X962, serialization.PublicFormat.UncompressedPoint
-        )
-        keys = {"p256dh": _encode(point), "auth": _encode(self._auth)}
+        keys = browser_keys(self._key, self._auth)
         return self.request(
             "subscribe_push", **{"endpoint": self.endpoint, **keys, **fields}
         )
@@ -271,6 +268,17 @@ class Phone:
         connection.settimeout(self.timeout)
         connection.send(json.dumps(sign_in))
         return connection
+
+
+def browser_keys(
+    key: ec.EllipticCurvePrivateKey | None = None, auth: bytes = bytes(16)
+) -> dict[str, str]:
+    """Return the fields of a subscription that hold a browser's keys."""
+    key = key or ec.generate_private_key(ec.SECP256R1())
+    point = key.public_key().public_bytes(
+        serialization.Encoding.X962, serialization.PublicFormat.UncompressedPoint
+    )
+    return {"p256dh": _encode(point), "auth": _encode(auth)}
 
 
 class _PushHandler(BaseHTTPRequestHandler):

@@ -56,6 +56,28 @@ def test_public_class_names_are_unique() -> None:
     assert list(duplicate_class_names(PACKAGE)) == []
 
 
+@pytest.mark.full
+def test_only_known_modules_can_make_tls_connections() -> None:
+    """
+    A new one needs a row in docs/reference/tls.md. If it calls out, it also needs a
+    place in ``OUTGOING`` (testbed/lab/exposed_server.py).
+    """
+    uses_tls = re.compile(
+        r"^\s*(import|from) (ssl|requests|acme|urllib\.request|twisted\.web\.client)\b"
+        r"|^\s*from twisted\.web import .*client|HTTPSConnection|SSL\.Connection\("
+        r"|TLSMemoryBIOFactory|ClientTLS|connectSSL|startTLS|clientFromString",
+        re.MULTILINE,
+    )
+
+    assert {source.path for source in PACKAGE if uses_tls.search(source.text)} == {
+        "gossipchat/frontends/preauth_limits.py",
+        "gossipchat/frontends/web/certificates/authority.py",
+        "gossipchat/node/net/links/link.py",
+        "gossipchat/node/net/threaded_tls.py",
+        "gossipchat/node/net/web_push.py",
+    }
+
+
 def test_no_module_imports_a_test_module() -> None:
     """Put code that tests share in a helper module next to them, or in testbed/."""
     # Parsing every test would take seconds.

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 import msgpack
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from OpenSSL import crypto
 from twisted.internet.address import IPv4Address
 from twisted.internet.protocol import connectionDone
 from twisted.internet.task import Clock
@@ -38,12 +39,20 @@ from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.packets import PacketCodec, label_header
 from gossipchat.gossip.wire.streams import StreamReader
+from gossipchat.node.net.links.handshake import ED25519_KEY_TYPE
+from gossipchat.node.net.tls_screen import (
+    MAX_HANDSHAKE_BYTES,
+    FrontendScreen,
+    LinkScreen,
+)
 from gossipchat.team.joining.join_messages import (
     DenialReason,
     EncryptedJoinRequest,
     JoinDenial,
 )
+from testbed import costly_tls
 from testbed.deferreds import result_of
+from testbed.greetings import client_hello, tls_extension, vector
 from tests.compat.captures import read_captures
 from tests.compat.releases import RELEASES
 from tests.fakes import FakeNode
@@ -152,6 +161,56 @@ def first_frame(reads: Iterable[bytes]) -> bytes:
         request.respond(JoinDenial(reason=DenialReason.UNKNOWN), _IDENTITY)
         request.decrypt(bytes(16), AuthorKey(bytes(32)))
     return b""
+
+
+def tls_records(reads: Iterable[bytes]) -> bytes:
+    """Send the start of a TLS connection to each kind of screen."""
+    screens = [
+        FrontendScreen(),
+        LinkScreen(is_dialer=False),
+        LinkScreen(is_dialer=True),
+    ]
+    unadmitted = {screen: bytearray() for screen in screens}
+    for data in reads:
+        for screen, pending in list(unadmitted.items()):
+            pending += data
+            try:
+                for piece in screen.admit(data):
+                    assert pending.startswith(piece), "a screen has changed its input"
+                    del pending[: len(piece)]
+            except DecodeError:
+                del unadmitted[screen]
+    return b""
+
+
+def tls_messages(reads: Iterable[bytes]) -> bytes:
+    """Send a link's encrypted handshake messages, with each read in its own record."""
+    secret = bytes(48)
+    screen = LinkScreen(is_dialer=True)
+    screen.learn_secret(b"SERVER_HANDSHAKE_TRAFFIC_SECRET 00 " + secret.hex().encode())
+    admitted = bytearray()
+    with suppress(DecodeError):
+        for number, data in enumerate(reads):
+            content = data[:MAX_HANDSHAKE_BYTES]
+            record = costly_tls.seal(secret, number, content)
+            assert b"".join(screen.admit(record)) == record
+            admitted += content
+    _check_first_key(admitted)
+    return b""
+
+
+def _check_first_key(messages: bytearray) -> None:
+    """Check that OpenSSL agrees with the screen about the key in a certificate."""
+    while len(messages) >= (end := 4 + int.from_bytes(messages[1:4])):
+        if messages[0] == costly_tls.FINISHED:
+            return
+        if messages[0] == costly_tls.CERTIFICATE:
+            # The headers of the message, the list and the entry take 11 bytes.
+            encoded = bytes(messages[11 : end - 2])
+            with suppress(crypto.Error):
+                certificate = crypto.load_certificate(crypto.FILETYPE_ASN1, encoded)
+                assert certificate.get_pubkey().type() == ED25519_KEY_TYPE
+        del messages[:end]
 
 
 def irc(reads: Iterable[bytes]) -> bytes:
@@ -290,6 +349,27 @@ TARGETS = {
     "stream": Target(stream, [label_header(b"prod"), *_captured("stream")]),
     "first_frame": Target(
         first_frame, [frame[frames.LENGTH_BYTES :] for frame in _captured("frame")]
+    ),
+    "tls_records": Target(
+        tls_records,
+        [
+            client_hello(tls_extension(47, vector(b"\0\2\x30\0"))) + client_hello(),
+            client_hello() + b"\x16\3\3\0\5\x10\0\0\1a\x14\3\3\0\1\1\x16\3\3\0\1a",
+            b"\x16\3\3\0\5\2\0\0\1a\x15\3\3\0\2\1\0\x17\3\3\0\1a",
+        ],
+    ),
+    "tls_messages": Target(
+        tls_messages,
+        [
+            costly_tls.NO_EXTENSIONS
+            + costly_tls.certificates(*certificates)
+            + costly_tls.message(costly_tls.FINISHED, bytes(48))
+            for certificates in (
+                [costly_tls.plain_certificate()],
+                [costly_tls.costly_certificate()],
+                [costly_tls.plain_certificate()] * 2,
+            )
+        ],
     ),
     "irc": Target(
         irc,

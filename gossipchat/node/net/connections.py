@@ -94,8 +94,13 @@ def limit_read_size(transport: Any, *, is_stranger: bool) -> None:
         transport = transport.transport
     if is_stranger:
         transport.bufferSize = STRANGER_READ_BYTES
-    elif getattr(transport, "bufferSize", None) == STRANGER_READ_BYTES:
+    elif has_limited_reads(transport):
         transport.bufferSize = Connection.bufferSize
+
+
+def has_limited_reads(transport: Any) -> bool:
+    """Return whether ``limit_read_size`` has marked a connection as a stranger's."""
+    return getattr(transport, "bufferSize", None) == STRANGER_READ_BYTES
 
 
 def site_of(address: Address) -> str:

@@ -1,18 +1,16 @@
-"""The limit on the size of a TLS handshake, which every port shares."""
+"""The limits on a TLS handshake, which every connection on the reactor shares."""
 
 from twisted.protocols.tls import TLSMemoryBIOProtocol
 
-MAX_HANDSHAKE_BYTES = 16_384
-"""Bytes that a peer may send during a handshake. A browser's greeting takes about
-2 KiB with a post-quantum key share and a session to resume, and may be sent twice."""
+from gossipchat.base.errors import DecodeError
+from gossipchat.node.net.tls_screen import MAX_HANDSHAKE_BYTES, Screen
 
 
 class LimitedTLSProtocol(TLSMemoryBIOProtocol):
-    """
-    A TLS connection that is aborted if its handshake is too large.
+    """A TLS connection that is aborted if its handshake is too large or too costly."""
 
-    OpenSSL accepts messages of over 100 kB, and some take 0.1 s to process.
-    """
+    screen: Screen
+    """Checks all input before OpenSSL does. Each subclass sets this."""
 
     _handshake_bytes = 0
 
@@ -23,20 +21,25 @@ class LimitedTLSProtocol(TLSMemoryBIOProtocol):
 
     def dataReceived(self, data: bytes) -> None:
         """Decrypt the data. What exceeds the limit never reaches OpenSSL."""
-        if self.is_handshaking():
-            # One read can contain the end of the handshake and much more.
-            allowed = data[: MAX_HANDSHAKE_BYTES - self._handshake_bytes]
-            data = data[len(allowed) :]
-            self._handshake_bytes += len(allowed)
-            if allowed:
-                super().dataReceived(allowed)  # type: ignore[no-untyped-call]
-        if not data:
-            return
-        if self.is_handshaking():
-            self.refuse_handshake()
-        else:
-            super().dataReceived(data)  # type: ignore[no-untyped-call]
+        try:
+            if self.is_handshaking():
+                # One read can contain the end of the handshake and much more.
+                allowed = data[: MAX_HANDSHAKE_BYTES - self._handshake_bytes]
+                data = data[len(allowed) :]
+                self._handshake_bytes += len(allowed)
+                self._decrypt(allowed)
+            if data and self.is_handshaking():
+                size = self._handshake_bytes + len(data)
+                raise DecodeError("TLS size", size, f"at most {MAX_HANDSHAKE_BYTES}")
+            self._decrypt(data)
+        except DecodeError as exc:
+            self.refuse_handshake(exc)
 
-    def refuse_handshake(self) -> None:
+    def refuse_handshake(self, reason: DecodeError) -> None:
         """Close the connection at once."""
         self.abortConnection()  # type: ignore[no-untyped-call]
+
+    def _decrypt(self, data: bytes) -> None:
+        if data:
+            for admitted in self.screen.admit(data):
+                super().dataReceived(admitted)  # type: ignore[no-untyped-call]

@@ -6,43 +6,40 @@ key that the browser subscribed to (VAPID, RFC 8292).
 
 A client chooses the URL, so this module takes care that it cannot be used to reach the
 node's own network: it connects only to addresses that it has checked, verifies the
-certificate, follows no redirects, and reads a limited response.
+certificate, follows no redirects, and reads a limited response. Nor can a push service
+stall the node: see ``gossipchat.node.net.threaded_tls``.
 """
 
 from __future__ import annotations
 
 import os
 import re
+import ssl
 from base64 import urlsafe_b64decode
+from contextlib import suppress
 from email.utils import parsedate_to_datetime
-from functools import cache
+from functools import cache, partial
+from http.client import HTTPException, HTTPResponse
 from io import BytesIO
 from ipaddress import IPv4Address, IPv6Network, ip_address
-from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import urlsplit
+from urllib.parse import urlsplit, urlunsplit
 
 import certifi
 import http_ece
 from cryptography.hazmat.primitives.asymmetric import ec
-from OpenSSL import crypto
 from py_vapid import Vapid, VapidException
-from twisted.internet import defer, error, ssl
+from twisted.internet import defer, error
 from twisted.internet.defer import Deferred
-from twisted.internet.endpoints import (
-    TCP4ClientEndpoint,
-    TCP6ClientEndpoint,
-    wrapClientTLS,
-)
+from twisted.internet.endpoints import TCP4ClientEndpoint, TCP6ClientEndpoint
+from twisted.internet.protocol import Factory
 from twisted.internet.task import deferLater
-from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
-from twisted.web import client
-from twisted.web.http_headers import Headers
 
 from gossipchat.base.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.base.types import Address, escape_invisible
 from gossipchat.node.net.addresses import canonical_ip, resolve
 from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.node.net.threaded_tls import FairThreads, TlsRequest
 
 TIME_TO_LIVE = 24 * 3600
 """Seconds for which the push service keeps a message for a browser that is offline."""
@@ -54,9 +51,6 @@ ATTEMPT_DELAY = 0.25
 """Seconds after which the next address is tried too (Happy Eyeballs, RFC 8305)."""
 
 REQUEST_TIMEOUT = 20.0
-
-MAX_RESPONSE_BYTES = 64 * 1024
-"""Maximum size of all input from the push service, including the TLS handshake."""
 
 MAX_QUOTED_BYTES = 200
 """How much of an error response is shown to the user."""
@@ -78,7 +72,7 @@ _NAT64 = IPv6Network("64:ff9b::/96")
 _BAD_SIGNATURE = (401, 403)
 _GONE = (404, 410)
 _TRY_LATER = (408, 429)
-_PEM_CERTIFICATE = re.compile(rb"(?s)-+BEGIN CERTIFICATE-+.+?-+END CERTIFICATE-+")
+_ACCEPTED = re.compile(rb"HTTP/1\.[01] 2\d\d")
 
 
 class PushError(RefusedError):
@@ -131,9 +125,8 @@ class PushClient:
         self._reactor = reactor
         self._vapid = Vapid(key, conf={"no-strict": True})
         self._allows_private = allows_private
-        self._trust_root = _load_trust_root(
-            os.environ.get("SSL_CERT_FILE") or certifi.where()
-        )
+        self._tls = _load_context(os.environ.get("SSL_CERT_FILE") or certifi.where())
+        self._threads = FairThreads(reactor)
 
     async def check(self, target: Target) -> None:
         """
@@ -146,7 +139,7 @@ class PushClient:
         await self._addresses_of(target.endpoint)
 
     async def send(
-        self, target: Target, text: bytes, *, contact: str, now_ms: int
+        self, target: Target, text: bytes, *, person: str, contact: str, now_ms: int
     ) -> None:
         """
         Send JSON text, and wait until the push service has accepted it.
@@ -154,6 +147,8 @@ class PushClient:
         Args:
             target: The subscription.
             text: The message.
+            person: Whose subscription it is. A hostile push service delays only the
+                messages of the people who use it.
             contact: A URL that tells the push service who is sending.
             now_ms: The Unix time in milliseconds.
 
@@ -163,15 +158,15 @@ class PushClient:
         """
         host = str(urlsplit(target.endpoint).hostname)
         now = now_ms // 1000
-        response = await self._send_at(now, target, text, contact)
+        response = await self._send_at(now, target, text, person, contact)
         service_time = response.date or now
         is_clock_wrong = abs(service_time - now) > MAX_CLOCK_ERROR
         if is_clock_wrong and response.status in _BAD_SIGNATURE:
-            response = await self._send_at(service_time, target, text, contact)
+            response = await self._send_at(service_time, target, text, person, contact)
         _check_status(host, response.status, response.body)
 
     async def _send_at(
-        self, now: int, target: Target, text: bytes, contact: str
+        self, now: int, target: Target, text: bytes, person: str, contact: str
     ) -> _Response:
         """Send a message with a signature that is valid at a Unix time in seconds."""
         url = urlsplit(target.endpoint)
@@ -192,8 +187,9 @@ class PushClient:
             "Urgency": "high",
         }
         padded = text + b" " * (-len(text) % PADDING_BYTES)
+        request = _encode_request(target.endpoint, headers, _encrypt(target, padded))
         posted = Deferred.fromCoroutine(
-            self._post(target.endpoint, addresses, headers, _encrypt(target, padded))
+            self._post(str(url.hostname), addresses, request, person)
         )
         posted.addTimeout(REQUEST_TIMEOUT, self._reactor, _raise_timeout)
         try:
@@ -214,31 +210,35 @@ class PushClient:
         return addresses
 
     async def _post(
-        self,
-        endpoint: str,
-        addresses: tuple[Address, ...],
-        headers: dict[str, str],
-        body: bytes,
+        self, host: str, addresses: tuple[Address, ...], request: bytes, person: str
     ) -> _Response:
-        host, _ = _parse_endpoint(endpoint)
-        tls = ssl.optionsForClientTLS(host, trustRoot=self._trust_root)
-        connection = _Connection(self._reactor, addresses, tls)
-        agent = client.Agent.usingEndpointFactory(self._reactor, connection)
+        connection = await self._connect(host, addresses)
+        parties = (f"person {person}", f"service {host}")
+        response = await connection.send(
+            request, self._threads, parties, is_enough=_ACCEPTED.match
+        )
+        return await self._threads.call(parties, _parse_response, response)
+
+    async def _connect(self, host: str, addresses: tuple[Address, ...]) -> TlsRequest:
+        """
+        Connect to the first address that answers.
+
+        Resolving the name again could give an unchecked address (DNS rebinding).
+        """
+        factory = Factory.forProtocol(partial(TlsRequest, self._tls, host))
+        factory.noisy = False
+        attempts: list[Deferred[Any]] = []
+        for index, (ip, port) in enumerate(addresses):
+            kind = TCP6ClientEndpoint if ":" in ip else TCP4ClientEndpoint
+            endpoint = kind(self._reactor, ip, port, timeout=CONNECT_TIMEOUT)
+            delay = index * ATTEMPT_DELAY
+            attempts.append(deferLater(self._reactor, delay, endpoint.connect, factory))
+        connection: TlsRequest
         try:
-            response = await agent.request(
-                b"POST",
-                endpoint.encode(),
-                Headers({name: [value] for name, value in headers.items()}),
-                client.FileBodyProducer(BytesIO(body)),
-            )
-            try:
-                content = await client.readBody(response)
-            except (client.PartialDownloadError, client.ResponseFailed):
-                content = b""
-            date = _date_in(response.headers)
-            return _Response(status=response.code, body=content, date=date)
-        finally:
-            connection.abort()
+            _, connection = await defer.race(attempts)
+        except defer.FailureGroup as group:
+            group.failures[-1].raiseException()
+        return connection
 
 
 def is_private(host: str) -> bool:
@@ -255,66 +255,19 @@ def is_private(host: str) -> bool:
 _NETWORK_ERRORS = (
     error.ConnectError,
     defer.TimeoutError,
-    client.ResponseFailed,
-    client.RequestTransmissionFailed,
-    UnicodeError,  # The name resolves, but is not valid for TLS.
+    OSError,
+    RuntimeError,  # No thread can be started.
+    ValueError,  # The name resolves, but is not valid for TLS.
 )
 
 
-class _Connection:
-    """
-    One TLS connection for an ``Agent``, to the first of some addresses that answers.
+class _Received(NamedTuple):
+    """A complete response, in the form of the socket that ``HTTPResponse`` reads."""
 
-    Left to itself, the agent would resolve the name again, and could get an address
-    that has not been checked (DNS rebinding).
-    """
+    data: bytes
 
-    def __init__(
-        self, reactor: INodeReactor, addresses: tuple[Address, ...], tls: Any
-    ) -> None:
-        self._reactor = reactor
-        self._addresses = addresses
-        self._tls = tls
-        self._protocol: Any = None
-
-    def endpointForURI(self, uri: object) -> Any:
-        return wrapClientTLS(self._tls, self, self._reactor)  # type: ignore[arg-type]
-
-    def connect(self, factory: Any) -> Deferred[Any]:
-        return Deferred.fromCoroutine(self._connect(factory))
-
-    def abort(self) -> None:
-        if self._protocol is not None:
-            self._protocol.transport.abortConnection()
-
-    async def _connect(self, factory: Any) -> Any:
-        limited = WrappingFactory(factory)
-        limited.protocol = _LimitedInput
-        attempts: list[Deferred[Any]] = []
-        for index, (host, port) in enumerate(self._addresses):
-            kind = TCP6ClientEndpoint if ":" in host else TCP4ClientEndpoint
-            endpoint = kind(self._reactor, host, port, timeout=CONNECT_TIMEOUT)
-            delay = index * ATTEMPT_DELAY
-            attempts.append(deferLater(self._reactor, delay, endpoint.connect, limited))
-        try:
-            _, self._protocol = await defer.race(attempts)
-        except defer.FailureGroup as group:
-            group.failures[-1].raiseException()
-        return self._protocol.wrappedProtocol
-
-
-class _LimitedInput(ProtocolWrapper):
-    """Abort a connection that sends too much. Twisted buffers headers without limit."""
-
-    transport: Any
-    _received_bytes = 0
-
-    def dataReceived(self, data: bytes) -> None:
-        self._received_bytes += len(data)
-        if self._received_bytes > MAX_RESPONSE_BYTES:
-            self.transport.abortConnection()
-        else:
-            super().dataReceived(data)  # type: ignore[no-untyped-call]
+    def makefile(self, mode: str) -> BytesIO:
+        return BytesIO(self.data)
 
 
 def _parse_endpoint(endpoint: str) -> tuple[str, int]:
@@ -344,10 +297,37 @@ def _encrypt(target: Target, content: bytes) -> bytes:
     return encrypted
 
 
-def _date_in(headers: Headers) -> int | None:
-    date = headers.getRawHeaders(b"Date", [b""])[0]
+def _encode_request(endpoint: str, headers: dict[str, str], body: bytes) -> bytes:
+    """Encode a POST to an endpoint that has passed ``_parse_endpoint``."""
+    url = urlsplit(endpoint)
+    path = urlunsplit(("", "", url.path or "/", url.query, ""))
+    lines = [
+        f"POST {path} HTTP/1.1",
+        f"Host: {url.netloc}",
+        "Connection: close",
+        f"Content-Length: {len(body)}",
+        *(f"{name}: {value}" for name, value in headers.items()),
+    ]
+    return "\r\n".join(lines).encode() + b"\r\n\r\n" + body
+
+
+def _parse_response(data: bytes) -> _Response:
+    # h11 would hold the GIL for seconds on a header that consists of spaces.
+    response = HTTPResponse(_Received(data))  # type: ignore[arg-type]
     try:
-        return int(parsedate_to_datetime(date.decode()).timestamp())
+        response.begin()
+    except HTTPException:
+        raise ConnectionError("it sent no valid response") from None
+    body = b""
+    with suppress(HTTPException, ValueError, OverflowError):
+        body = response.read(MAX_QUOTED_BYTES)
+    date = _parse_date(response.getheader("Date", ""))
+    return _Response(status=response.status, body=body, date=date)
+
+
+def _parse_date(date: str) -> int | None:
+    try:
+        return int(parsedate_to_datetime(date).timestamp())
     except (ValueError, OverflowError, OSError):
         return None
 
@@ -373,21 +353,19 @@ def _raise_timeout(result: object, timeout: float) -> None:
 
 
 def _describe(exc: Exception) -> str:
-    # Twisted's HTTP client wraps the errors of the connection.
-    reasons = [str(reason.value) for reason in getattr(exc, "reasons", ())]
-    text = "; ".join(reasons) or str(exc)
-    if "certificate verify failed" in text:
+    if isinstance(exc, ssl.SSLCertVerificationError):
         return "its certificate is not trusted"
-    return text.rstrip(".")
+    return str(exc).rstrip(".")
 
 
 @cache
-def _load_trust_root(path: str) -> Any:
-    # OpenSSL knows the system's certificates only on Linux.
+def _load_context(trusted_path: str) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.hostname_checks_common_name = False
+    context.options |= ssl.OP_NO_RENEGOTIATION
     try:
-        blocks = _PEM_CERTIFICATE.findall(Path(path).read_bytes())
-        # The cryptography package objects to the serial numbers of some old roots.
-        certificates = [ssl.Certificate.loadPEM(block) for block in blocks]
-    except (OSError, crypto.Error) as exc:
+        # OpenSSL knows the system's certificates only on Linux.
+        context.load_verify_locations(trusted_path)
+    except OSError as exc:
         raise PushError(f"cannot read the trusted certificates: {exc}") from None
-    return ssl.trustRootFromCertificates(certificates)
+    return context

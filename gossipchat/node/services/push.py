@@ -294,6 +294,7 @@ class PushSubscriptions:
             await client.send(
                 _target_of(subscription),
                 json.encode(notification),
+                person=subscription.person,
                 contact=f"https://{host}",
                 now_ms=wall_ms(),
             )

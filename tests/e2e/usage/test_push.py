@@ -2,10 +2,14 @@
 
 import json
 import shutil
+import socket
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from gossipchat.node.net.threaded_tls import MAX_THREADS
+from testbed.costly_tls import CostlyServer
 from testbed.lab import Lab, Row
 from testbed.lab.browser import WEB_UI_OPTIONS
 from testbed.lab.processes import set_clock_offset, skewed_clock_prefix
@@ -102,6 +106,31 @@ def test_notification_that_is_rejected_for_good_is_not_sent_again(
 
     (notification,) = lab.wait_for(lambda: phone.notifications)
     assert (notification["body"], notification["count"]) == ("@anna second", 1)
+
+
+def test_costly_push_service_does_not_hold_up_other_peoples_notifications(
+    lab: Lab, service: PushService
+) -> None:
+    options = (*WEB_UI_OPTIONS, *service.trust("anna"))
+    (anna,) = lab.start_team(TeamBuilder.of("anna"), options=options)
+    phone = service.subscribe(anna)
+    anna.request("add_account", account="mallory")
+    link = anna.request("link", account="mallory")["url"]
+    mallory = Phone(service, anna, link)
+    listener = socket.create_server(("127.0.0.2", 0))
+    mallory.subscribe(endpoint=f"https://127.0.0.2:{listener.getsockname()[1]}/")
+    costly = CostlyServer(listener)
+
+    with costly.serving(), ThreadPoolExecutor(MAX_THREADS) as pool:
+        try:
+            for _ in range(MAX_THREADS):
+                pool.submit(mallory.request, "send_test_push")
+            lab.wait_for(lambda: costly.presented)
+
+            assert "ok" in phone.request("send_test_push")
+            assert costly.hung_up == 0
+        finally:
+            anna.kill()
 
 
 def test_node_whose_clock_is_days_off_still_notifies(
