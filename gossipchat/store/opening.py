@@ -12,12 +12,8 @@ from gossipchat.base.system.platforms import path_exists
 from gossipchat.base.types import AuthorKey
 from gossipchat.store import repair, startup
 from gossipchat.store.engine import database
-from gossipchat.store.engine.database import (
-    fetch_value,
-    get_mark,
-    set_mark,
-    to_store_error,
-)
+from gossipchat.store.engine.database import fetch_value, get_mark, set_mark
+from gossipchat.store.engine.errors import corruption_error, to_store_error
 from gossipchat.store.log import local_feed
 from gossipchat.store.messages import search
 from gossipchat.store.startup import StoredState
@@ -63,7 +59,7 @@ def _open_database(
     except Exception as exc:
         # We wrote every value in the file, so one that makes no sense is corrupt.
         connection.close()
-        raise database.corruption_error(path, repr(exc)) from exc
+        raise corruption_error(path, repr(exc)) from exc
 
 
 def _load_state(

@@ -29,13 +29,13 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.store.engine.database import (
     FILE_SUFFIXES,
     connect,
-    corruption_error,
     create,
     fetch_value,
     get_mark,
     prepare,
     set_mark,
 )
+from gossipchat.store.engine.errors import corruption_error
 from gossipchat.store.messages.actions import ACTION_COLUMNS
 from gossipchat.store.messages.erasure import read_deletions, write_deletions
 from gossipchat.store.messages.rows import try_decode_message

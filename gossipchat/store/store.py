@@ -35,7 +35,13 @@ from gossipchat.gossip.effects import Rename
 from gossipchat.store import repair, revocations, startup
 from gossipchat.store.decoders import prepare_decoding
 from gossipchat.store.engine import database
-from gossipchat.store.engine.database import error_code, set_mark, to_store_error
+from gossipchat.store.engine.database import set_mark
+from gossipchat.store.engine.errors import (
+    DELETED_MESSAGE,
+    ERROR_MESSAGES,
+    error_code,
+    to_store_error,
+)
 from gossipchat.store.log import local_feed
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.messages.search import INDEX_STEP
@@ -456,9 +462,9 @@ class Store:
             if self._is_file_readable is None:
                 self._is_file_readable = repair.is_readable(self.path, self._open_files)
             if not self._is_file_readable:
-                template = database.ERROR_MESSAGES[sqlite3.SQLITE_IOERR]
+                template = ERROR_MESSAGES[sqlite3.SQLITE_IOERR]
                 return StoreError(template.format(path=self.path))
             self._queue_write(self.transactions.mark_corrupt)
         if self.transactions.was_deleted():
-            return StoreError(database.DELETED_MESSAGE.format(path=self.path))
+            return StoreError(DELETED_MESSAGE.format(path=self.path))
         return to_store_error(exc, self.path)

@@ -24,12 +24,12 @@ from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.replication.events import CorruptionFound
 from gossipchat.store.engine.database import (
     FILE_SUFFIXES,
-    corruption_error,
     pack_reference,
     stat_file,
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.engine.errors import corruption_error
 from gossipchat.store.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,

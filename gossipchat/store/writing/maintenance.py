@@ -16,8 +16,8 @@ from gossipchat.base.errors import StoreError
 from gossipchat.chat.core.events import NewsExpired
 from gossipchat.gossip.replication.events import BatchesErased, FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.engine import database
-from gossipchat.store.engine.database import error_code, set_mark
+from gossipchat.store.engine.database import set_mark
+from gossipchat.store.engine.errors import ERROR_MESSAGES, error_code
 from gossipchat.store.messages import search
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.messages.search import INDEX_STEP
@@ -84,7 +84,7 @@ class Indexer:
         try:
             last_indexed = search.update_index(self._connection)
         except sqlite3.Error as exc:
-            if error_code(exc) in database.ERROR_MESSAGES:
+            if error_code(exc) in ERROR_MESSAGES:
                 raise  # The problem is the disk, not the index.
             # Messages can still be stored, so only stop indexing.
             self.indexed_up_to = None

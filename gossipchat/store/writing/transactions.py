@@ -15,11 +15,12 @@ from typing import Any, NamedTuple, TypeVar
 
 from gossipchat.base.errors import DecodeError, StoreError
 from gossipchat.gossip.effects import Rename
-from gossipchat.store.engine import database
-from gossipchat.store.engine.database import (
+from gossipchat.store.engine.database import set_mark, stat_file
+from gossipchat.store.engine.errors import (
+    DELETED_MESSAGE,
+    corruption_error,
     error_code,
-    set_mark,
-    stat_file,
+    has_free_space,
     to_store_error,
 )
 from gossipchat.store.writing.batch_writer import rename_feed
@@ -118,7 +119,7 @@ class Transactions:
 
     def mark_corrupt(self) -> None:
         """Make the next startup replace the database."""
-        error = database.corruption_error(self._path, "a part of it is unreadable")
+        error = corruption_error(self._path, "a part of it is unreadable")
         self.corruption = str(error)
         with suppress(sqlite3.Error):
             set_mark(self._connection, "damaged", 1)
@@ -131,7 +132,7 @@ class Transactions:
         """Run jobs until the transaction is large enough, and return their results."""
         if self.was_deleted():
             # Writes would still succeed, but they would be lost when the node exits.
-            self.failure = database.DELETED_MESSAGE.format(path=self._path)
+            self.failure = DELETED_MESSAGE.format(path=self._path)
             raise StoreError(self.failure)
         if self._wal.had_io_error:
             # After a failed fsync, the kernel may treat unwritten pages as clean. A
@@ -165,7 +166,7 @@ class Transactions:
 
         written = self._tables.counters.written_bytes - written_before
         self._wal.record_growth(WAL_BYTES_PER_COMMIT + written)
-        if self.failure and has_changes and database.has_free_space(self._path):
+        if self.failure and has_changes and has_free_space(self._path):
             self.failure = ""
         return results
 

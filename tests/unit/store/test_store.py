@@ -18,7 +18,7 @@ from gossipchat.chat.core.events import JudgeActions, News, Persist, Persisted, 
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Segment
-from gossipchat.store.engine.database import to_store_error
+from gossipchat.store.engine.errors import to_store_error
 from gossipchat.store.messages.amendments import read_message
 from gossipchat.store.messages.conversations import summarize_conversations
 from gossipchat.store.store import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Store
