@@ -131,7 +131,7 @@ class JoinTimeoutError(RefusedError, TimeoutError):
 
 
 class WaitTimeoutError(RefusedError, TimeoutError):
-    """``caught_up`` or ``flush`` has timed out. The member keeps replicating."""
+    """``caught_up``, ``flush`` or ``kv`` timed out. The member keeps replicating."""
 
 
 class BroadcastLostError(GossipChatError):

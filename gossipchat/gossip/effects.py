@@ -24,7 +24,12 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import ValidRanges
 from gossipchat.gossip.log.device_limits import DeviceLimits
 from gossipchat.gossip.log.feed import Segment
-from gossipchat.gossip.wire.frames import InviteFrame, MembershipFrame, TeamFrame
+from gossipchat.gossip.wire.frames import (
+    InviteFrame,
+    KeyValueFrame,
+    MembershipFrame,
+    TeamFrame,
+)
 
 EffectT = TypeVar("EffectT")
 
@@ -193,7 +198,7 @@ class WantLink(Struct, frozen=True):
 class SendOverLinks(Struct, frozen=True):
     """Send a frame to peers over the links that are already open."""
 
-    frame: MembershipFrame | TeamFrame
+    frame: MembershipFrame | TeamFrame | KeyValueFrame
     to: tuple[AuthorKey, ...] = ()
     """The recipients. If this is empty, the frame is sent to all linked peers."""
     exclude: AuthorKey | None = None

@@ -19,12 +19,14 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.library.broadcast_message import BroadcastMessage
 from gossipchat.library.futures import Outcome
 from gossipchat.library.hashing import owner_of
+from gossipchat.library.key_value_store import KeyValueStore
 from gossipchat.library.queries import IncomingQuery
 from gossipchat.library.subscriptions import Subscription, TwistedSubscription
 from gossipchat.library.termination import leave_on_sigterm
 from gossipchat.library.threaded_cluster import Cluster
 from gossipchat.library.twisted_cluster import TwistedCluster
 from gossipchat.node.member.changes import Change, ChangeKind, UserEvent
+from gossipchat.node.member.kv_watch import KeyChange
 
 __all__ = [
     "Address",
@@ -35,6 +37,8 @@ __all__ = [
     "Cluster",
     "EntryId",
     "IncomingQuery",
+    "KeyChange",
+    "KeyValueStore",
     "KeysResult",
     "Member",
     "NodeName",

@@ -47,6 +47,12 @@ def public_api(method: Callable[P, T]) -> Callable[P, T]:
     return checked
 
 
+def check_timeout(method: str, seconds: float | None) -> None:
+    """Raise ``UsageError`` if the timeout that was passed to a method is negative."""
+    if seconds is not None and seconds < 0:
+        raise UsageError(f"{method}: timeout is {seconds}, but must not be negative")
+
+
 def _bind_arguments(
     method_signature: Signature, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> list[tuple[Parameter, Any]]:

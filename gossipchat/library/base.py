@@ -40,10 +40,11 @@ from gossipchat.gossip.membership.events import (
     Status,
 )
 from gossipchat.gossip.wire.keyring import KeyRing, parse_key
-from gossipchat.library.argument_checks import public_api
+from gossipchat.library.argument_checks import check_timeout, public_api
 from gossipchat.library.broadcast_message import BroadcastMessage
 from gossipchat.library.hashing import owner_of
-from gossipchat.library.operations import iterator, operation
+from gossipchat.library.key_value_store import KeyValueStore
+from gossipchat.library.operations import WAIT_TIMEOUT, iterator, operation
 from gossipchat.library.queries import IncomingQuery, QueryDispatcher, QueryHandler
 from gossipchat.library.subscriptions import PagedSource, StopNotice
 from gossipchat.node.async_utils import Signal, Unsubscribe, Watchers, deferred
@@ -68,9 +69,6 @@ log = Logger()
 
 T = TypeVar("T")
 
-WAIT_TIMEOUT = 30.0
-"""Default number of seconds that ``joined``, ``caught_up`` and ``flush`` wait."""
-
 SEND_GRACE = 5.0
 """Seconds after the start for which events and queries wait for the member to join.
 Later ones fail at once, so that a seed's outage does not block a web worker."""
@@ -94,9 +92,9 @@ class BaseCluster(ABC):
             file, which is updated when keys are rotated. None disables encryption of
             gossip and lets any node join.
         tags: Metadata that all members can read, up to about 350 bytes in total.
-        data: A directory in which to persist the member's identity and the known
-            members. Without one, the member has a new identity on every start, and
-            the others stop reporting its crash after five minutes.
+        data: A directory in which to persist the member's identity, the known members
+            and the key-value store. Without one, the member has a new identity on every
+            start, and the others stop reporting its crash after five minutes.
         chat: Whether to store and replicate the log, which broadcasts need. This
             requires ``data``.
         advertise: The HOST:PORT at which other members reach this one, if it differs
@@ -268,7 +266,8 @@ class BaseCluster(ABC):
         Leave the cluster gracefully and shut down. Other members see the status "left".
 
         The others take over this member's keys at once. It then waits briefly for them
-        to store its broadcasts; call ``flush`` first to be sure that they have.
+        to store its broadcasts and writes; call ``flush`` first, here or on the
+        key-value store, to be sure that they have.
 
         This takes at most five seconds, after up to four for broadcasts that are not on
         disk yet. It continues if the caller is canceled, and calling it again waits for
@@ -283,10 +282,7 @@ class BaseCluster(ABC):
 
     async def _begin_wait(self, method: str, seconds: float | None) -> None:
         self._check_may_wait()
-        if seconds is not None and seconds < 0:
-            raise UsageError(
-                f"{method}: timeout is {seconds}, but must not be negative"
-            )
+        check_timeout(method, seconds)
         await self._started.wait()
 
     # --- Membership -------------------------------------------------------------------
@@ -559,6 +555,40 @@ class BaseCluster(ABC):
     def _join_problems(self) -> str:
         problems = self._running().joining.seeds.problems()
         return "; ".join(problems) or "no other member is alive"
+
+    # --- The key-value store ----------------------------------------------------------
+
+    @operation
+    @deferred
+    async def kv(
+        self,
+        timeout: float | None = WAIT_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
+        *,
+        require: Sequence[str] = (),
+        stale: bool = False,
+    ) -> KeyValueStore:
+        """
+        Wait until the key-value store is loaded, and return it.
+
+        It is loaded once this member has tried its seeds and has what its neighbors
+        had, or at once if there is no other gossipchat member. It then stays loaded,
+        also in a partition. This name is provisional in 1.0.
+
+        Args:
+            timeout: Seconds to wait, or None for no limit.
+            require: Keys that must also have a value. New members cannot know about a
+                copy that none of them reaches, so name the keys that you depend on.
+            stale: Whether this member's own copy is enough, however old or empty it is.
+
+        Raises:
+            WaitTimeoutError: The store is not loaded in time, or lacks a required key.
+                The error says why.
+            RefusedError: This member is in a team.
+        """
+        await self._begin_wait("kv", timeout)
+        service = self._running().kv
+        await service.loaded(timeout, require=require, stale=stale)
+        return KeyValueStore(self, service)
 
     # --- Broadcasts -------------------------------------------------------------------
 

@@ -24,6 +24,9 @@ from gossipchat.node.async_utils import Watchers
 P = ParamSpec("P")
 T = TypeVar("T")
 
+WAIT_TIMEOUT = 30.0
+"""Default number of seconds for the operations that wait for other members."""
+
 
 class _Threaded(Protocol):
     """Matches ``Cluster``, because ``TwistedCluster`` has no plain ``with``."""

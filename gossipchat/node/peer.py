@@ -19,8 +19,9 @@ driver to carry out. This is the path of a chat message from one node to another
 Routing lies between these three and the network. Their network effects pass through it
 on the way to the driver, and it passes network events up to them.
 
-Chat and file transfers are optional, and this module does not load them. In a team,
-``TeamPeer`` adds two more state machines.
+Chat and file transfers are optional, and this module does not load them. Outside a
+team, the key-value store shares replication's links. In a team, ``TeamPeer`` adds two
+more state machines instead.
 
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
@@ -35,6 +36,8 @@ from gossipchat.base.memory import MemoryUsage
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.gossip import effects
 from gossipchat.gossip.effects import Count, MemberIdentified, Moment, Notify, guarded
+from gossipchat.gossip.kv import events as key_value
+from gossipchat.gossip.kv.machine import KeyValue
 from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.membership.events import (
     Member,
@@ -55,6 +58,7 @@ from gossipchat.gossip.wire.frames import (
     AdmissionFrame,
     HopMessage,
     InviteFrame,
+    KeyValueFrame,
     MembershipFrame,
     RoutingFrame,
     TeamFrame,
@@ -73,6 +77,7 @@ if TYPE_CHECKING:
 Event: TypeAlias = """(
     membership.Event
     | replication.Event
+    | key_value.DriverEvent
     | chat.Event
     | team_events.TeamEvent
     | admission.Intercepted
@@ -81,6 +86,7 @@ Event: TypeAlias = """(
 Effect: TypeAlias = """(
     membership.Effect
     | replication.Effect
+    | key_value.Effect
     | chat.Effect
     | routing.SendIfRoom
     | team_events.DriverEffect
@@ -96,6 +102,7 @@ CHAT = "chat"
 ROUTING = "routing"
 TEAM = "team"
 FILES = "files"
+KV = "kv"
 
 ROUTES: dict[type, str] = {
     # Effects of chat.
@@ -126,6 +133,7 @@ ROUTES: dict[type, str] = {
     datagrams.ReceiptQueryDatagram: CHAT,
     datagrams.TypingDatagram: CHAT,
     datagrams.TransferCall: FILES,
+    datagrams.LatestWrite: KV,
 }
 """The state machine that handles each type of internal message and datagram."""
 
@@ -133,7 +141,12 @@ OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
 
 NON_REPLICATION_FRAMES = (
-    MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame | InviteFrame
+    MembershipFrame
+    | RoutingFrame
+    | TeamFrame
+    | AdmissionFrame
+    | InviteFrame
+    | KeyValueFrame
 )
 
 REACHABLE = (Status.ALIVE, Status.SUSPECT)
@@ -149,6 +162,10 @@ class Peer:
 
     team: TeamMachine | None = None
     """The team state machine, which only a ``TeamPeer`` has."""
+
+    kv: KeyValue | None = None
+    """The key-value store, if one was set before the start. A team has none, because
+    rows are not signed."""
 
     def __init__(
         self,
@@ -230,7 +247,7 @@ class Peer:
             case effects.Started():
                 started = self._deliver(event, moment, MEMBERSHIP, REPLICATION, CHAT)
                 started += self._report_remembered_members(moment)
-                started += self._deliver(event, moment, TEAM)
+                started += self._deliver(event, moment, TEAM, KV)
                 return started + self._start_routing(moment)
             case effects.Stalled():
                 return self._deliver(event, moment, MEMBERSHIP, REPLICATION, ROUTING)
@@ -245,6 +262,8 @@ class Peer:
         """Return the state machine that is responsible for this type of event."""
         if isinstance(event, replication.Event):
             return REPLICATION
+        if isinstance(event, key_value.DriverEvent):
+            return KV
         if self._files is not None and isinstance(event, self._files.EVENTS):
             return FILES
         if self._chat is not None and isinstance(event, self._chat.EVENTS):
@@ -273,6 +292,8 @@ class Peer:
             return self._chat.handle(event, moment)
         if machine == FILES and self._files is not None:
             return self._files.handle(event, moment.now)
+        if machine == KV and self.kv is not None:
+            return self.kv.handle(event, moment)
         return ()
 
     def _route(self, source: str, effect: Any, moment: Moment) -> list[Effect]:
@@ -309,10 +330,10 @@ class Peer:
         match event:
             case effects.LinkMade():
                 # Routing goes first, because membership may use the link immediately.
-                machines = (ROUTING, MEMBERSHIP, TEAM)
+                machines = (ROUTING, MEMBERSHIP, TEAM, KV)
                 return [notify, *self._deliver(event, moment, *machines)]
             case effects.LinkLost():
-                return [notify, *self._deliver(event, moment, MEMBERSHIP, TEAM)]
+                return [notify, *self._deliver(event, moment, MEMBERSHIP, TEAM, KV)]
             case effects.WarningRaised() | membership.UserEventReceived():
                 return [notify, *self._deliver(event, moment, ROUTING)]
             case routing.ReachabilityChanged():
@@ -347,6 +368,9 @@ class Peer:
             return self._deliver(routed, moment, ROUTING)
         if isinstance(event.frame, MembershipFrame):
             return self._receive_membership_frame(peer, event.frame, moment)
+        if isinstance(event.frame, KeyValueFrame):
+            received = key_value.KeyValueFrameReceived(peer=peer, frame=event.frame)
+            return self._deliver(received, moment, KV)
         return []  # The other frames concern only a team.
 
     def _receive_membership_frame(

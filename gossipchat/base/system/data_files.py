@@ -172,6 +172,28 @@ DATABASE_SIDE_FILES = DataFile(
     if_damaged=IfDamaged.REBUILD,
 )
 
+KEY_VALUE_FILE = DataFile(
+    name="kv.db",
+    contents=(
+        "The rows of the [key-value store](#the-key-value-store). It is created when"
+        " the first one arrives."
+    ),
+    is_secret=True,
+    is_backed_up=True,
+    belongs_to_identity=True,
+    if_damaged=IfDamaged.WARN,
+    loss="the node fetches the key-value store from other members again",
+)
+
+KEY_VALUE_SIDE_FILES = DataFile(
+    name="kv.db?*",
+    contents="SQLite's `-wal` and `-shm` files, and damaged files that were set aside.",
+    is_secret=True,
+    is_backed_up=False,
+    belongs_to_identity=True,
+    if_damaged=IfDamaged.REBUILD,
+)
+
 ATTACHMENT_FILES = DataFile(
     name="files/*/*",
     contents=(

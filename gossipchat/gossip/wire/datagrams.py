@@ -159,6 +159,18 @@ class DeliveryAnswer(ArrayMessage, frozen=True, tag=8):
     """The ``LinkFault`` that probably keeps the entries from the sender."""
 
 
+class LatestWrite(ArrayMessage, frozen=True, tag=9):
+    """Name a row of the key-value store that the recipient should have by now."""
+
+    key: frames.RowKey
+    order_key: frames.OrderKey
+    run: Seq
+
+    def is_valid(self) -> bool:
+        """Check the key's length in UTF-8."""
+        return frames.is_valid_key(self.key)
+
+
 Datagram = (
     DialBack
     | ReceiptDatagram
@@ -168,6 +180,7 @@ Datagram = (
     | TransferCall
     | DeliveryQuestion
     | DeliveryAnswer
+    | LatestWrite
     | HopMessage
     | UnknownFrame
 )

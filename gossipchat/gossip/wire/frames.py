@@ -12,9 +12,9 @@ limits declared here.
 
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
 handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
-the team handles those in ``TeamFrame``, the node those in ``InviteFrame``, and
-replication receives the rest. ``TransferSegment`` and ``SegmentAck`` belong on
-transfer connections, and are dropped on links.
+the key-value store those in ``KeyValueFrame``, the team those in ``TeamFrame``, the
+node those in ``InviteFrame``, and replication receives the rest. ``TransferSegment``
+and ``SegmentAck`` belong on transfer connections, and are dropped on links.
 """
 
 from enum import IntEnum
@@ -88,6 +88,23 @@ MAX_INVITE_REPLY_BYTES = 1_000_000
 MAX_SEGMENT_PARTS = 8
 MAX_SEGMENT_BYTES = 262_144
 """Maximum total size of the parts in a ``TransferSegment`` frame."""
+
+MAX_KEY_BYTES = 512
+MAX_VALUE_BYTES = 30_000
+"""Maximum sizes of a key, in UTF-8, and of a value in the key-value store."""
+
+MAX_ROWS_PER_FRAME = 256
+
+FOREVER = 2**53
+"""The time of expiry, in Unix milliseconds, of what never expires."""
+
+ROW_BUCKETS = 256
+ROW_HASH_BYTES = 8
+"""The number of buckets of the key-value store, and the length of a row's fingerprint
+and of a bucket's hash."""
+
+MAX_BUCKETS_PER_REQUEST = 32
+MAX_FINGERPRINTS_PER_BUCKET = 4096
 
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
@@ -606,6 +623,119 @@ class SegmentAck(ArrayMessage, frozen=True, tag=71):
     token: _Nonce
 
 
+# --- The key-value store --------------------------------------------------------------
+
+_WallMs = Annotated[int, Meta(ge=0, le=FOREVER)]
+OrderKey = Annotated[int, Meta(ge=0)]
+RowKey = Annotated[str, Meta(min_length=1, max_length=MAX_KEY_BYTES)]
+
+
+class Row(ArrayMessage, frozen=True, gc=False):
+    """The latest known write of one key. See ``gossipchat.gossip.kv.rows``."""
+
+    key: RowKey
+    value: Annotated[bytes, Meta(max_length=MAX_VALUE_BYTES)] | None
+    """The value, or None in a tombstone."""
+    order_key: OrderKey
+    run: Seq
+    """A random number that the writer chose when its process started."""
+    expires_ms: _WallMs
+    """The writer's wall time at which the value expires. It is 0 in a tombstone."""
+    horizon_ms: _WallMs
+    """The latest time of expiry of this value and of all that it has replaced."""
+
+    @property
+    def version(self) -> tuple[int, int]:
+        """What decides between two writes of a key. The higher version wins."""
+        return (self.order_key, self.run)
+
+    def is_valid(self) -> bool:
+        """Check the key's length in UTF-8, and that the times suit the value."""
+        if (self.value is None) != (self.expires_ms == 0):
+            return False
+        return self.expires_ms <= self.horizon_ms and is_valid_key(self.key)
+
+
+def is_valid_key(key: str) -> bool:
+    """Return whether a key of the store is Unicode text that fits the limit."""
+    try:
+        return len(key.encode()) <= MAX_KEY_BYTES
+    except UnicodeEncodeError:
+        return False
+
+
+class Summary(ArrayMessage, frozen=True, tag=80):
+    """Invite the receiver to request the rows of the buckets that differ."""
+
+    hashes: bytes
+    """The concatenated hashes of all buckets, or empty if the sender has no rows."""
+    is_fetching: bool
+    """Whether the sender has just started, and may be about to get more rows."""
+    wall_ms: _WallMs
+
+    def is_valid(self) -> bool:
+        """Check the number of hashes."""
+        return len(self.hashes) in (0, ROW_BUCKETS * ROW_HASH_BYTES)
+
+
+class BucketRequest(ArrayMessage, frozen=True):
+    """One bucket of a ``RowsRequest``."""
+
+    index: Annotated[int, Meta(ge=0, lt=ROW_BUCKETS)]
+    fingerprints: Annotated[
+        bytes, Meta(max_length=MAX_FINGERPRINTS_PER_BUCKET * ROW_HASH_BYTES)
+    ]
+    """The concatenated fingerprints of rows that the sender already has."""
+
+
+class RowsRequest(ArrayMessage, frozen=True, tag=81):
+    """Request the rows of some buckets, apart from those that the sender has."""
+
+    buckets: Annotated[
+        tuple[BucketRequest, ...], Meta(max_length=MAX_BUCKETS_PER_REQUEST)
+    ]
+
+    def is_valid(self) -> bool:
+        """Check that the fingerprints are complete, and that no bucket is repeated."""
+        if any(len(each.fingerprints) % ROW_HASH_BYTES for each in self.buckets):
+            return False
+        return len({each.index for each in self.buckets}) == len(self.buckets)
+
+
+class RowsKind(IntEnum):
+    """Why the rows of a ``Rows`` frame were sent."""
+
+    CHANGED = 0
+    """They have just changed at the sender, and the receiver passes them on."""
+    REQUESTED = 1
+    """They answer a ``RowsRequest``, and more will follow."""
+    LAST_REQUESTED = 2
+
+
+class Rows(ArrayMessage, frozen=True, tag=82):
+    """Rows for the receiver to merge, and then to acknowledge."""
+
+    serial: Seq
+    """The number of this frame among those of its type on the link, from 1."""
+    rows: Annotated[tuple[Row, ...], Meta(max_length=MAX_ROWS_PER_FRAME)]
+    kind: RowsKind
+
+    def is_valid(self) -> bool:
+        """Check each row."""
+        return all(map(Row.is_valid, self.rows))
+
+
+class RowsAck(ArrayMessage, frozen=True, tag=83):
+    """Acknowledge every ``Rows`` frame up to the one with this serial number."""
+
+    serial: Seq
+    is_stored: bool
+    """Whether the sender has stored those rows or later ones, unless they expired."""
+    delay_ms: Seq
+    """The time between the arrival of the last of those frames and this ack."""
+    wall_ms: _WallMs
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -621,6 +751,7 @@ TeamFrame = RosterDigest | RosterQuery | RosterStatements | SignedKey
 AdmissionFrame = Verdict | Evidence
 _LinkFrame = Hello | Close | Clock | LinkAck | AdmissionFrame
 InviteFrame = InviteQuery | InviteReply
+KeyValueFrame = Summary | RowsRequest | Rows | RowsAck
 Frame = (
     _LinkFrame
     | _ReplicationFrame
@@ -628,6 +759,7 @@ Frame = (
     | RoutingFrame
     | TeamFrame
     | InviteFrame
+    | KeyValueFrame
     | TransferSegment
     | SegmentAck
     | UnknownFrame

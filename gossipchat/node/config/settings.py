@@ -48,6 +48,7 @@ LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
 TABLES = {
     "membership": "gossipchat.gossip.membership",
     "replication": "gossipchat.gossip.replication",
+    "kv": "gossipchat.gossip.kv",
     "chat": "gossipchat.chat",
     "store": "gossipchat.store",
     "files": "gossipchat.chat.files",

@@ -48,6 +48,7 @@ from gossipchat.node.member.changes import LIVE_STATUSES, ChangeTracker, UserEve
 from gossipchat.node.member.driver import Driver
 from gossipchat.node.member.health import Health
 from gossipchat.node.member.joining import Joining
+from gossipchat.node.member.key_value import KeyValueService
 from gossipchat.node.member.local_address import LocalAddress
 from gossipchat.node.member.resources import Resources
 from gossipchat.node.member.saved_state import MemberStorage, Remembered
@@ -146,6 +147,7 @@ class RunningMember:
         """The seconds by which each neighbor's clock is ahead of the local clock."""
         self.frontends = {"irc": "none", "web": "none"}
         self._storage = storage
+        self._kv: KeyValueService | None = None
         self._on_crash = on_crash
         self._status_watch = StatusWatch(reactor, self.status)
         self._changes = ChangeTracker(self.observers.notify)
@@ -231,6 +233,9 @@ class RunningMember:
         )
         self.health = Health(self, self.joining, self._storage)
         self._event_handlers += [self.health.handle_event, self.joining.handle_event]
+        if self.team_device is None:
+            self._kv = KeyValueService(self)
+            self.resources.on_close(self._kv.close, self.driver.stop)
         self.joining.schedule_joins(stored.members)
         self.joining.schedule_discovery(self.keyring, self.team_device)
         self.joining.schedule_address_checks()
@@ -263,8 +268,10 @@ class RunningMember:
             call_later = self.transport.call_later
             joins_finished = self.joining.seeds.stop(JOIN_GRACE)
             call_later(LEAVE_TIMEOUT, self.left.fire, None)
-            delivered = self._wait_for_delivery()
-            DeferredList([joins_finished, delivered], consumeErrors=True).addCallback(
+            waits = [joins_finished, self._wait_for_delivery()]
+            if self._kv is not None:
+                waits.append(self._kv.hand_over(DELIVERY_GRACE))
+            DeferredList(waits, consumeErrors=True).addCallback(
                 lambda _: call_later(0, self.driver.feed, LeaveRequest())
             )
         return self.left.wait()
@@ -303,6 +310,16 @@ class RunningMember:
         if self.peer.team is None:
             raise RefusedError("this node is not in a team")
         return self.peer.team
+
+    @property
+    def kv(self) -> KeyValueService:
+        """The key-value store. In a team, this raises ``RefusedError``."""
+        if self._kv is None:
+            raise RefusedError(
+                "a team has no key-value store, because its writes are not signed: use"
+                " a cluster with a shared key"
+            )
+        return self._kv
 
     def knows_other_members(self) -> bool:
         """Return whether the member list has another node that has not left."""

@@ -1,0 +1,19 @@
+"""Settings for the key-value store."""
+
+from dataclasses import dataclass, field
+
+from gossipchat.base.memory import MIB
+
+HARD_LIMIT_FACTOR = 4
+"""Multiple of ``max_bytes`` up to which a member accepts other members' writes. Two
+full sides of a partition could otherwise never merge."""
+
+
+@dataclass(frozen=True)
+class KvConfig:
+    """The key-value store's settings."""
+
+    max_bytes: int = field(default=32 * MIB, metadata={"least": 1})
+    """Size in bytes of the key-value store at which this node refuses writes that
+    would grow it. Each key counts with its value plus 256 bytes, and a deleted key
+    without its value. Use the same limit on every member."""

@@ -1,0 +1,109 @@
+"""The events that the key-value store handles, and the effects that it returns."""
+
+from collections.abc import Hashable
+
+from msgspec import Struct
+
+from gossipchat.base.types import AuthorKey
+from gossipchat.gossip import effects as shared
+from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
+from gossipchat.gossip.wire.frames import KeyValueFrame, Row
+
+
+class Marks(Struct, frozen=True, kw_only=True):
+    """What a member saves beside its rows."""
+
+    order_key: int = 0
+    """The highest order key that the member has used or received."""
+    unconfirmed_from: int | None = None
+    """An order key below which neighbors have confirmed all of the member's writes, or
+    None if they have confirmed every one."""
+
+
+class SavedRows(Struct, frozen=True, kw_only=True):
+    """What earlier runs have left on disk."""
+
+    rows: tuple[Row, ...] = ()
+    marks: Marks = Marks()
+
+
+# --- Events ---------------------------------------------------------------------------
+
+
+class WriteRequest(Struct, frozen=True, kw_only=True):
+    """
+    A request to set a key, or to delete it if the value is None.
+
+    The arguments must have passed ``rows.check_write``. The request is completed once
+    the write is on disk.
+    """
+
+    request_id: Hashable
+    key: str
+    value: bytes | None
+    ttl: float | None = None
+    """Seconds after which the value expires."""
+
+
+class KeyValueFrameReceived(Struct, frozen=True):
+    """A neighbor has sent one of the store's frames."""
+
+    peer: AuthorKey
+    frame: KeyValueFrame
+
+
+class SaveFinished(Struct, frozen=True):
+    """The driver's response to ``SaveRows``."""
+
+    error: str | None = None
+    """A message for the user, if nothing could be saved."""
+
+
+DriverEvent = WriteRequest | SaveFinished
+"""The events that come from the driver, and concern only the store."""
+
+Event = (
+    DriverEvent
+    | KeyValueFrameReceived
+    | DatagramMessage
+    | shared.LinkMade
+    | shared.LinkLost
+    | shared.Started
+    | shared.TimerFired
+)
+
+# --- Effects --------------------------------------------------------------------------
+
+
+class SaveRows(Struct, frozen=True, kw_only=True):
+    """Change the disk in one transaction. At most one is in progress at a time."""
+
+    purged_until_ms: int
+    """First delete the rows whose horizon is at or before this time."""
+    rows: tuple[Row, ...]
+    """Then replace the rows of these keys."""
+    marks: Marks
+
+
+class KeysChanged(Struct, frozen=True):
+    """The readable values of some keys have changed, appeared or disappeared."""
+
+    keys: tuple[str, ...]
+
+
+class ProgressMade(Struct, frozen=True):
+    """The store has been loaded, or a neighbor has confirmed some of our writes."""
+
+
+Effect = (
+    SaveRows
+    | KeysChanged
+    | ProgressMade
+    | SendDatagram
+    | shared.SendOverLinks
+    | shared.CloseLink
+    | shared.StartTimer
+    | shared.RequestCompleted
+    | shared.RequestRejected
+    | shared.Count
+)

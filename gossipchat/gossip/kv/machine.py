@@ -1,0 +1,493 @@
+"""
+The state machine of the key-value store, which keeps every member's copy the same.
+
+A row that changes a member's table is pushed to its other neighbors, so each write
+floods the links. This module connects the parts:
+
+- ``table`` has the rows, and ``rows`` decides between two of them.
+- ``saving`` writes them to disk.
+- ``outbox`` sends them as fast as each link allows.
+- ``fetching`` gets the rows that were written while there was no link.
+- ``discards`` drops the rows that have expired or do not fit.
+- ``loading`` decides when a program may use the store.
+- ``delivery`` finds out whether writes arrive.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import islice
+from math import inf
+
+from gossipchat.base.types import AuthorKey
+from gossipchat.base.wording import format_size
+from gossipchat.gossip import effects as shared
+from gossipchat.gossip.effects import Count, Moment, SendOverLinks
+from gossipchat.gossip.kv import events, fetching
+from gossipchat.gossip.kv.config import KvConfig
+from gossipchat.gossip.kv.delivery import StuckCheck, Unconfirmed
+from gossipchat.gossip.kv.discards import Discards
+from gossipchat.gossip.kv.events import Effect, Event, Marks, SavedRows
+from gossipchat.gossip.kv.loading import ClusterView, Loading, LoadState
+from gossipchat.gossip.kv.neighbor import Neighbor, Receipt
+from gossipchat.gossip.kv.outbox import MAX_QUEUED_CHANGES, Outbox
+from gossipchat.gossip.kv.rows import merge, new_row, size_of
+from gossipchat.gossip.kv.saving import Saving
+from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.log.clock import OrderClock
+from gossipchat.gossip.log.entry import clamp_wall_ms
+from gossipchat.gossip.wire.datagrams import DatagramMessage, LatestWrite
+from gossipchat.gossip.wire.frames import (
+    FOREVER,
+    KeyValueFrame,
+    Row,
+    Rows,
+    RowsAck,
+    RowsKind,
+    RowsRequest,
+    Summary,
+)
+
+MAX_TIMER_DELAY = 1.0
+"""Most seconds between timers, once the store is in use. The wall clock can jump."""
+
+MIN_TIMER_DELAY = 0.01
+"""Least seconds between timers, so that values that expire together share one."""
+
+SUMMARY_INTERVAL = 2.0
+"""Seconds between summaries while a long transfer brings rows that we do not push."""
+
+MAX_REQUESTED_TABLES = 8
+"""Multiple of the number of rows that all neighbors together may be waiting for. Each
+request covers an eighth of the buckets, so only invented keys can reach this."""
+
+
+class KeyValue:
+    """
+    One member's side of the key-value store, without any I/O.
+
+    Args:
+        config: The settings.
+        run: A random number that tells this process's writes from all others.
+        saved: What earlier runs have left on disk.
+        cluster: Tells the store about the other members.
+
+    Attributes:
+        table: The rows. Other components must treat it as read-only.
+        loading: Whether the store is loaded. It is read-only too.
+        last_write: The highest order key of a write that this member has accepted.
+    """
+
+    def __init__(
+        self, config: KvConfig, run: int, saved: SavedRows, cluster: ClusterView
+    ) -> None:
+        self.config = config
+        self.table = Table()
+        self.loading = Loading(cluster)
+        self.last_write = 0
+        self._run = run
+        self._cluster = cluster
+        self._clock = OrderClock(saved.marks.order_key)
+        self._saving = Saving(self.table)
+        self._discards = Discards(self.table, config.max_bytes)
+        self._unconfirmed = Unconfirmed(self.table)
+        self._stuck_check = StuckCheck(self.table)
+        self._neighbors: dict[AuthorKey, Neighbor] = {}
+        self._receipts_being_saved: list[tuple[Neighbor, Receipt]] = []
+        self._summary_due_at = inf
+        """When to announce the rows that we have fetched, if fetching goes on."""
+        self._was_storing = True
+        self._is_in_use = bool(saved.rows)
+        """Whether this run has ever seen a row. Until then, it needs no timer."""
+        self._started_at = 0.0
+        self._timer_due_at = inf
+        self._restore(saved)
+
+    def handle(self, event: Event, moment: Moment) -> list[Effect]:
+        """Handle an event and return its effects."""
+        self._advance(moment)
+        effects = self._dispatch(event, moment)
+        effects += self._fetch(moment.now)
+        effects += self._update_loading(moment.now)
+        # Rows go out before they go to disk, so that forwarding does not wait for it.
+        effects += self._send(moment)
+        effects += self._save(moment)
+        if changed := self.table.take_changed():
+            effects.append(events.KeysChanged(changed))
+        return effects + self._schedule_timer(moment)
+
+    # --- Queries ----------------------------------------------------------------------
+
+    @property
+    def save_failure(self) -> str | None:
+        """A message for the user while rows cannot be saved."""
+        return self._saving.failure
+
+    @property
+    def is_refusing(self) -> bool:
+        """Whether this member lacks others' rows because it has no room for them."""
+        return self._discards.is_refusing
+
+    def neighbors(self) -> list[AuthorKey]:
+        """Return the members to which there is a link."""
+        return list(self._neighbors)
+
+    def is_saved(self, order_key: int) -> bool:
+        """Return whether this member's writes up to an order key have taken effect."""
+        return all(
+            writes.first_order_key is None or writes.first_order_key > order_key
+            for writes in self._saving.local_writes
+        )
+
+    def is_flushed(self, order_key: int) -> bool:
+        """Return whether a neighbor has stored them too, or they have expired."""
+        if not self.is_saved(order_key):
+            return False
+        return not self._unconfirmed.includes_up_to(order_key)
+
+    def stuck_since(self, now: float) -> dict[AuthorKey, float]:
+        """Return the live members whose writes do not arrive, and since when."""
+        stuck = self._stuck_check.stuck_since(now)
+        live = set(self._cluster.live_members()) if stuck else set()
+        return {member: since for member, since in stuck.items() if member in live}
+
+    def marks(self) -> Marks:
+        """Return the marks to save with the rows, or when the member stops."""
+        bounds = [each.first_order_key for each in self._saving.local_writes]
+        bounds.append(self._unconfirmed.lower_bound)
+        return Marks(
+            order_key=self._clock.value,
+            unconfirmed_from=min(filter(None, bounds), default=None),
+        )
+
+    def describe_size(self) -> str:
+        """Say how full the store is, and how much of that is tombstones."""
+        size = self.table.size
+        tombstones = size - self.table.live_size
+        return (
+            f"{format_size(size)} of kv.max_bytes"
+            f" ({format_size(self.config.max_bytes)}), and the tombstones of deleted"
+            f" and expired keys are {tombstones / max(1, size):.0%} of that"
+        )
+
+    # --- Events -----------------------------------------------------------------------
+
+    def _restore(self, saved: SavedRows) -> None:
+        unconfirmed_from = saved.marks.unconfirmed_from
+        # The file does not say which rows are ours, so all that are as recent count.
+        for row in sorted(saved.rows, key=lambda each: each.order_key):
+            self.table.store(row)
+            self._clock.adopt(row.order_key)
+            if unconfirmed_from is not None and row.order_key >= unconfirmed_from:
+                self._unconfirmed.add(row)
+                self.last_write = row.order_key
+        permanent = (row for row in saved.rows if row.horizon_ms == FOREVER)
+        if latest := max(permanent, key=lambda row: row.version, default=None):
+            self._stuck_check.note_write(latest)
+        self.table.take_changed()
+
+    def _advance(self, moment: Moment) -> None:
+        """Let time pass, so that no event sees a value that should have expired."""
+        self._clock.advance(moment.now, moment.wall_ms)
+        self._discards.read_clocks(self._neighbors.values(), moment.now, moment.wall_ms)
+        self.table.expire(moment.wall_ms)
+        for row in self.table.purge(self._discards.purge_until_ms):
+            self._discards.note_purged(row)
+            self._saving.row_purged(row)
+            self._unconfirmed.discard(row.key)
+
+    def _dispatch(self, event: Event, moment: Moment) -> list[Effect]:
+        match event:
+            case events.KeyValueFrameReceived(peer, frame) if peer in self._neighbors:
+                return self._receive_frame(self._neighbors[peer], frame, moment)
+            case events.WriteRequest():
+                return self._write(event, moment)
+            case events.SaveFinished(error):
+                return self._finish_save(error, moment)
+            case DatagramMessage(sender, LatestWrite() as write):
+                if self._stuck_check.receive(sender, write, moment.now):
+                    # This repairs the copy if any neighbor has the row after all.
+                    fetching.fetch_again(self._neighbors.values())
+            case shared.LinkMade(peer):
+                self.loading.link_made(peer)
+                self._neighbors[peer] = Neighbor(
+                    peer=peer, outbox=Outbox(self.table), responded_at=moment.now
+                )
+            case shared.LinkLost(peer) if peer in self._neighbors:
+                self.loading.link_lost(self._neighbors.pop(peer), moment.now)
+            case shared.Started():
+                self._started_at = moment.now
+            case shared.TimerFired(due_at) if due_at == self._timer_due_at:
+                return self._handle_timer(moment.now)
+        return []
+
+    def _handle_timer(self, now: float) -> list[Effect]:
+        self._timer_due_at = inf
+        if self._discards.take_refetch(now):
+            fetching.fetch_again(self._neighbors.values())
+        for neighbor in self._neighbors.values():
+            if neighbor.outbox.has_overflowed:
+                neighbor.needs_summary = True
+        if not self._stuck_check.is_round_due(now):
+            return []
+        return [*self._stuck_check.report(self._cluster.live_members(), now)]
+
+    # --- Local writes -----------------------------------------------------------------
+
+    def _write(self, request: events.WriteRequest, moment: Moment) -> list[Effect]:
+        old = self._saving.expected_row(request.key)
+        if old is None and request.value is None:
+            return [shared.RequestCompleted(request.request_id, None)]
+        written = new_row(
+            request.key,
+            request.value,
+            ttl=request.ttl,
+            order_key=self._clock.tick(above=old.order_key if old else 0),
+            run=self._run,
+            wall_ms=clamp_wall_ms(moment.wall_ms),
+        )
+        if reason := self._refusal(old, written):
+            return [shared.RequestRejected(request.request_id, reason)]
+        self._is_in_use = True
+        self.last_write = max(self.last_write, written.order_key)
+        self._saving.add_write(request.request_id, merge(old, written))
+        return []
+
+    def _refusal(self, old: Row | None, written: Row) -> str | None:
+        if old is not None and written.order_key <= old.order_key:
+            return "a faulty member has given this key the highest possible version"
+        growth = size_of(written) - size_of(old)
+        if growth > 0 and self._saving.expected_size() + growth > self.config.max_bytes:
+            return (
+                f"the key-value store is too full for this write: it uses"
+                f" {self.describe_size()}. Raise kv.max_bytes on every member"
+            )
+        return None
+
+    def _finish_save(self, error: str | None, moment: Moment) -> list[Effect]:
+        writes = self._saving.finish(error, moment.now)
+        effects = self._acknowledge(self._receipts_being_saved, moment)
+        self._receipts_being_saved = []
+        if error is not None:
+            for request_id in writes.requests:
+                effects.append(
+                    shared.RequestRejected(request_id, error, is_disk_failure=True)
+                )
+            return effects
+
+        for row in writes.rows.values():
+            # A neighbor's row may have arrived in the meantime, and may even win.
+            self.table.store(merge(self.table.get(row.key), row))
+            self._unconfirmed.add(row)
+            self._stuck_check.note_write(row)
+            self._push(row.key)
+        # The other members come first, because the caller may keep us busy.
+        effects += self._send(moment)
+        effects += [shared.RequestCompleted(each, None) for each in writes.requests]
+        return effects
+
+    def _push(self, key: str, *, exclude: Neighbor | None = None) -> None:
+        for neighbor in self._neighbors.values():
+            if neighbor is not exclude:
+                neighbor.outbox.push(key)
+
+    # --- Frames -----------------------------------------------------------------------
+
+    def _receive_frame(
+        self, sender: Neighbor, frame: KeyValueFrame, moment: Moment
+    ) -> list[Effect]:
+        if isinstance(frame, Summary | RowsAck):
+            sender.clock_base_ms = frame.wall_ms - moment.now * 1000
+        match frame:
+            case Summary():
+                self._is_in_use |= bool(frame.hashes)
+                fetching.note_summary(sender, frame)
+                # It may be able to store what it could not before.
+                sender.needs_own_writes = True
+                return []
+            case RowsRequest():
+                sender.outbox.answer(fetching.keys_to_send(self.table, frame))
+                return self._limit_requested_rows()
+            case Rows():
+                return self._receive_rows(sender, frame, moment)
+            case RowsAck():
+                return self._receive_ack(sender, frame, moment.now)
+
+    def _limit_requested_rows(self) -> list[Effect]:
+        neighbors = self._neighbors.values()
+        total = sum(each.outbox.requested_count for each in neighbors)
+        if total <= MAX_REQUESTED_TABLES * max(len(self.table), MAX_QUEUED_CHANGES):
+            return []
+        largest = max(neighbors, key=lambda each: each.outbox.requested_count)
+        return [shared.CloseLink(largest.peer, "overloaded")]
+
+    def _receive_rows(
+        self, sender: Neighbor, frame: Rows, moment: Moment
+    ) -> list[Effect]:
+        self._is_in_use = True
+        sender.receipt = Receipt(serial=frame.serial, at=moment.now)
+        is_requested = frame.kind is not RowsKind.CHANGED
+        if is_requested:
+            sender.responded_at = moment.now
+            sender.is_answering = frame.kind is RowsKind.REQUESTED
+
+        runs = set()
+        for row in frame.rows:
+            merged = self._merge(row)
+            if merged is None:
+                continue
+            runs.add(row.run)
+            if merged != row or row.key in self._unconfirmed:
+                # The sender lacks our horizon, or has yet to say that it has stored
+                # what has replaced our write.
+                self._push(row.key)
+            elif is_requested:
+                # The others usually have it, so they are only invited to compare.
+                due_at = moment.now + SUMMARY_INTERVAL
+                self._summary_due_at = min(self._summary_due_at, due_at)
+            else:
+                self._push(row.key, exclude=sender)
+        if runs:
+            self._stuck_check.note_arrival(None if is_requested else runs, moment.now)
+        return [Count("kv.rows_received", len(frame.rows))] if frame.rows else []
+
+    def _merge(self, row: Row) -> Row | None:
+        """Merge a neighbor's row, and return the result if the table has changed."""
+        self._clock.adopt(row.order_key)
+        old = self.table.get(row.key)
+        merged = merge(old, row)
+        if merged == old:
+            return None
+        if merged.horizon_ms <= self._discards.purge_until_ms:
+            self._discards.note_purged(merged)
+            return None
+        if not self._discards.admit(size_of(merged) - size_of(old)):
+            return None
+        self.table.store(merged)
+        self._saving.row_received(row.key)
+        return merged
+
+    def _receive_ack(self, sender: Neighbor, ack: RowsAck, now: float) -> list[Effect]:
+        rows = sender.outbox.handle_ack(ack, now)
+        if not ack.is_stored:
+            sender.needs_own_writes = False
+            return []
+        if not self._unconfirmed:
+            return []
+        for row in rows:
+            self._unconfirmed.confirm(row)
+        return [events.ProgressMade()]
+
+    # --- Output -----------------------------------------------------------------------
+
+    def _fetch(self, now: float) -> list[Effect]:
+        neighbors = self._neighbors.values()
+        effects: list[Effect] = []
+        if due := fetching.next_request(neighbors, self.table, now):
+            recipient, request = due
+            effects.append(SendOverLinks(request, to=(recipient.peer,)))
+
+        is_finished = not any(each.has_more for each in neighbors)
+        if is_finished:
+            self._discards.fetching_finished()
+        if now >= self._summary_due_at or (is_finished and self._summary_due_at < inf):
+            self._announce()
+        if self._is_storing and not self._was_storing:
+            # A summary makes each neighbor repeat the writes that we did not confirm.
+            self._announce()
+        self._was_storing = self._is_storing
+        return effects
+
+    def _announce(self) -> None:
+        self._summary_due_at = inf
+        for neighbor in self._neighbors.values():
+            neighbor.needs_summary = True
+
+    def _update_loading(self, now: float) -> list[Effect]:
+        before = self.loading.state
+        self.loading.update(self._neighbors.values(), now, is_refusing=self.is_refusing)
+        after = self.loading.state
+        if after is before:
+            return []
+        if LoadState.FETCHING in (before, after):
+            self._announce()
+        return [events.ProgressMade()] if after is LoadState.LOADED else []
+
+    def _send(self, moment: Moment) -> list[Effect]:
+        return [
+            SendOverLinks(frame, to=(neighbor.peer,))
+            for neighbor in self._neighbors.values()
+            for frame in self._frames_for(neighbor, moment)
+        ]
+
+    def _frames_for(
+        self, neighbor: Neighbor, moment: Moment
+    ) -> Iterator[KeyValueFrame]:
+        outbox = neighbor.outbox
+        if neighbor.needs_summary or (outbox.has_overflowed and outbox.is_idle):
+            neighbor.needs_summary = False
+            neighbor.needs_own_writes |= outbox.has_overflowed
+            outbox.has_overflowed = False
+            yield fetching.summarize(
+                self.table,
+                is_fetching=self.loading.state is LoadState.FETCHING,
+                wall_ms=clamp_wall_ms(moment.wall_ms),
+            )
+        if neighbor.needs_own_writes and outbox.is_idle:
+            # Only a row that we send is acknowledged, even if the neighbor has it.
+            neighbor.needs_own_writes = len(self._unconfirmed) > MAX_QUEUED_CHANGES
+            for key in islice(self._unconfirmed, MAX_QUEUED_CHANGES):
+                outbox.push(key)
+        yield from outbox.take_frames(moment.now)
+
+    def _save(self, moment: Moment) -> list[Effect]:
+        """Start saving, or acknowledge the rows that need no saving or can get none."""
+        if self._saving.is_busy:
+            return []
+        receipts = []
+        for neighbor in self._neighbors.values():
+            if neighbor.receipt is not None:
+                receipts.append((neighbor, neighbor.receipt))
+                neighbor.receipt = None
+        if not self._saving.is_due(moment.now):
+            return self._acknowledge(receipts, moment)
+        self._receipts_being_saved = receipts
+        return [self._saving.start(self.marks())]
+
+    @property
+    def _is_storing(self) -> bool:
+        return self._saving.failure is None and not self.is_refusing
+
+    def _acknowledge(
+        self, receipts: list[tuple[Neighbor, Receipt]], moment: Moment
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for neighbor, receipt in receipts:
+            if self._neighbors.get(neighbor.peer) is not neighbor:
+                continue  # The serial number belongs to a link that has closed.
+            ack = RowsAck(
+                serial=receipt.serial,
+                is_stored=self._is_storing,
+                delay_ms=max(0, round((moment.now - receipt.at) * 1000)),
+                wall_ms=clamp_wall_ms(moment.wall_ms),
+            )
+            effects.append(SendOverLinks(ack, to=(neighbor.peer,)))
+        return effects
+
+    def _schedule_timer(self, moment: Moment) -> list[Effect]:
+        """Start a timer, unless one is due soon enough, or none is needed."""
+        delays = []
+        if self.loading.state is not LoadState.LOADED:
+            # Seeds and dials end without telling us. They matter most at the start.
+            delays.append((moment.now - self._started_at) / 10)
+        if self._is_in_use:
+            purge_until_ms = self._discards.purge_until_ms
+            delays.append((self.table.next_expiry_ms - moment.wall_ms) / 1000)
+            delays.append((self.table.next_horizon_ms - purge_until_ms) / 1000)
+        if not delays:
+            return []
+        delay = max(MIN_TIMER_DELAY, min(*delays, MAX_TIMER_DELAY))
+        if self._timer_due_at <= moment.now + delay + MIN_TIMER_DELAY:
+            return []
+        self._timer_due_at = moment.now + delay
+        return [shared.StartTimer(key=self._timer_due_at, delay=delay)]

@@ -1,0 +1,161 @@
+"""
+The rows that wait to be sent to one neighbor.
+
+Only keys are queued, and each row is read when its frame is built. A slow link
+therefore skips the intermediate values of a key that keeps changing.
+
+TCP would fill the queue of the slowest hop, and pings would wait in the same queue. The
+unacknowledged bytes are therefore limited to a window, which shrinks when the round
+trip grows, as in LEDBAT (RFC 6817).
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from math import inf
+from typing import NamedTuple
+
+from gossipchat.base.memory import KIB
+from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.wire.frames import (
+    MAX_ROWS_PER_FRAME,
+    Row,
+    Rows,
+    RowsAck,
+    RowsKind,
+)
+
+MAX_QUEUED_CHANGES = 4096
+"""Number of changed keys that wait for one neighbor. It fetches any others itself."""
+
+MIN_WINDOW = 4 * KIB
+MAX_WINDOW = 256 * KIB
+"""The range of the window, in bytes. One row may exceed it."""
+
+FRAMES_PER_WINDOW = 8
+"""Number of frames that fill the window, so that acks keep the link busy."""
+
+TARGET_DELAY = 0.1
+"""Seconds by which our rows may lengthen the round trip."""
+
+ENCODING_OVERHEAD = 40
+"""Approximate bytes that a row takes in a frame, apart from its key and value."""
+
+
+class _Sent(NamedTuple):
+    frame: Rows
+    size: int
+    at: float
+
+
+class Outbox:
+    """
+    Queue keys for a neighbor, and turn them into frames as fast as its link allows.
+
+    Attributes:
+        has_overflowed: Whether a change did not fit, so that the neighbor must be told
+            to compare. The caller resets this.
+    """
+
+    def __init__(self, table: Table) -> None:
+        self.has_overflowed = False
+        self._table = table
+        self._changes: dict[str, None] = {}
+        self._requested: list[str] | None = None
+        """The rest of the answer to a request, or None if no answer is due."""
+        self._unacked: deque[_Sent] = deque()
+        self._unacked_bytes = 0
+        self._last_frame = Rows(serial=0, rows=(), kind=RowsKind.CHANGED)
+        self._window = MIN_WINDOW
+        self._shortest_round_trip = inf
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the neighbor has acknowledged every change that was queued."""
+        return not self._changes and not self._unacked
+
+    @property
+    def requested_count(self) -> int:
+        """The number of requested rows that have yet to be sent."""
+        return len(self._requested or ())
+
+    def push(self, key: str) -> None:
+        """Queue a key that has changed."""
+        if key in self._changes or len(self._changes) < MAX_QUEUED_CHANGES:
+            self._changes[key] = None
+        else:
+            self.has_overflowed = True
+
+    def answer(self, keys: Iterable[str]) -> None:
+        """Queue the answer to a request, in place of any earlier one."""
+        self._requested = list(keys)
+
+    def take_frames(self, now: float) -> Iterator[Rows]:
+        """Yield the frames that fit in the window."""
+        while self._changes or self._requested is not None:
+            if self._unacked_bytes >= self._window:
+                return
+            frame = self._next_frame()
+            size = ENCODING_OVERHEAD + sum(map(_encoded_size, frame.rows))
+            self._last_frame = frame
+            self._unacked.append(_Sent(frame=frame, size=size, at=now))
+            self._unacked_bytes += size
+            yield frame
+
+    def handle_ack(self, ack: RowsAck, now: float) -> list[Row]:
+        """Adjust the window, and return the rows that an ack covers."""
+        acked: list[_Sent] = []
+        while self._unacked and self._unacked[0].frame.serial <= ack.serial:
+            acked.append(self._unacked.popleft())
+        if not acked:
+            return []
+        size = sum(each.size for each in acked)
+        # The time that the neighbor's disk has taken says nothing about the network.
+        round_trip = max(0.0, now - acked[-1].at - ack.delay_ms / 1000)
+        self._adjust_window(size, round_trip)
+        self._unacked_bytes -= size
+        return [row for each in acked for row in each.frame.rows]
+
+    def _adjust_window(self, acked_bytes: int, round_trip: float) -> None:
+        self._shortest_round_trip = min(self._shortest_round_trip, round_trip)
+        if round_trip - self._shortest_round_trip > TARGET_DELAY:
+            self._window = max(MIN_WINDOW, self._window - acked_bytes // 2)
+        elif 2 * self._unacked_bytes >= self._window:
+            # A window that is hardly used has not shown that the path can carry more.
+            self._window = min(MAX_WINDOW, self._window + acked_bytes)
+
+    def _next_frame(self) -> Rows:
+        serial = self._last_frame.serial + 1
+        # Changes and an answer take turns, so that neither can starve the other.
+        is_turn_of_answer = self._last_frame.kind is RowsKind.CHANGED
+        if self._requested is not None and (is_turn_of_answer or not self._changes):
+            count, rows = self._fill_frame(reversed(self._requested))
+            del self._requested[len(self._requested) - count :]
+            if self._requested:
+                return Rows(serial=serial, rows=rows, kind=RowsKind.REQUESTED)
+            self._requested = None
+            return Rows(serial=serial, rows=rows, kind=RowsKind.LAST_REQUESTED)
+
+        count, rows = self._fill_frame(self._changes)
+        for key in list(islice(self._changes, count)):
+            del self._changes[key]
+        return Rows(serial=serial, rows=rows, kind=RowsKind.CHANGED)
+
+    def _fill_frame(self, keys: Iterable[str]) -> tuple[int, tuple[Row, ...]]:
+        """Return how many of the keys go into the next frame, and their rows."""
+        free_bytes = self._window // FRAMES_PER_WINDOW
+        count = 0
+        rows: list[Row] = []
+        for key in keys:
+            if free_bytes <= 0 or len(rows) == MAX_ROWS_PER_FRAME:
+                break
+            count += 1
+            row = self._table.get(key)
+            if row is not None:  # It may have been purged while it was queued.
+                rows.append(row)
+                free_bytes -= _encoded_size(row)
+        return count, tuple(rows)
+
+
+def _encoded_size(row: Row) -> int:
+    return ENCODING_OVERHEAD + len(row.key.encode()) + len(row.value or b"")

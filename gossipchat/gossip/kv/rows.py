@@ -1,0 +1,103 @@
+"""
+Create and merge rows, each of which is the latest known write of one key.
+
+A row is a last-writer-wins register, paired with a *horizon* that only rises. Merging
+is therefore commutative, associative and idempotent, so members that have received the
+same rows agree, in whatever order those arrived. Source: Shapiro et al., "Conflict-free
+Replicated Data Types" (2011).
+
+The horizon is the time until which the row is kept. A deletion is a row without a
+value, called a *tombstone*, and must outlive every value that it replaced. Otherwise a
+member that was away could bring that value back. Since a value without a ``ttl`` could
+live forever, so does whatever replaces it.
+"""
+
+from msgspec.structs import replace
+
+from gossipchat.base.errors import TooLargeError, UsageError
+from gossipchat.gossip.wire.frames import FOREVER, MAX_KEY_BYTES, MAX_VALUE_BYTES, Row
+
+ROW_OVERHEAD = 256
+"""Bytes that each row counts in addition to its key and value. This is roughly the
+memory that its objects and its places in the table take."""
+
+MAX_TTL = 100 * 365 * 86_400
+"""The longest ``ttl``, in seconds. It keeps times of expiry far below ``FOREVER``."""
+
+
+def merge(ours: Row | None, theirs: Row) -> Row:
+    """Return the row with the higher version, and give it the later horizon."""
+    if ours is None:
+        return theirs
+    winner = max(ours, theirs, key=_rank)
+    horizon_ms = max(ours.horizon_ms, theirs.horizon_ms)
+    if winner.horizon_ms == horizon_ms:
+        return winner
+    return replace(winner, horizon_ms=horizon_ms)
+
+
+def new_row(
+    key: str,
+    value: bytes | None,
+    *,
+    ttl: float | None,
+    order_key: int,
+    run: int,
+    wall_ms: int,
+) -> Row:
+    """Return the row for a write, or a tombstone if the value is None."""
+    if value is None:
+        expires_ms = 0
+    elif ttl is None:
+        expires_ms = FOREVER
+    else:
+        expires_ms = max(1, wall_ms + round(ttl * 1000))
+    return Row(
+        key=key,
+        value=value,
+        order_key=order_key,
+        run=run,
+        expires_ms=expires_ms,
+        horizon_ms=expires_ms,
+    )
+
+
+def size_of(row: Row | None) -> int:
+    """Return the bytes that a row counts toward ``max_bytes``."""
+    if row is None:
+        return 0
+    return ROW_OVERHEAD + len(row.key.encode()) + len(row.value or b"")
+
+
+def check_key(key: str) -> None:
+    """Raise ``UsageError`` unless a key is valid."""
+    try:
+        size = len(key.encode())
+    except UnicodeEncodeError:
+        raise UsageError("a key must be valid Unicode text") from None
+    if size == 0:
+        raise UsageError("a key must not be empty")
+    if size > MAX_KEY_BYTES:
+        raise TooLargeError(
+            f"the key has {size:,} bytes in UTF-8, but can have at most {MAX_KEY_BYTES}"
+        )
+
+
+def check_write(key: str, value: bytes | None, ttl: float | None) -> None:
+    """Raise ``UsageError`` unless the arguments of a write are valid."""
+    check_key(key)
+    if value is not None and len(value) > MAX_VALUE_BYTES:
+        raise TooLargeError(
+            f"the value has {len(value):,} bytes, but can have at most"
+            f" {MAX_VALUE_BYTES:,}: split it, or store where to find it"
+        )
+    if ttl is not None and not 0 < ttl <= MAX_TTL:
+        raise UsageError(
+            f"ttl is {ttl}, but must be more than 0 seconds and at most 100 years: omit"
+            " it for a value that never expires"
+        )
+
+
+def _rank(row: Row) -> tuple[int, int, int, bytes]:
+    # Two copies of a process that was cloned with its memory can use the same version.
+    return (row.order_key, row.run, row.expires_ms, row.value or b"")

@@ -1,0 +1,431 @@
+"""
+Run the key-value store on a member: its file, its operations and its warnings.
+
+The library and the API are both thin layers over ``KeyValueService``. The protocol is
+in ``gossipchat.gossip.kv``.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.logger import Logger
+
+from gossipchat.base import warnings
+from gossipchat.base.errors import (
+    RefusedError,
+    StoreError,
+    WaitTimeoutError,
+    short_repr,
+)
+from gossipchat.base.system.data_files import KEY_VALUE_FILE
+from gossipchat.base.system.platforms import path_exists
+from gossipchat.base.types import AuthorKey
+from gossipchat.base.warnings import Problem
+from gossipchat.base.wording import list_names
+from gossipchat.gossip.kv import events
+from gossipchat.gossip.kv.cluster_view import MemberListView
+from gossipchat.gossip.kv.config import HARD_LIMIT_FACTOR
+from gossipchat.gossip.kv.loading import ObstacleKind
+from gossipchat.gossip.kv.machine import KeyValue
+from gossipchat.gossip.kv.rows import check_key, check_write
+from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.wire.frames import FOREVER
+from gossipchat.node.async_utils import Signal, Watchers, deferred
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.member.driver import Driver
+from gossipchat.node.member.joining import Joining
+from gossipchat.node.member.kv_watch import KeyWatch
+from gossipchat.node.monitoring.warning_list import WarningList
+from gossipchat.node.net.connections import wall_ms
+from gossipchat.node.net.transport import Transport
+from gossipchat.node.peer import Peer
+
+if TYPE_CHECKING:
+    from gossipchat.store.kv_file import KeyValueFile
+
+log = Logger()
+
+NEAR_LIMIT_FRACTION = 0.8
+"""The part of ``kv.max_bytes`` from which the node warns."""
+
+WARNING_SUBJECT = "kv"
+"""Tells the store's warnings from the log's warnings of the same kind."""
+
+
+class HostingMember(Protocol):
+    """The parts of ``RunningMember`` that the store uses."""
+
+    settings: NodeSettings
+    transport: Transport
+    peer: Peer
+    driver: Driver
+    joining: Joining
+    joined: Signal[None]
+    warnings: WarningList
+    is_leaving: bool
+
+
+class KeyValueService:
+    """
+    The key-value store of an open member outside a team.
+
+    Creating it reads the store's file, if there is one, and gives the member's ``Peer``
+    its state machine. Only ``get`` and ``items`` may be called from other threads.
+
+    Attributes:
+        machine: The state machine. Other components must treat it as read-only.
+
+    Raises:
+        StoreError: The file cannot be opened, or a newer release has written it.
+    """
+
+    def __init__(self, member: HostingMember) -> None:
+        self._member = member
+        self._reactor = member.transport.reactor
+        self._file: KeyValueFile | None = None
+        self._file_lock = DeferredLock()
+        self._is_closed = False
+        self._changes: Watchers[tuple[str, ...]] = Watchers()
+        self._progress: Watchers[None] = Watchers()
+        """Called whenever what a caller waits for may have happened."""
+
+        self._cluster = MemberListView(
+            member.peer.membership,
+            member.peer.replication,
+            is_trying_seeds=lambda: member.joining.seeds.is_first_attempt,
+            has_joined=lambda: member.joined.has_fired,
+        )
+        saved = self._load()
+        self._saved_marks = saved.marks
+        self.machine = KeyValue(
+            member.settings.config_for("kv"), secrets.randbits(63), saved, self._cluster
+        )
+        self._live = self.machine.table.live
+        member.peer.kv = self.machine
+        member.driver.add_handlers(
+            {
+                events.SaveRows: self._save,
+                events.KeysChanged: self._report_changes,
+                events.ProgressMade: lambda _: self._progress.notify(None),
+            }
+        )
+        member.warnings.add_source(self._problems)
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @deferred
+    async def loaded(
+        self, seconds: float | None, *, require: Sequence[str] = (), stale: bool = False
+    ) -> None:
+        """
+        Wait until a program may use the store.
+
+        Args:
+            seconds: The longest time to wait, or None for no limit.
+            require: Keys that must have a value.
+            stale: Whether this member's own copy is enough.
+
+        Raises:
+            WaitTimeoutError: The time has passed. The error says what is missing.
+        """
+        for key in require:
+            check_key(key)
+
+        def is_loaded() -> bool:
+            return stale or self.machine.loading.obstacle is None
+
+        def missing_keys() -> list[str]:
+            return [key for key in require if self.get(key) is None]
+
+        if await self._wait(lambda: is_loaded() and not missing_keys(), seconds):
+            return
+        if not is_loaded():
+            raise WaitTimeoutError(
+                f"the key-value store is not loaded after {seconds:g} s:"
+                f" {self._describe_obstacle()}"
+            )
+        raise WaitTimeoutError(
+            f"the key-value store lacks required keys after {seconds:g} s:"
+            f" {list_names(map(short_repr, missing_keys()))}"
+        )
+
+    def get(self, key: str) -> bytes | None:
+        """Return a key's value, or None if it has none."""
+        row = self._live.get(key)
+        # The timer that hides an expired value is late if the reactor has been busy.
+        if row is None or (row.expires_ms != FOREVER and row.expires_ms <= wall_ms()):
+            return None
+        return row.value
+
+    def items(self, prefix: str) -> list[tuple[str, bytes]]:
+        """Return the keys that start with a prefix, in order, and their values."""
+        now_ms = wall_ms()
+        # Copying is atomic, so the reactor can go on changing the original.
+        return sorted(
+            (key, row.value)
+            for key, row in self._live.copy().items()
+            if key.startswith(prefix)
+            and row.value is not None
+            and row.expires_ms > now_ms
+        )
+
+    def watch(self, prefix: str) -> KeyWatch:
+        """Return a source of the values under a prefix, and then of their changes."""
+        return KeyWatch(self.machine.table, self._changes, prefix, self._reactor)
+
+    # --- Writing ----------------------------------------------------------------------
+
+    @deferred
+    async def write(
+        self, key: str, value: bytes | None, *, ttl: float | None = None
+    ) -> None:
+        """
+        Set a key, or delete it if the value is None, and wait until that is on disk.
+
+        Raises:
+            UsageError: An argument is invalid.
+            RefusedError: The store or the disk is full, or the member is leaving.
+        """
+        check_write(key, value, ttl)
+        if self._member.is_leaving:
+            raise RefusedError("the key was not written because this member is leaving")
+        request = events.WriteRequest(
+            request_id=object(), key=key, value=value, ttl=ttl
+        )
+        await self._member.driver.request(request)
+
+    @deferred
+    async def flush(self, seconds: float | None) -> None:
+        """
+        Wait until a neighbor has stored the writes that this member has made so far.
+
+        Raises:
+            WaitTimeoutError: The time has passed. The writes are still being sent.
+        """
+        is_flushed = partial(self.machine.is_flushed, self.machine.last_write)
+        if not await self._wait(is_flushed, seconds):
+            raise WaitTimeoutError(
+                f"no other member has stored this member's writes after {seconds:g} s:"
+                f" {self._describe_delay()}"
+            )
+
+    # --- Stopping ---------------------------------------------------------------------
+
+    @deferred
+    async def hand_over(self, seconds: float) -> None:
+        """Try to flush before the member leaves, and log a failure."""
+        machine = self.machine
+        is_expecting_neighbor = self._cluster.is_connecting
+        has_recipient = self._cluster.live_members() or is_expecting_neighbor
+        is_done = machine.is_flushed if has_recipient else machine.is_saved
+        await self._wait(partial(is_done, machine.last_write), seconds)
+        if machine.is_flushed(machine.last_write):
+            return
+        has_disk = self._member.settings.data_dir is not None
+        log.warn(
+            "no other member has stored this member's latest writes to the key-value"
+            " store, so {consequence}: {reason}",
+            consequence="they wait for its next start" if has_disk else "they are lost",
+            reason=self._describe_delay(),
+        )
+
+    @deferred
+    async def close(self) -> None:
+        """End all waits, and close the file once the current save has finished."""
+        self._is_closed = True
+        self._progress.notify(None)
+        if self._file is not None or self._file_lock.locked:
+            in_thread = self._member.transport.in_thread
+            await self._file_lock.run(in_thread, self._close_file, self.machine.marks())
+
+    # --- The file ---------------------------------------------------------------------
+
+    def _load(self) -> events.SavedRows:
+        directory = self._member.settings.data_dir
+        if directory is None or not path_exists(directory / KEY_VALUE_FILE):
+            return events.SavedRows()
+        file = self._open_file()
+        saved = file.load()
+        if file.damaged_copy is not None:
+            detail = (
+                f"{file.path} was damaged, and has been moved to"
+                f" {file.damaged_copy.name}; the node has kept its {len(saved.rows):,}"
+                " intact keys, and fetches the rest from other members"
+            )
+            self._member.warnings.add(
+                warnings.DATA_DAMAGED.problem(detail, subject=KEY_VALUE_FILE.name)
+            )
+        return saved
+
+    def _open_file(self) -> KeyValueFile:
+        if self._file is None:
+            # A member whose store is empty does not need SQLite.
+            from gossipchat.store.kv_file import KeyValueFile
+
+            self._file = KeyValueFile(self._member.settings.data / KEY_VALUE_FILE)
+        return self._file
+
+    def _save(self, change: events.SaveRows) -> None:
+        if self._member.settings.data_dir is None:
+            self._member.driver.feed(events.SaveFinished())
+            return
+        in_thread = self._member.transport.in_thread
+        saving = self._file_lock.run(in_thread, self._write_file, change)
+        saving.addCallback(self._finish_save)
+
+    def _write_file(self, change: events.SaveRows) -> events.SaveFinished:
+        try:
+            self._open_file().save(change)
+        except StoreError as exc:
+            return events.SaveFinished(error=str(exc))
+        except Exception as exc:
+            # The state machine would otherwise wait forever, and so would every write.
+            log.failure("internal error while saving the key-value store")
+            return events.SaveFinished(error=f"internal error: {exc!r}")
+        self._saved_marks = change.marks
+        return events.SaveFinished()
+
+    def _finish_save(self, finished: events.SaveFinished) -> None:
+        previous_failure = self.machine.save_failure
+        self._member.driver.feed(finished)
+        self._progress.notify(None)
+        if finished.error != previous_failure:
+            self._member.warnings.check_soon()
+
+    def _close_file(self, marks: events.Marks) -> None:
+        # This only spares the next run from sending the latest writes again.
+        if marks.unconfirmed_from != self._saved_marks.unconfirmed_from:
+            self._write_file(events.SaveRows(purged_until_ms=0, rows=(), marks=marks))
+        self._open_file().close()
+
+    # --- Waiting ----------------------------------------------------------------------
+
+    def _report_changes(self, changed: events.KeysChanged) -> None:
+        self._changes.notify(changed.keys)
+        self._progress.notify(None)
+
+    async def _wait(self, condition: Callable[[], bool], seconds: float | None) -> bool:
+        """Wait for a condition, and return False if it does not hold in time."""
+        if not self._is_closed and condition():
+            return True
+        ended: Deferred[None] = Deferred()
+
+        def end() -> None:
+            if not ended.called:
+                ended.callback(None)
+
+        def check(_: None) -> None:
+            if self._is_closed or condition():
+                end()
+
+        stop_checking = self._progress.add(check)
+        timer = None if seconds is None else self._reactor.callLater(seconds, end)
+        try:
+            check(None)
+            await ended
+        finally:
+            stop_checking()
+            if timer is not None and timer.active():
+                timer.cancel()
+        if self._is_closed:
+            raise RefusedError("this member has stopped")
+        return condition()
+
+    # --- Explanations and warnings ----------------------------------------------------
+
+    def _describe_obstacle(self) -> str:
+        obstacle = self.machine.loading.obstacle
+        match obstacle:
+            case (ObstacleKind.INCOMPLETE, members):
+                return f"it has not received everything from {self._names(members)} yet"
+            case (ObstacleKind.NEIGHBORS_FETCHING, members):
+                return f"its neighbors are still fetching, too: {self._names(members)}"
+            case (ObstacleKind.REFUSING, _):
+                return self._describe_refusal()
+            case (ObstacleKind.CONNECTING, _) if self._member.joined.has_fired:
+                return "this member is still connecting to its seeds and to the others"
+        return self._describe_isolation()
+
+    def _describe_delay(self) -> str:
+        if not self.machine.is_saved(self.machine.last_write):
+            return "some are not on this member's disk yet"
+        neighbors = self.machine.neighbors()
+        if not neighbors:
+            return self._describe_isolation()
+        return f"{self._names(neighbors)} did not confirm them"
+
+    def _describe_isolation(self) -> str:
+        if not self._member.joined.has_fired:
+            problems = self._member.joining.seeds.problems()
+            return "; ".join(["this member has not joined", *problems])
+        if live := self._cluster.live_members():
+            return f"this member has no link to {self._names(live)}"
+        dead = [
+            each.name
+            for each in self._member.peer.membership.members()
+            if each.key is not None and each.status is Status.DEAD
+        ]
+        if dead:
+            return f"every other gossipchat member is unreachable: {list_names(dead)}"
+        return "there is no other gossipchat member"
+
+    def _describe_refusal(self) -> str:
+        return (
+            f"the key-value store has reached {HARD_LIMIT_FACTOR} times its limit, so"
+            f" this member refuses to let it grow. It uses"
+            f" {self.machine.describe_size()}"
+        )
+
+    def _names(self, keys: Iterable[AuthorKey]) -> str:
+        name_of = self._member.peer.name_of
+        return list_names(name_of(key) or f"node {key.hex()[:8]}" for key in keys)
+
+    def _problems(self) -> Iterator[Problem]:
+        machine = self.machine
+        if machine.save_failure is not None:
+            yield warnings.STORE_FAILING.problem(
+                f"Writes are refused, because {machine.save_failure}.",
+                summary="The key-value store cannot be saved",
+                subject=WARNING_SUBJECT,
+            )
+        if machine.is_refusing:
+            yield warnings.MESSAGES_REFUSED.problem(
+                f"It uses {machine.describe_size()}. Raise kv.max_bytes on every"
+                " member.",
+                summary="The key-value store has no room for other members' writes",
+                subject=WARNING_SUBJECT,
+            )
+            return
+        if machine.table.size >= NEAR_LIMIT_FRACTION * machine.config.max_bytes:
+            yield warnings.NEAR_LIMIT.problem(
+                f"the key-value store uses {machine.describe_size()}; at the limit, it"
+                " refuses writes that grow it, so raise kv.max_bytes on every member",
+                subject=WARNING_SUBJECT,
+            )
+        yield from self._stuck_problems()
+
+    def _stuck_problems(self) -> Iterator[Problem]:
+        now = self._reactor.seconds()
+        stuck = self.machine.stuck_since(now)
+        if stuck:
+            # The log's warning about a member has the same cause, and says more.
+            for blockage in self._member.peer.replication.health.blockages():
+                stuck.pop(blockage.peer, None)
+        if not stuck:
+            return
+        yield warnings.NOT_DELIVERING.problem(
+            "Pings still get through, so a firewall or a VPN is probably in the way.",
+            summary=(
+                f"Writes to the key-value store by {self._names(stuck)} are not getting"
+                " through"
+            ),
+            subject=WARNING_SUBJECT,
+            members=tuple(filter(None, map(self._member.peer.name_of, stuck))),
+            since_ms=wall_ms() - round(1000 * (now - min(stuck.values()))),
+            may_notify=False,
+        )

@@ -1,0 +1,116 @@
+"""Follow the keys of the key-value store for one reader, at that reader's pace."""
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+
+from msgspec import Struct
+from twisted.internet.interfaces import IReactorTime
+
+from gossipchat.gossip.kv.table import Table
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers
+
+PAGE_SIZE = 64
+"""Number of changes that a reader gets at a time. They take at most 2 MB."""
+
+MAX_PASSING_KEYS = 10_000
+"""Number of keys that came and went unread, and whose end a reader is still told."""
+
+
+class KeyChange(Struct, frozen=True):
+    """
+    The new state of a key in the key-value store.
+
+    Attributes:
+        key: The key.
+        value: Its value, or None after a deletion or an expiry.
+    """
+
+    key: str
+    value: bytes | None
+
+
+class KeyWatch:
+    """
+    Give one reader the current values under a prefix, and then their changes.
+
+    Only the names of the changed keys wait for the reader. Each value is looked up when
+    the reader asks for more, so a slow reader skips to the latest and cannot overflow.
+
+    Args:
+        table: The rows.
+        changes: Reports the keys whose values have changed.
+        prefix: What the keys must start with.
+        reactor: The reactor on which the reader is called.
+    """
+
+    def __init__(
+        self,
+        table: Table,
+        changes: Watchers[tuple[str, ...]],
+        prefix: str,
+        reactor: IReactorTime,
+    ) -> None:
+        self._live = table.live
+        self._changes = changes
+        self._prefix = prefix
+        self._readers: Watchers[KeyChange] = Watchers()
+        self._pending: OrderedDict[str, None] = OrderedDict()
+        self._present: set[str] = set()
+        """The keys that the reader believes to have a value."""
+        self._has_started = False
+        self._is_wanted = False
+        # The reader may write to the store, so it is never called from inside an event.
+        self._delivery = CoalescedCall(reactor, self._deliver)
+
+    def add(self, reader: Callable[[KeyChange], None]) -> Unsubscribe:
+        """Set the function that receives the changes. Any thread may call this."""
+        stop_reading = self._readers.add(reader)
+        stop_following = self._changes.add(self._note_changes)
+
+        def unsubscribe() -> None:
+            stop_following()
+            stop_reading()
+
+        return unsubscribe
+
+    def request_more(self) -> None:
+        """Pass on a few changes as soon as there are any. Call this on the reactor."""
+        if not self._has_started:
+            self._has_started = True
+            current = sorted(key for key in self._live if key.startswith(self._prefix))
+            self._pending = OrderedDict.fromkeys([*current, *self._pending])
+        self._is_wanted = True
+        self._schedule()
+
+    def _note_changes(self, keys: Iterable[str]) -> None:
+        for key in keys:
+            if key.startswith(self._prefix):
+                self._pending[key] = None
+        needed = len(self._live) + len(self._present)
+        if len(self._pending) > 2 * needed + MAX_PASSING_KEYS:
+            # A reader that has never heard of a key loses nothing by missing its end.
+            self._pending = OrderedDict.fromkeys(
+                key
+                for key in self._pending
+                if key in self._live or key in self._present
+            )
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if self._is_wanted and self._pending:
+            self._delivery.schedule(0)
+
+    def _deliver(self) -> None:
+        page = []
+        while self._pending and len(page) < PAGE_SIZE:
+            key, _ = self._pending.popitem(last=False)
+            row = self._live.get(key)
+            if row is None:
+                self._present.discard(key)
+            else:
+                self._present.add(key)
+            page.append(KeyChange(key=key, value=None if row is None else row.value))
+        if page:
+            self._is_wanted = False
+        for change in page:
+            self._readers.notify(change)

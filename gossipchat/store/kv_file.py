@@ -1,0 +1,284 @@
+"""
+The SQLite file in which a member saves the key-value store.
+
+The file is separate from the database of messages, because members without chat have
+it too. It is read only at startup. This module imports nothing of chat.
+"""
+
+import os
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from zlib import crc32
+
+import msgspec
+
+from gossipchat.base.errors import StoreError, check_data_format
+from gossipchat.base.system.platforms import (
+    move_file,
+    path_exists,
+    restrict_to_owner,
+    sync_directory,
+)
+from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
+from gossipchat.gossip.wire.frames import FOREVER, Row
+from gossipchat.store.engine.errors import error_code, to_store_error
+
+APPLICATION_ID = 0x67636B76
+"""The value of ``PRAGMA application_id``, which is "gckv" in ASCII."""
+
+SCHEMA_VERSION = 1
+"""The value of ``PRAGMA user_version``."""
+
+SCHEMA = f"""
+    CREATE TABLE rows (
+        key BLOB NOT NULL UNIQUE,
+        horizon_ms INTEGER NOT NULL,
+        encoded BLOB NOT NULL,  -- The row, as in a frame
+        checksum INTEGER NOT NULL  -- The CRC-32 of `encoded`
+    );
+    CREATE INDEX rows_by_horizon ON rows (horizon_ms) WHERE horizon_ms < {FOREVER};
+    CREATE TABLE marks (id INTEGER PRIMARY KEY CHECK (id = 0), encoded BLOB NOT NULL);
+"""
+
+LOCK_TIMEOUT = 2.0
+"""Seconds for which a connection waits for a lock that another connection holds."""
+
+MAX_WAL_BYTES = 4 << 20
+"""The size to which the write-ahead log shrinks again after a burst of writes."""
+
+MAX_SALVAGE_GAP = 100_000
+"""Number of consecutive row IDs without a readable row at which salvaging gives up."""
+
+_DAMAGE_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
+
+_ROW_DECODER = msgspec.msgpack.Decoder(Row)
+_MARKS_DECODER = msgspec.msgpack.Decoder(Marks)
+
+
+class KeyValueFile:
+    """
+    Load and save rows. The methods block, and only one thread may call them at a time.
+
+    Attributes:
+        damaged_copy: Where ``load`` has moved the file, if it was damaged.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.damaged_copy: Path | None = None
+        self._connection: sqlite3.Connection | None = None
+        self._opened: os.stat_result | None = None
+
+    def load(self) -> SavedRows:
+        """
+        Read the file, which must exist.
+
+        A damaged file is moved aside, and replaced with the rows that are intact.
+
+        Raises:
+            StoreError: The file cannot be opened, or a newer release has written it.
+        """
+        with self._explained():
+            restrict_to_owner(self.path)
+            with suppress(_DamagedError):
+                return self._read()
+            self.close()
+            return self._replace_with_intact_rows()
+
+    def save(self, change: SaveRows) -> None:
+        """
+        Make a change durable, and create the file if there is none.
+
+        Raises:
+            StoreError: Nothing was saved.
+        """
+        with self._explained():
+            connection = self._connection or self._open()
+            self._check_still_in_place()
+            with connection:
+                connection.execute("BEGIN IMMEDIATE")
+                _apply(connection, change)
+
+    def close(self) -> None:
+        """Close the file. SQLite then merges and deletes its write-ahead log."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    # --- Opening ----------------------------------------------------------------------
+
+    def _open(self) -> sqlite3.Connection:
+        if not path_exists(self.path):
+            # SQLite gives its other files the same permissions.
+            self.path.touch(0o600)
+            sync_directory(self.path.parent)
+        connection = _connect(self.path)
+        try:
+            _prepare(connection, self.path)
+        except BaseException:
+            connection.close()
+            raise
+        self._connection = connection
+        self._opened = self.path.stat()
+        return connection
+
+    def _check_still_in_place(self) -> None:
+        """Refuse to write to a file that no restart would find."""
+        with suppress(FileNotFoundError):
+            if self._opened and os.path.samestat(self._opened, self.path.stat()):
+                return
+        raise StoreError(
+            f"{self.path} was deleted or replaced while the node was running: put the"
+            " file back, or restart the node"
+        )
+
+    def _read(self) -> SavedRows:
+        try:
+            connection = self._open()
+            if connection.execute("PRAGMA integrity_check(1)").fetchone() != ("ok",):
+                raise _DamagedError
+            stored = connection.execute("SELECT encoded, checksum FROM rows")
+            rows = tuple(_decode_row(*each) for each in stored)
+            marks = connection.execute("SELECT encoded FROM marks").fetchone()
+            if marks is None:
+                return SavedRows(rows=rows)
+            return SavedRows(rows=rows, marks=_MARKS_DECODER.decode(marks[0]))
+        except sqlite3.Error as exc:
+            # Python raises an error without a code for text that is not UTF-8.
+            if error_code(exc) in (0, *_DAMAGE_CODES):
+                raise _DamagedError from exc
+            raise
+        except (ValueError, TypeError) as exc:
+            raise _DamagedError from exc
+
+    def _replace_with_intact_rows(self) -> SavedRows:
+        # Any of these rows may be a write of ours that no neighbor has confirmed.
+        marks = Marks(unconfirmed_from=1)
+        rows = tuple(_intact_rows(self.path))
+        # The new file comes first, so that a full disk leaves the old one in place.
+        replacement = KeyValueFile(self.path.with_name(f"{self.path.name}.new"))
+        replacement.path.unlink(missing_ok=True)
+        with closing(replacement):
+            replacement.save(SaveRows(purged_until_ms=0, rows=rows, marks=marks))
+
+        names = (self.path.with_name(f"{self.path.name}.damaged-{n}") for n in count(1))
+        self.damaged_copy = next(name for name in names if not path_exists(name))
+        for suffix in ("-wal", "-shm", ""):
+            with suppress(FileNotFoundError):
+                move_file(
+                    Path(f"{self.path}{suffix}"), Path(f"{self.damaged_copy}{suffix}")
+                )
+        move_file(replacement.path, self.path)
+        sync_directory(self.path.parent)
+        return SavedRows(rows=rows, marks=marks)
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except (sqlite3.Error, OSError) as exc:
+            raise to_store_error(exc, self.path) from exc
+        except _DamagedError:
+            raise StoreError(
+                f"{self.path} is not a key-value store: restart the node to replace it"
+            ) from None
+
+
+class _DamagedError(Exception):
+    pass
+
+
+def _connect(path: Path) -> sqlite3.Connection:
+    return sqlite3.connect(
+        path,
+        timeout=LOCK_TIMEOUT,
+        isolation_level=None,  # Transactions are managed explicitly.
+        check_same_thread=False,  # Any thread of the pool may save.
+    )
+
+
+def _prepare(connection: sqlite3.Connection, path: Path) -> None:
+    """Check the file's format, and create the tables if it is blank."""
+    (application_id,) = connection.execute("PRAGMA application_id").fetchone()
+    if application_id == APPLICATION_ID:
+        # This comes before any query, because a newer schema may look like damage.
+        (version,) = connection.execute("PRAGMA user_version").fetchone()
+        if version < 1:
+            raise _DamagedError
+        check_data_format(str(path), version, supported=SCHEMA_VERSION)
+    elif connection.execute("SELECT 1 FROM sqlite_master").fetchone():
+        raise _DamagedError
+
+    connection.execute("PRAGMA journal_mode = WAL")
+    connection.execute(f"PRAGMA journal_size_limit = {MAX_WAL_BYTES}")
+    connection.execute("PRAGMA synchronous = FULL")
+    # On macOS, a plain fsync does not flush the drive's cache.
+    connection.execute("PRAGMA fullfsync = ON")
+    if application_id != APPLICATION_ID:
+        connection.executescript(
+            f"BEGIN IMMEDIATE; PRAGMA application_id = {APPLICATION_ID};"
+            f"{SCHEMA} PRAGMA user_version = {SCHEMA_VERSION}; COMMIT"
+        )
+
+
+def _apply(connection: sqlite3.Connection, change: SaveRows) -> None:
+    if change.purged_until_ms:
+        connection.execute(
+            f"DELETE FROM rows WHERE horizon_ms < {FOREVER} AND horizon_ms <= ?",
+            (change.purged_until_ms,),
+        )
+    connection.executemany(
+        """
+        INSERT INTO rows VALUES (?, ?, ?, ?) ON CONFLICT (key) DO UPDATE SET
+            horizon_ms = excluded.horizon_ms,
+            encoded = excluded.encoded,
+            checksum = excluded.checksum
+        """,
+        map(_encode_row, change.rows),
+    )
+    marks = msgspec.msgpack.encode(change.marks)
+    connection.execute("REPLACE INTO marks VALUES (0, ?)", (marks,))
+
+
+def _encode_row(row: Row) -> tuple[bytes, int, bytes, int]:
+    encoded = msgspec.msgpack.encode(row)
+    return (row.key.encode(), row.horizon_ms, encoded, crc32(encoded))
+
+
+def _decode_row(encoded: bytes, checksum: int) -> Row:
+    """Decode a row, or raise ``ValueError`` or ``TypeError`` if it is damaged."""
+    if crc32(encoded) != checksum:
+        raise ValueError("wrong checksum")
+    return _ROW_DECODER.decode(encoded)
+
+
+def _intact_rows(path: Path) -> Iterator[Row]:
+    """Yield the rows that can still be read, stepping over the damaged pages."""
+    query = "SELECT rowid, encoded, checksum FROM rows WHERE rowid >= ? ORDER BY rowid"
+    next_id = 0
+    gap = 0
+    with closing(_connect(path)) as connection:
+        try:
+            # This makes SQLite read a file that is shorter than its header says.
+            connection.execute("PRAGMA writable_schema = ON")
+            connection.execute(f"EXPLAIN {query}", (0,)).close()
+        except (sqlite3.Error, ValueError):
+            return
+        while gap < MAX_SALVAGE_GAP:
+            # Python reads ahead, so only a query for one row returns a page's last one.
+            try:
+                found = connection.execute(f"{query} LIMIT 1", (next_id,)).fetchone()
+            except sqlite3.Error:
+                next_id += 1
+                gap += 1
+                continue
+            if found is None:
+                return
+            row_id, encoded, checksum = found
+            next_id = max(next_id, row_id) + 1
+            gap = 0
+            with suppress(ValueError, TypeError):
+                yield _decode_row(encoded, checksum)
