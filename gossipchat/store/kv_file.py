@@ -49,8 +49,7 @@ LOCK_TIMEOUT = 2.0
 MAX_WAL_BYTES = 4 << 20
 """The size to which the write-ahead log shrinks again after a burst of writes."""
 
-MAX_SALVAGE_GAP = 100_000
-"""Number of consecutive row IDs without a readable row at which salvaging gives up."""
+MAX_ROW_ID = 2**63 - 1
 
 _DAMAGE_CODES = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
 
@@ -267,13 +266,15 @@ def _intact_rows(path: Path) -> Iterator[Row]:
             connection.execute(f"EXPLAIN {query}", (0,)).close()
         except (sqlite3.Error, ValueError):
             return
-        while gap < MAX_SALVAGE_GAP:
+        while next_id <= MAX_ROW_ID:
             # Python reads ahead, so only a query for one row returns a page's last one.
             try:
                 found = connection.execute(f"{query} LIMIT 1", (next_id,)).fetchone()
             except sqlite3.Error:
-                next_id += 1
-                gap += 1
+                # A page can span any range of IDs, so the steps slowly grow.
+                step = 1 + gap // 64
+                next_id += step
+                gap += step
                 continue
             if found is None:
                 return

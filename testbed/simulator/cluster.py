@@ -49,6 +49,7 @@ from gossipchat.gossip.effects import (
     StartTimer,
     TimerFired,
 )
+from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.log.entry import clamp_wall_ms
 from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.membership import events as membership
@@ -90,6 +91,7 @@ from testbed.simulator.disk import SimulatedDisk, StoredRules
 from testbed.simulator.encryption import encryption_key_for, seal_with
 from testbed.simulator.files import SimulatedFiles
 from testbed.simulator.host import Host, Process, Reply, Traffic
+from testbed.simulator.key_value import SimulatedStore
 from testbed.simulator.links import SimulatedLinks
 from testbed.simulator.network import Network, NetworkConditions
 from testbed.simulator.scheduler import Scheduler
@@ -206,6 +208,7 @@ class SimulatedCluster:
         notifications: The time, node name and event of every ``Notify`` effect so far.
         membership_only: If set, nodes start with only membership. This
             is used for comparisons with other membership protocols.
+        kv_config: If set, nodes outside a team start with a key-value store.
         observer: If set, is told about everything that users can see.
         on_effect: If set, is called with each effect before a node performs it.
         on_action: If set, is called with a description of each action, such as
@@ -233,6 +236,7 @@ class SimulatedCluster:
         self.keys = keys
         self.label = label
         self.membership_only = False
+        self.kv_config: KvConfig | None = None
 
         self.network = network or Network(Scheduler(seed), conditions)
         self.scheduler = self.network.scheduler
@@ -289,6 +293,7 @@ class SimulatedCluster:
         if site is not None:
             self._attach(node, site)
         self._nodes_by_address[node.site, node.address] = node
+        node.store.set_seeds({self.nodes[seed].address for seed in seeds})
         node.start(silent=silent)
         through_seeds = [
             membership.JoinClusterRequest(self.nodes[seed].address) for seed in seeds
@@ -325,6 +330,7 @@ class SimulatedCluster:
         """Start a node on a new host with a copy of another node's key and disk."""
         clone = self.add_node(name, hostname)
         clone.disk = self.nodes[name].disk.copy_files()
+        clone.store.disk = self.nodes[name].store.disk.copy()
         return self.start(hostname)
 
     def start_all(self, count: int) -> list[str]:
@@ -628,6 +634,7 @@ class SimulatedNode(Process):
         key: The public identity key.
         cpu: The host's CPU, or None if the node's work takes no time.
         files: The node's attachments.
+        store: The node's key-value store.
         key_file: The contents of the keyring file, which is loaded at startup.
         team_file: The stored state of the node's team, or None if it has no team.
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
@@ -665,6 +672,7 @@ class SimulatedNode(Process):
         self.cpu: Cpu | None = None
         self.disk = SimulatedDisk()
         self.files = SimulatedFiles(self, cluster.links)
+        self.store = SimulatedStore(self)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
@@ -723,6 +731,7 @@ class SimulatedNode(Process):
             team_events.UseKeys: self._use_keys,
             DialTransfer: self._dial_transfer,
             **self.files.handlers,
+            **self.store.handlers,
         }
 
     def set_identity(self, signing_key: Ed25519PrivateKey) -> None:
@@ -843,6 +852,8 @@ class SimulatedNode(Process):
         self.cluster.links.power_restored(self)
         self.cluster.links.power_restored(self.files)
         self.peer = peer
+        if self.cluster.kv_config is not None and team is None:
+            self.store.start(peer, self.cluster.kv_config, self.cluster.scheduler.rng)
         self.has_left = False
         if self.cluster.observer is not None:
             self.cluster.observer.node_started(self)
@@ -1117,6 +1128,8 @@ class SimulatedNode(Process):
             self.has_left = True
         elif isinstance(event, ReplicasChanged):
             self.files.replicas[event.file] = event.replicas
+        elif isinstance(event, membership.Joined | membership.JoinFailed):
+            self.store.seed_tried(event.address)
         cluster = self.cluster
         cluster.notifications.append((cluster.scheduler.now, self.name, event))
         if cluster.observer is not None:

@@ -272,7 +272,9 @@ class KeyValueService:
 
     def _save(self, change: events.SaveRows) -> None:
         if self._member.settings.data_dir is None:
-            self._member.driver.feed(events.SaveFinished())
+            # Finishing at once would let a Twisted program's loop starve the reactor.
+            call_later = self._member.transport.call_later
+            call_later(0, self._finish_save, events.SaveFinished())
             return
         in_thread = self._member.transport.in_thread
         saving = self._file_lock.run(in_thread, self._write_file, change)

@@ -235,7 +235,10 @@ class RunningMember:
         self._event_handlers += [self.health.handle_event, self.joining.handle_event]
         if self.team_device is None:
             self._kv = KeyValueService(self)
-            self.resources.on_close(self._kv.close, self.driver.stop)
+            # The file closes last, when nothing can start another save.
+            self.resources.on_close(
+                self._kv.close, self.driver.stop, self.resources.cancel_jobs
+            )
         self.joining.schedule_joins(stored.members)
         self.joining.schedule_discovery(self.keyring, self.team_device)
         self.joining.schedule_address_checks()

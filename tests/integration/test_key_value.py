@@ -1,0 +1,250 @@
+"""Test the key-value store through the library, on real sockets and files."""
+
+import asyncio
+import time
+from pathlib import Path
+from queue import Queue
+from typing import Any
+
+import pytest
+from twisted.logger import LogEvent, formatEvent, globalLogPublisher
+
+from gossipchat import (
+    Cluster,
+    KeyChange,
+    KeyValueStore,
+    RefusedError,
+    TwistedCluster,
+    UsageError,
+    WaitTimeoutError,
+)
+from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase, wait_until
+from tests.reactors import reactor
+
+
+async def warning_texts(member: TwistedCluster) -> dict[str, str]:
+    status = await member.status()
+    return {warning.code: warning.text for warning in status.warnings}
+
+
+class KeyValueTestCase(IntegrationTestCase):
+    async def open_store(
+        self, name: str, *seeds: TwistedCluster, **options: Any
+    ) -> tuple[TwistedCluster, KeyValueStore]:
+        member = await self.start_member(name, *seeds, **options)
+        return member, await member.kv()
+
+    async def restart(self, name: str, data: Path) -> TwistedCluster:
+        member = TwistedCluster(name=name, data=data)
+        self.addCleanup(member.abort)
+        await member.start()
+        return member
+
+
+class ReadingAndWritingTests(KeyValueTestCase):
+    @pytest.mark.full
+    async def test_members_of_every_kind_share_the_store(self) -> None:
+        """The first member never opens the store, and still passes it on."""
+        data = self.make_directory()
+        unaware = await self.start_member("unaware", data=data)
+        writer, store = await self.open_store("writer", unaware)
+        self.assertFalse((data / "kv.db").exists())
+        await store.put("flags/b", bytearray(b"on"))
+        await store.put("flags/a", b"")
+        await store.put("other", b"x")
+        await store.delete("other")
+        await writer.leave()
+
+        _, copy = await self.open_store(
+            "chatty", unaware, chat=True, data=self.make_directory()
+        )
+
+        self.assertEqual(copy.items(), [("flags/a", b""), ("flags/b", b"on")])
+        self.assertEqual(copy.items("flags/b"), [("flags/b", b"on")])
+        self.assertEqual(copy.get("flags/a", "default"), b"")
+        self.assertEqual(copy.get("other", "default"), "default")
+        with self.raises(UsageError, "has stopped"):
+            store.get("flags/a")
+
+    async def test_watch_and_callback_get_values_changes_and_expiry(self) -> None:
+        member, store = await self.open_store("alice")
+        await store.put("a/1", b"1")
+        watch = store.watch("a/")
+        called: list[KeyChange] = []
+        store.subscribe(called.append, "a/")
+        expected = [KeyChange("a/1", b"1"), KeyChange("a/1", None)]
+        self.assertEqual(await anext(watch), expected[0])
+        await wait_until(lambda: called)
+
+        await store.put("b", b"2")
+        await store.put("a/1", b"1", ttl=0.05)
+
+        self.assertEqual(await anext(watch), expected[1])
+        await wait_until(lambda: called == expected)
+        await member.leave()
+        self.assertEqual([change async for change in watch], [])
+
+    async def test_value_expires_on_time_while_the_reactor_is_blocked(self) -> None:
+        _, store = await self.open_store("alice")
+        await store.put("key", b"value", ttl=0.02)
+
+        expired_at = time.time() + 0.03
+        while time.time() < expired_at:
+            pass
+
+        self.assertIsNone(store.get("key"))
+        self.assertEqual(store.items(), [])
+
+    async def test_write_without_a_disk_lets_the_reactor_run(self) -> None:
+        _, store = await self.open_store("alice")
+        turns: list[None] = []
+        reactor.callLater(0, turns.append, None)
+
+        await store.put("key", b"value")
+
+        self.assertTrue(turns)
+
+    async def test_bad_input_is_explained_and_changes_nothing(self) -> None:
+        member, typed = await self.open_store(
+            "alice", overrides={"kv": {"max_bytes": 1000}}
+        )
+        store: Any = typed
+        await store.put("key", bytes(600))
+        calls = {
+            "value is 'text', but must be bytes": lambda: store.put("key", "text"),
+            "value is None": lambda: store.put("key", None),
+            "key is bytes, but must be str": lambda: store.get(b"key"),
+            "key is int": lambda: store.delete(1),
+            "ttl is True": lambda: store.put("key", b"", ttl=True),
+            "ttl is 0": lambda: store.put("key", b"", ttl=0),
+            "30,001 bytes": lambda: store.put("key", bytes(30_001)),
+            "513 bytes": lambda: store.delete("k" * 513),
+            "timeout is -1": lambda: store.flush(-1),
+            "require is 'key'": lambda: member.kv(require="key"),
+            "Raise kv.max_bytes": lambda: store.put("second", b""),
+        }
+
+        for message, call in calls.items():
+            with self.raises(UsageError, message):
+                await call()
+
+        self.assertEqual(store.items(), [("key", bytes(600))])
+        self.assertIn("kv.max_bytes", (await warning_texts(member))["near_limit"])
+
+
+class WaitingTests(KeyValueTestCase):
+    async def test_opening_waits_for_required_keys(self) -> None:
+        member, store = await self.open_store("alice")
+        await store.put("a", b"1")
+        with self.raises(WaitTimeoutError, "lacks required keys after 0 s: 'b'$"):
+            await member.kv(0, require=["a", "b"], stale=True)
+        opening = member.kv(None, require=["a", "b"])
+        self.assertNoResult(opening)
+
+        await store.put("b", b"2")
+
+        self.assertEqual((await opening).get("b"), b"2")
+
+    async def test_wait_ends_when_the_member_stops(self) -> None:
+        member, _ = await self.open_store("alice")
+        opening = member.kv(None, require=["never"])
+
+        await member.leave()
+
+        with self.raises(RefusedError, "has stopped"):
+            await opening
+
+    @pytest.mark.full
+    async def test_member_that_restarts_alone_needs_stale(self) -> None:
+        data = self.make_directory()
+        alice, _ = await self.open_store("alice", data=data)
+        bob, store = await self.open_store("bob", alice)
+        await store.put("key", b"value")
+        await store.flush()
+        await alice.leave()
+        await bob.abort()
+
+        alice = await self.restart("alice", data)
+
+        with self.raises(WaitTimeoutError, "not loaded .* unreachable: bob"):
+            await alice.kv(0.2)
+        self.assertEqual((await alice.kv(stale=True)).get("key"), b"value")
+
+    @pytest.mark.full
+    async def test_flush_and_leave_report_a_write_without_a_second_copy(self) -> None:
+        events: list[LogEvent] = []
+        globalLogPublisher.addObserver(events.append)
+        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+        data = self.make_directory()
+        alice, store = await self.open_store("alice", data=data)
+        await store.flush(0)
+        unawaited = store.put("key", b"value")
+
+        await alice.leave()
+
+        await unawaited
+        self.assertIn("wait for its next start", " ".join(map(formatEvent, events)))
+        alice = await self.restart("alice", data)
+        store = await alice.kv()
+        with self.raises(WaitTimeoutError, "there is no other gossipchat member"):
+            await store.flush(0.05)
+        await self.start_member("bob", alice)
+        await store.flush()
+
+
+class FileTests(KeyValueTestCase):
+    @pytest.mark.full
+    async def test_write_fails_and_member_is_unhealthy_while_it_cannot_save(
+        self,
+    ) -> None:
+        data = self.make_directory()
+        member, store = await self.open_store("alice", data=data)
+        (data / "kv.db").mkdir()
+
+        with self.raises(RefusedError, "kv.db"):
+            await store.put("key", b"value")
+
+        self.assertIsNone(store.get("key"))
+        self.assertIn("store_failing", await warning_texts(member))
+        (data / "kv.db").rmdir()
+        await store.put("key", b"value")
+        self.assertTrue((await member.status()).healthy)
+
+    @pytest.mark.full
+    async def test_damaged_file_is_reported_and_fetched_again(self) -> None:
+        alice, store = await self.open_store("alice")
+        await store.put("key", b"value")
+        data = self.make_directory()
+        (data / "kv.db").write_bytes(b"garbage" * 1000)
+
+        bob, copy = await self.open_store("bob", alice, data=data)
+
+        self.assertEqual(copy.get("key"), b"value")
+        self.assertIn("kv.db.damaged-1", (await warning_texts(bob))["data_damaged"])
+
+
+class ThreadedTests(IntegrationTestCase):
+    @pytest.mark.full
+    def test_synchronous_and_asyncio_programs_share_the_store(self) -> None:
+        async def follow(seed: str) -> list[KeyChange]:
+            async with Cluster(seeds=[seed]) as cluster, asyncio.timeout(WAIT_TIMEOUT):
+                store = await cluster.kv(require=["question"])
+                watch = store.watch("question")
+                changes = [await anext(watch)]
+                await asyncio.gather(
+                    store.put("answer", b"42"), store.delete("question")
+                )
+                await store.flush()
+                return [*changes, await anext(watch)]
+
+        with Cluster() as cluster:
+            store = cluster.kv().result()
+            answers: Queue[KeyChange] = Queue()
+            store.subscribe(answers.put, "answer")
+            store.put("question", b"?")
+
+            changes = asyncio.run(follow(str(cluster.address)))
+
+            self.assertEqual([change.value for change in changes], [b"?", None])
+            self.assertEqual(store.items(), [("answer", b"42")])
+            self.assertEqual(answers.get(timeout=WAIT_TIMEOUT).value, b"42")

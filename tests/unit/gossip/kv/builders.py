@@ -1,0 +1,96 @@
+"""Rows and state machines for the tests of the key-value store."""
+
+from dataclasses import dataclass, field
+from typing import TypeVar
+
+from gossipchat.base.types import AuthorKey
+from gossipchat.gossip.effects import LinkMade, Moment, SendOverLinks, Started
+from gossipchat.gossip.kv import events
+from gossipchat.gossip.kv.config import KvConfig
+from gossipchat.gossip.kv.machine import KeyValue
+from gossipchat.gossip.wire.frames import FOREVER, KeyValueFrame, Row, Rows, RowsKind
+
+T = TypeVar("T")
+
+START_MS = 1_790_000_000_000
+
+ALICE = AuthorKey(b"a" * 32)
+BOB = AuthorKey(b"b" * 32)
+
+
+def row(
+    key: str = "key",
+    value: bytes = b"value",
+    *,
+    order_key: int = 1,
+    expires_ms: int = FOREVER,
+) -> Row:
+    return Row(
+        key=key,
+        value=value,
+        order_key=order_key,
+        run=7,
+        expires_ms=expires_ms,
+        horizon_ms=expires_ms,
+    )
+
+
+@dataclass
+class FakeCluster:
+    is_connecting: bool = False
+    has_had_enough_links: bool = True
+    is_alone: bool = False
+    live: list[AuthorKey] = field(default_factory=lambda: [ALICE, BOB])
+
+    def live_members(self) -> list[AuthorKey]:
+        return self.live
+
+
+class Member:
+    """A started state machine with links, whose effects are collected."""
+
+    def __init__(
+        self,
+        *peers: AuthorKey,
+        config: KvConfig | None = None,
+        saved: events.SavedRows | None = None,
+    ) -> None:
+        self.now = 0.0
+        self.cluster = FakeCluster()
+        self.machine = KeyValue(
+            config or KvConfig(), 1, saved or events.SavedRows(), self.cluster
+        )
+        self.effects: list[events.Effect] = []
+        self.handle(Started())
+        for peer in peers:
+            self.handle(LinkMade(peer))
+        self.effects.clear()
+
+    def handle(self, event: events.Event) -> None:
+        moment = Moment(self.now, START_MS + round(self.now * 1000))
+        self.effects += self.machine.handle(event, moment)
+
+    def receive(self, peer: AuthorKey, frame: KeyValueFrame) -> None:
+        self.handle(events.KeyValueFrameReceived(peer, frame))
+
+    def receive_rows(self, peer: AuthorKey, *rows: Row, serial: int = 1) -> None:
+        self.receive(peer, Rows(serial=serial, rows=rows, kind=RowsKind.CHANGED))
+
+    def write(self, key: str, value: bytes | None, ttl: float | None = None) -> None:
+        self.handle(events.WriteRequest(request_id=key, key=key, value=value, ttl=ttl))
+
+    def finish_save(self, error: str | None = None) -> None:
+        self.handle(events.SaveFinished(error))
+
+    def values(self) -> dict[str, bytes | None]:
+        return {key: each.value for key, each in self.machine.table.live.items()}
+
+    def all_of(self, kind: type[T]) -> list[T]:
+        return [each for each in self.effects if isinstance(each, kind)]
+
+    def sent(self, peer: AuthorKey, kind: type[T]) -> list[T]:
+        return [
+            each.frame
+            for each in self.all_of(SendOverLinks)
+            if each.to == (peer,) and isinstance(each.frame, kind)
+        ]

@@ -1,0 +1,320 @@
+"""Test the orders of events that whole clusters reach only by chance."""
+
+import tracemalloc
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.base.types import AuthorKey
+from gossipchat.gossip.effects import (
+    CloseLink,
+    LinkLost,
+    LinkMade,
+    RequestCompleted,
+    RequestRejected,
+    TimerFired,
+)
+from gossipchat.gossip.kv import fetching
+from gossipchat.gossip.kv.config import KvConfig
+from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
+from gossipchat.gossip.kv.loading import LoadState
+from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT
+from gossipchat.gossip.kv.table import Table, bucket_of
+from gossipchat.gossip.log.entry import MAX_ORDER_KEY
+from gossipchat.gossip.wire.frames import (
+    FOREVER,
+    BucketRequest,
+    Row,
+    Rows,
+    RowsAck,
+    RowsKind,
+    RowsRequest,
+    Summary,
+)
+from tests.unit.gossip.kv.builders import ALICE, BOB, START_MS, Member, row
+
+
+def summary_of(*rows: Row, is_fetching: bool = False) -> Summary:
+    table = Table()
+    for each in rows:
+        table.store(each)
+    return fetching.summarize(table, is_fetching=is_fetching, wall_ms=START_MS)
+
+
+def ack(serial: int, *, is_stored: bool = True) -> RowsAck:
+    return RowsAck(serial=serial, is_stored=is_stored, delay_ms=0, wall_ms=START_MS)
+
+
+def pass_time(member: Member, seconds: float) -> None:
+    member.now += seconds
+    member.handle(TimerFired(None))
+
+
+def is_flushed(member: Member) -> bool:
+    return member.machine.is_flushed(member.machine.last_write)
+
+
+# --- Writing --------------------------------------------------------------------------
+
+
+def test_write_takes_effect_only_once_it_is_saved() -> None:
+    member = Member(ALICE)
+    member.write("key", b"value")
+    assert not member.values()
+    assert not member.sent(ALICE, Rows)
+    assert not member.all_of(RequestCompleted)
+    assert not is_flushed(member)
+
+    member.finish_save()
+
+    assert member.values() == {"key": b"value"}
+    assert member.sent(ALICE, Rows)
+    assert member.all_of(RequestCompleted)
+
+
+def test_deletion_of_a_key_whose_write_is_being_saved_wins() -> None:
+    member = Member()
+    member.write("key", b"value")
+    member.write("key", None)
+
+    member.finish_save()
+    member.finish_save()
+
+    assert not member.values()
+    assert member.all_of(SaveRows)[-1].rows[0].horizon_ms == FOREVER
+
+
+def test_deletion_of_an_unknown_key_leaves_no_tombstone() -> None:
+    member = Member(ALICE)
+
+    member.write("key", None)
+
+    assert member.all_of(RequestCompleted)
+    assert not member.all_of(SaveRows)
+
+
+def test_later_row_that_arrives_during_a_save_ends_up_on_disk() -> None:
+    member = Member(ALICE)
+    member.write("key", b"ours")
+    theirs = row(value=b"theirs", order_key=member.machine.last_write + 1)
+    member.receive_rows(ALICE, theirs)
+
+    member.finish_save()
+
+    assert member.values() == {"key": b"theirs"}
+    assert member.all_of(SaveRows)[-1].rows == (theirs,)
+
+
+def test_write_beats_a_row_that_was_purged_before_a_restart() -> None:
+    order_key = (2 * START_MS) << 16
+    member = Member(saved=SavedRows(marks=Marks(order_key=order_key)))
+
+    member.write("key", b"value")
+
+    assert member.machine.last_write > order_key
+
+
+def test_write_beats_an_implausible_version_or_is_refused() -> None:
+    member = Member(ALICE)
+    member.receive_rows(
+        ALICE,
+        row("high", order_key=MAX_ORDER_KEY - 1),
+        row("highest", order_key=MAX_ORDER_KEY),
+    )
+    member.write("high", b"ours")
+    member.write("highest", b"ours")
+    member.finish_save()
+    member.finish_save()
+
+    assert member.values() == {"high": b"ours", "highest": b"value"}
+    assert [each.request_id for each in member.all_of(RequestRejected)] == ["highest"]
+
+
+def test_limit_counts_unsaved_writes_and_its_error_gives_the_tombstones() -> None:
+    member = Member(config=KvConfig(max_bytes=600))
+    for key in "abc":
+        member.write(key, b"")
+    member.write("a", None)
+    member.finish_save()
+    member.finish_save()
+    member.write("d", b"")
+
+    first, second = member.all_of(RequestRejected)
+    assert first.request_id == "c"
+    assert "are 50% of that. Raise kv.max_bytes on every member" in second.reason
+
+
+# --- Flooding and acks ----------------------------------------------------------------
+
+
+def test_new_row_is_forwarded_once_and_acknowledged_after_it_is_saved() -> None:
+    member = Member(ALICE, BOB)
+    member.receive_rows(ALICE, row())
+    member.receive_rows(BOB, row())
+    assert [each.rows for each in member.sent(BOB, Rows)] == [(row(),)]
+    assert not member.sent(ALICE, Rows)
+    assert not member.sent(ALICE, RowsAck) + member.sent(BOB, RowsAck)
+
+    member.finish_save()
+
+    assert member.sent(ALICE, RowsAck) == member.sent(BOB, RowsAck) == [ack(1)]
+
+
+def test_raised_horizon_is_saved_and_sent_to_every_neighbor() -> None:
+    brief = row(value=b"brief", order_key=2, expires_ms=START_MS + 5000)
+    member = Member(ALICE, BOB, saved=SavedRows(rows=(brief,)))
+
+    member.receive_rows(ALICE, row(order_key=1))
+
+    raised = (replace(brief, horizon_ms=FOREVER),)
+    assert member.all_of(SaveRows)[0].rows == raised
+    assert member.sent(ALICE, Rows)[0].rows == member.sent(BOB, Rows)[0].rows == raised
+
+
+def test_frame_of_a_replaced_link_is_not_acknowledged_on_the_new_one() -> None:
+    member = Member(ALICE)
+    member.receive_rows(ALICE, row(), serial=9)
+    member.handle(LinkMade(ALICE))
+
+    member.finish_save()
+
+    assert not member.sent(ALICE, RowsAck)
+
+
+def test_flush_ends_although_its_key_keeps_changing() -> None:
+    member = Member(ALICE)
+    member.write("key", b"1")
+    member.finish_save()
+    first_write = member.machine.last_write
+    member.write("key", b"2")
+    member.finish_save()
+
+    member.receive(ALICE, ack(1))
+
+    assert member.machine.is_flushed(first_write)
+    assert not is_flushed(member)
+
+
+def test_flush_asks_a_neighbor_to_confirm_the_row_that_replaced_ours() -> None:
+    member = Member(ALICE)
+    member.write("key", b"ours")
+    member.finish_save()
+    member.receive_rows(ALICE, row(order_key=member.machine.last_write + 1))
+    member.receive(ALICE, ack(1, is_stored=False))
+    assert not is_flushed(member)
+
+    member.receive(ALICE, ack(2))
+
+    assert is_flushed(member)
+
+
+@pytest.mark.full
+def test_memory_stays_flat_beside_a_silent_neighbor_and_a_full_disk() -> None:
+    member = Member(ALICE, BOB)
+    member.receive_rows(ALICE, row())
+    member.finish_save("the disk is full")
+
+    def come_and_go(start: int) -> int:
+        for batch in range(start, start + 25):
+            expires_ms = START_MS + round(member.now * 1000) + 1
+            keys = [f"{batch}/{number}" for number in range(200)]
+            rows = [row(key, expires_ms=expires_ms) for key in keys]
+            renewed = row("renewed", order_key=batch, expires_ms=2 * expires_ms)
+            member.receive_rows(ALICE, renewed, *rows)
+            member.effects.clear()
+            member.now += 0.01
+        return tracemalloc.get_traced_memory()[0]
+
+    tracemalloc.start()
+    try:
+        before = come_and_go(1)
+        after = come_and_go(26)
+    finally:
+        tracemalloc.stop()
+    assert after - before < 100_000
+
+
+@pytest.mark.full
+def test_link_is_closed_if_invented_keys_make_requests_hold_too_much() -> None:
+    rows = (row(str(number)) for number in range(40_000))
+    crowded = tuple(each for each in rows if bucket_of(each.key) < 32)
+    peers = [AuthorKey(bytes([number]) * 32) for number in range(9)]
+    member = Member(*peers, saved=SavedRows(rows=crowded))
+    request = RowsRequest(tuple(BucketRequest(index, b"") for index in range(32)))
+
+    for peer in peers:
+        assert not member.all_of(CloseLink)
+        member.receive(peer, request)
+
+    assert member.all_of(CloseLink)
+
+
+# --- Loading --------------------------------------------------------------------------
+
+
+def test_store_is_loaded_only_after_the_last_requested_row() -> None:
+    member = Member(ALICE, BOB)
+    member.receive(BOB, summary_of())
+    member.receive(ALICE, summary_of(row()))
+    member.receive(ALICE, Rows(serial=1, rows=(row(),), kind=RowsKind.REQUESTED))
+    states = [member.machine.loading.state]
+
+    member.receive(ALICE, Rows(serial=2, rows=(), kind=RowsKind.LAST_REQUESTED))
+
+    states.append(member.machine.loading.state)
+    assert states == [LoadState.FETCHING, LoadState.LOADED]
+    assert member.sent(BOB, Summary) == [summary_of(row())]
+
+
+def test_neighbor_that_is_fetching_does_not_vouch_but_is_told_that_we_are_done() -> (
+    None
+):
+    member = Member(ALICE)
+
+    member.receive(ALICE, summary_of(is_fetching=True))
+
+    assert member.machine.loading.state is LoadState.UNVOUCHED
+    assert member.sent(ALICE, Summary) == [summary_of(is_fetching=False)]
+
+
+def test_store_is_not_loaded_while_a_seed_is_being_tried() -> None:
+    member = Member(ALICE)
+    member.cluster.is_connecting = True
+    member.receive(ALICE, summary_of())
+    states = [member.machine.loading.state]
+
+    member.cluster.is_connecting = False
+    pass_time(member, 0.1)
+
+    states.append(member.machine.loading.state)
+    assert states == [LoadState.FETCHING, LoadState.LOADED]
+
+
+def test_empty_neighbor_does_not_vouch_right_after_a_transfer_was_cut() -> None:
+    member = Member(ALICE, BOB)
+    member.receive(ALICE, summary_of(row()))
+    member.receive(BOB, summary_of())
+    member.handle(LinkLost(ALICE))
+    states = [member.machine.loading.state]
+
+    pass_time(member, STALL_TIMEOUT)
+
+    states.append(member.machine.loading.state)
+    assert states == [LoadState.FETCHING, LoadState.LOADED]
+
+
+def test_frozen_neighbor_holds_up_fetching_briefly_and_loading_until_dead() -> None:
+    member = Member(ALICE, BOB)
+    member.receive(ALICE, summary_of(row()))
+    member.receive(BOB, summary_of(row()))
+    assert not member.sent(BOB, RowsRequest)
+
+    pass_time(member, STALL_TIMEOUT)
+    assert member.sent(BOB, RowsRequest)
+    member.receive(BOB, Rows(serial=1, rows=(row(),), kind=RowsKind.LAST_REQUESTED))
+    states = [member.machine.loading.state]
+    member.cluster.live = [BOB]
+    pass_time(member, 1)
+
+    states.append(member.machine.loading.state)
+    assert states == [LoadState.FETCHING, LoadState.LOADED]
