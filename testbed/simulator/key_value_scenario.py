@@ -22,7 +22,7 @@ from testbed.simulator.key_value import StoreDisk
 KEYS = [f"key{number}" for number in range(24)]
 
 MAX_BYTES = 12_000
-"""A limit that the writes reach, and that all keys together exceed less than 4 times."""
+"""A limit that the writes reach. All keys together stay below four times as much."""
 
 SHORT_TTL = 3.0
 LONG_TTL = 3600.0

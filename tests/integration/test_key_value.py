@@ -158,7 +158,7 @@ class WaitingTests(KeyValueTestCase):
     async def test_member_that_restarts_alone_needs_stale(self) -> None:
         data = self.make_directory()
         alice, _ = await self.open_store("alice", data=data)
-        bob, store = await self.open_store("bob", alice)
+        bob, store = await self.open_store("bob", alice, data=self.make_directory())
         await store.put("key", b"value")
         await store.flush()
         await alice.leave()

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.base import warnings
@@ -207,7 +208,7 @@ class KeyValueService:
         Raises:
             WaitTimeoutError: The time has passed. The writes are still being sent.
         """
-        is_flushed = partial(self.machine.is_flushed, self.machine.last_write)
+        is_flushed = partial(self.machine.is_flushed, await self._last_write())
         if not await self._wait(is_flushed, seconds):
             raise WaitTimeoutError(
                 f"no other member has stored this member's writes after {seconds:g} s:"
@@ -220,11 +221,11 @@ class KeyValueService:
     async def hand_over(self, seconds: float) -> None:
         """Try to flush before the member leaves, and log a failure."""
         machine = self.machine
-        is_expecting_neighbor = self._cluster.is_connecting
-        has_recipient = self._cluster.live_members() or is_expecting_neighbor
+        last_write = await self._last_write()
+        has_recipient = self._cluster.live_members() or self._cluster.is_connecting
         is_done = machine.is_flushed if has_recipient else machine.is_saved
-        await self._wait(partial(is_done, machine.last_write), seconds)
-        if machine.is_flushed(machine.last_write):
+        await self._wait(partial(is_done, last_write), seconds)
+        if machine.is_flushed(last_write):
             return
         has_disk = self._member.settings.data_dir is not None
         log.warn(
@@ -310,6 +311,12 @@ class KeyValueService:
     def _report_changes(self, changed: events.KeysChanged) -> None:
         self._changes.notify(changed.keys)
         self._progress.notify(None)
+
+    async def _last_write(self) -> int:
+        """Return the order key of the latest write that has been requested."""
+        # A caller that the driver has just resumed may have writes in its queue.
+        await deferLater(self._reactor, 0)
+        return self.machine.last_write
 
     async def _wait(self, condition: Callable[[], bool], seconds: float | None) -> bool:
         """Wait for a condition, and return False if it does not hold in time."""
