@@ -181,10 +181,13 @@ def test_returning_member_receives_only_what_has_changed() -> None:
 def test_slow_link_causes_no_suspicion_while_it_carries_a_full_store() -> None:
     stores = Stores(1)
     values = stores.fill("n0", 300, size=10_000)
-    stores.cluster.network.bottlenecks["n0"] = Bottleneck(32_000, max_delay=10)
+    uplink = Bottleneck(32_000, max_delay=10)
+    stores.cluster.network.bottlenecks["n0"] = uplink
 
     newcomer = stores.start("new")
-    stores.wait(lambda: newcomer.is_loaded, seconds=150)
+    stores.run(60)
+    assert uplink.busy_until - stores.cluster.scheduler.now < 1
+    stores.wait(lambda: newcomer.is_loaded, seconds=90)
 
     assert newcomer.values() == values
     assert not members_reported_as(stores.cluster, SUSPECT)

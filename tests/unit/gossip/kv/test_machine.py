@@ -160,6 +160,19 @@ def test_new_row_is_forwarded_once_and_acknowledged_after_it_is_saved() -> None:
     assert member.sent(ALICE, RowsAck) == member.sent(BOB, RowsAck) == [ack(1)]
 
 
+def test_fetched_row_is_announced_to_the_other_neighbors_and_not_pushed() -> None:
+    member = Member(ALICE, BOB)
+    member.receive(BOB, summary_of())
+    member.receive(ALICE, summary_of())
+    member.effects.clear()
+
+    member.receive(ALICE, summary_of(row()))
+    member.receive(ALICE, Rows(serial=1, rows=(row(),), kind=RowsKind.LAST_REQUESTED))
+
+    assert member.sent(BOB, Summary) == [summary_of(row())]
+    assert not member.sent(BOB, Rows)
+
+
 def test_raised_horizon_is_saved_and_sent_to_every_neighbor() -> None:
     brief = row(value=b"brief", order_key=2, expires_ms=START_MS + 5000)
     member = Member(ALICE, BOB, saved=SavedRows(rows=(brief,)))
@@ -219,8 +232,11 @@ def test_memory_stays_flat_beside_a_silent_neighbor_and_a_full_disk() -> None:
             expires_ms = START_MS + round(member.now * 1000) + 1
             keys = [f"{batch}/{number}" for number in range(200)]
             rows = [row(key, expires_ms=expires_ms) for key in keys]
-            renewed = row("renewed", order_key=batch, expires_ms=2 * expires_ms)
-            member.receive_rows(ALICE, renewed, *rows)
+            renewals = [
+                row("renewed", order_key=number, expires_ms=2 * START_MS + number)
+                for number in range(50 * batch, 50 * (batch + 1))
+            ]
+            member.receive_rows(ALICE, *renewals, *rows)
             member.effects.clear()
             member.now += 0.01
         return tracemalloc.get_traced_memory()[0]
@@ -231,7 +247,7 @@ def test_memory_stays_flat_beside_a_silent_neighbor_and_a_full_disk() -> None:
         after = come_and_go(26)
     finally:
         tracemalloc.stop()
-    assert after - before < 100_000
+    assert after - before < 50_000
 
 
 @pytest.mark.full
