@@ -5,8 +5,8 @@ from typing import Any
 
 from gossipchat.api.cluster_caller import ClusterCaller, InviteServices
 from gossipchat.api.connection import ApiConnection
-from gossipchat.api.dispatch import HasRights
-from gossipchat.api.handlers import cluster
+from gossipchat.api.dispatch import Handlers, HasRights
+from gossipchat.api.handlers import cluster, key_value
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests import invites as invite_requests
 from gossipchat.api.requests.base import Request
@@ -19,6 +19,8 @@ NO_CHAT = (
     "chat is disabled because this node was started with --no-chat; use another node,"
     " or restart this one without that option"
 )
+
+HANDLERS = Handlers(cluster.HANDLERS, key_value.HANDLERS)
 
 INVITE_REQUESTS = frozenset(
     request.wire_name()
@@ -49,9 +51,9 @@ class MemberApi:
         return ApiConnection(caller, self, pacer)
 
     def dispatch(self, caller: HasRights, name: str, fields: JsonObject) -> Any:
-        """Carry out a request about the cluster or invites, and refuse any other."""
-        if name in cluster.HANDLERS:
-            return cluster.HANDLERS.dispatch(caller, name, fields)
+        """Carry out a request that does not need chat, and refuse any other."""
+        if name in HANDLERS:
+            return HANDLERS.dispatch(caller, name, fields)
         if name not in INVITE_REQUESTS:
             raise RefusedError(NO_CHAT)
         # A node that has nothing to do with a team never loads the code for one.

@@ -13,6 +13,7 @@ from gossipchat.api.requests.conversations import *
 from gossipchat.api.requests.export import *
 from gossipchat.api.requests.files import *
 from gossipchat.api.requests.invites import *
+from gossipchat.api.requests.key_value import *
 from gossipchat.api.requests.messages import *
 from gossipchat.api.requests.notifications import *
 from gossipchat.api.requests.people import *

@@ -8,7 +8,14 @@ A stream calls its ``wake`` callback when it may have an item. The connection ca
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Iterator
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Hashable,
+    Iterable,
+    Iterator,
+)
 from typing import Any, Generic, TypeVar
 
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -84,7 +91,7 @@ class Listing(ItemStream, Generic[Item]):
 
     def __init__(
         self,
-        fetch: Callable[[], Iterable[Item] | Deferred[list[Item]]],
+        fetch: Callable[[], Iterable[Item] | Awaitable[Iterable[Item]]],
         render: Callable[[Item], Result],
         *,
         watch: Callable[[Callable[[Item], None]], Unsubscribe] | None = None,

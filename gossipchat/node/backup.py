@@ -3,8 +3,9 @@ Write a data directory to a ZIP archive, and restore it.
 
 Both run in the command's own process, so a running node only sees another reader of its
 database. A backup has the database and the state files as they were at one moment,
-which is what a crash at that moment would have left. Attachments never change, and are
-copied afterward.
+which is what a crash at that moment would have left. The key-value store does not
+depend on them, and is copied as it was a moment later. Attachments never change, and
+are copied last.
 
 A file that is damaged is skipped and named, unless it is declared as essential.
 """
@@ -31,6 +32,7 @@ from gossipchat.base.system.data_files import (
     DATA_FILES,
     DATABASE_FILE,
     IDENTITY_FILE,
+    KEY_VALUE_FILE,
     RECOVERY_KEY_FILE,
     SAVED_OPTIONS_FILE,
     USER_FILE_SUFFIXES,
@@ -60,17 +62,27 @@ from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.accounts import read_sessions
 from gossipchat.node.services.webhooks import read_webhooks
 from gossipchat.node.times import iso_time, parse_iso_time
+from gossipchat.store import kv_file
 from gossipchat.store.engine import database
+from gossipchat.store.engine.errors import error_code
 from gossipchat.store.people import read_people
 
 FORMAT_VERSION = 1
 MANIFEST = "gossipchat-backup.json"
 DATABASE = DATABASE_FILE.name
+KEY_VALUE_STORE = KEY_VALUE_FILE.name
+
+SCHEMA_VERSIONS = {
+    DATABASE: database.SCHEMA_VERSION,
+    KEY_VALUE_STORE: kv_file.SCHEMA_VERSION,
+}
+"""The SQLite files, and the newest format of each that this release can read."""
 
 STATE_FILES = [
     file
     for file in DATA_FILES
-    if file.is_backed_up and file not in (DATABASE_FILE, ATTACHMENT_FILES)
+    if file.is_backed_up
+    and file not in (DATABASE_FILE, KEY_VALUE_FILE, ATTACHMENT_FILES)
 ]
 """The small files, which must match the database."""
 
@@ -237,9 +249,11 @@ def _write_archive(
 ) -> BackupWritten:
     created = iso_time(wall_ms())
     state = _snapshot(data_dir, workspace / DATABASE, report)
-    large_files = _list_large_files(data_dir, workspace / DATABASE)
+    unreadable = []
+    if not _copy_key_value_store(data_dir, workspace / KEY_VALUE_STORE):
+        unreadable.append(KEY_VALUE_STORE)
+    large_files = _list_large_files(data_dir, workspace)
     with ZipFile(output, "w", ZIP_DEFLATED, compresslevel=1) as archive:
-        unreadable = []
         for name, content in state.items():
             if content is None:
                 unreadable.append(name)
@@ -302,8 +316,11 @@ def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes |
             )
         if not path_exists(data_dir / DATABASE):
             return state
-        if _is_stopped_and_read_only(data_dir):
+        if _is_stopped_and_read_only(data_dir / DATABASE):
             _copy_database_files(data_dir / DATABASE, copy)
+            with closing(_open_copy(copy)) as connection:
+                _refuse_newer_database(connection, data_dir / DATABASE)
+                _finish_copy(connection)
             return state
         with closing(database.connect(data_dir / DATABASE, mode="ro")) as source:
             _refuse_newer_database(source, data_dir / DATABASE)
@@ -338,10 +355,10 @@ def _read_state_files(data_dir: Path) -> dict[str, bytes | None]:
     return state
 
 
-def _is_stopped_and_read_only(data_dir: Path) -> bool:
+def _is_stopped_and_read_only(path: Path) -> bool:
     """Return whether SQLite would need a WAL index that it cannot create."""
-    has_index = path_exists(data_dir / f"{DATABASE}-shm")
-    return not has_index and not os.access(data_dir, os.W_OK)
+    has_index = path_exists(Path(f"{path}-shm"))
+    return not has_index and not os.access(path.parent, os.W_OK)
 
 
 def _copy_database_files(source: Path, path: Path) -> None:
@@ -349,16 +366,14 @@ def _copy_database_files(source: Path, path: Path) -> None:
     shutil.copyfile(source, path)
     with suppress(FileNotFoundError):  # Only a crash leaves a WAL.
         shutil.copyfile(f"{source}-wal", f"{path}-wal")
-    with closing(_open_copy(path)) as copy:
-        _refuse_newer_database(copy, source)
-        _finish_copy(copy)
 
 
 def _refuse_newer_database(connection: sqlite3.Connection, path: Path) -> None:
     """Leave a newer release's directory to that release, which knows all its files."""
+    supported = SCHEMA_VERSIONS[path.name]
     version = database.fetch_value(connection, "PRAGMA user_version")
-    if version > database.SCHEMA_VERSION:
-        check_data_format(str(path), version, supported=database.SCHEMA_VERSION)
+    if version > supported:
+        check_data_format(str(path), version, supported=supported)
 
 
 def _copy_database(source: sqlite3.Connection, path: Path, report: Progress) -> None:
@@ -390,9 +405,49 @@ def _finish_copy(copy: sqlite3.Connection) -> None:
     copy.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
-def _list_large_files(data_dir: Path, database_copy: Path) -> dict[str, Path]:
-    """Return the database and the complete attachments, by their archived names."""
-    files = {DATABASE: database_copy} if path_exists(database_copy) else {}
+def _copy_key_value_store(data_dir: Path, path: Path) -> bool:
+    """Copy the store's file, if there is one. Return False if it has to be skipped."""
+    source = data_dir / KEY_VALUE_STORE
+    if not path_exists(source):
+        return True
+    if not os.access(source, os.R_OK):
+        return False
+    with _ignoring_corruption():
+        if _is_stopped_and_read_only(source):
+            _copy_database_files(source, path)
+        else:
+            _copy_in_one_transaction(source, path)
+        with closing(_open_copy(path)) as copy:
+            _refuse_newer_database(copy, source)
+            if database.fetch_value(copy, "PRAGMA quick_check(1)") == "ok":
+                copy.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+                return True
+    path.unlink(missing_ok=True)
+    return False
+
+
+def _copy_in_one_transaction(source: Path, path: Path) -> None:
+    database.create(path)
+    with (
+        closing(database.connect(source, mode="ro")) as connection,
+        closing(_open_copy(path)) as copy,
+    ):
+        connection.backup(copy)
+
+
+@contextmanager
+def _ignoring_corruption() -> Iterator[None]:
+    try:
+        yield
+    except sqlite3.Error as exc:
+        if error_code(exc) not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+            raise
+
+
+def _list_large_files(data_dir: Path, workspace: Path) -> dict[str, Path]:
+    """Return the databases and the complete attachments, by their archived names."""
+    copies = (workspace / name for name in SCHEMA_VERSIONS)
+    files = {path.name: path for path in copies if path_exists(path)}
     root = allow_long_paths(data_dir)
     for path in ATTACHMENT_FILES.find(root):
         if path.suffix in (".persistent", ".cached"):
@@ -409,7 +464,7 @@ def _add_large_files(
     unreadable = []
     for name, path in files.items():
         # Attachments are encrypted, and a bare ZipInfo turns compression off.
-        entry = name if name == DATABASE else ZipInfo(name)
+        entry = name if name in SCHEMA_VERSIONS else ZipInfo(name)
         try:
             source = _open_current(path)
             if source is None:
@@ -579,6 +634,11 @@ def _inspect(
     """Check that this release can read the unpacked files, and describe them."""
     read_identity(staging)
     read_team(staging)
+    store = staging / KEY_VALUE_STORE
+    if path_exists(store):
+        # If the file is corrupt, the node keeps its intact rows when it starts.
+        with _ignoring_corruption(), closing(_open_copy(store)) as connection:
+            _refuse_newer_database(connection, store)
     nicks = {}
     if DATABASE in manifest.files:
         with closing(database.connect(staging / DATABASE)) as connection:

@@ -27,6 +27,7 @@ from gossipchat.chat.model.presence_types import Profile, SessionState
 from gossipchat.gossip.wire.datagrams import Datagram
 from gossipchat.gossip.wire.frames import Frame, UnknownFrame
 from gossipchat.node.config.settings import NodeSettings
+from gossipchat.store import kv_file
 from gossipchat.store.engine.database import SCHEMA
 from gossipchat.tap import NodeOptions
 from gossipchat.team.identity.statements import NameStatement, ServerProfile
@@ -123,6 +124,6 @@ def test_wire_format_page_names_every_field_of_a_body(struct: type[Struct]) -> N
 
 def test_storage_format_page_lists_every_table() -> None:
     text = read_page("reference/storage-format.md")
-    tables = re.findall(r"CREATE TABLE (\w+)", SCHEMA)
+    tables = re.findall(r"CREATE TABLE (\w+)", SCHEMA + kv_file.SCHEMA)
 
     assert [table for table in tables if f"`{table}`" not in text] == []

@@ -46,6 +46,7 @@ RANGES = frames.FeedRanges.of(
 )
 SUSPECT = memberlist.Suspect(incarnation=3, node=NAME, by=OTHER_NAME)
 FILE = FileRef(uploader=ANNA, size=70_000, digest=b"d" * 32)
+ROW = frames.Row(key="k", value=b"v", order_key=1, run=2, expires_ms=3, horizon_ms=4)
 
 HOPS: list[frames.HopMessage] = [
     frames.Routed(
@@ -85,6 +86,10 @@ FRAMES: list[frames.Frame] = [
     frames.RosterQuery(after=b"0" * 32, through=b"2" * 32, held=b"1" * 32),
     frames.InviteQuery(inviter=b"i" * 16, payload=b"box", ticket=4, is_forwarded=True),
     frames.InviteReply(delivery=frames.InviteDelivery.BUSY, ticket=4),
+    frames.Summary(hashes=bytes(range(256)) * 8, is_fetching=True, wall_ms=5),
+    frames.RowsRequest(buckets=(frames.BucketRequest(3, fingerprints=b"f" * 8),)),
+    frames.Rows(serial=6, rows=(ROW,), kind=frames.RowsKind.LAST_REQUESTED),
+    frames.RowsAck(serial=6, is_stored=True, delay_ms=7, wall_ms=5),
 ]
 
 DATAGRAMS: list[datagrams.Datagram] = [
@@ -105,6 +110,7 @@ DATAGRAMS: list[datagrams.Datagram] = [
     datagrams.ReceiptQueryDatagram(feed=FEED, seq=5, end=6),
     datagrams.TypingDatagram(box=b"box"),
     datagrams.TransferCall(hop=ANNA),
+    datagrams.LatestWrite(key="k", order_key=1, run=2),
 ]
 
 PACKETS: list[memberlist.Message] = [

@@ -100,8 +100,18 @@ def run_shared_key_cluster(lab: Lab) -> None:
     _wait_for_people(sam, "sam", "tina2")
     sam.run_json("event", "deploy", "v2")
     sam.run_json("query", "who", "--timeout=2")
+    _use_key_value_store(sam, agent)
     tina.leave()
     sam.wait_for_status("tina", "left")
+
+
+def _use_key_value_store(sam: NodeProcess, agent: NodeProcess) -> None:
+    """Leave a permanent value, a tombstone and a value that expires after a year."""
+    sam.run_json("kv", "put", "flags/old", "on")
+    sam.run_json("kv", "delete", "flags/old")
+    sam.run_json("kv", "put", "flags/größe", "large")
+    agent.run_json("kv", "put", "presence/agent", "here", f"--ttl={365 * 86_400}")
+    sam.lab.wait_for(lambda: sam.stream("kv_list") == agent.stream("kv_list"))
 
 
 def _join(

@@ -167,6 +167,9 @@ def test_shared_key_cluster_can_read_stored_release_fixtures_twenty_years_later(
 
     assert_recorded_contents(sam, release)
     assert "a private message" in sam.texts("&family")
+    for node in (sam, agent):
+        listed = node.run_in_process("kv", "list", "--stale")
+        assert listed.stdout == "flags/größe\tlarge\n"
     agent.request("join_cluster", seeds=[sam.address])
     lab.wait_for_all_alive([sam, agent])
     assert not agent.log_lines("cannot read")

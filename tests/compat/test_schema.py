@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 
 from gossipchat.base.errors import StoreError
+from gossipchat.gossip.kv.events import Marks, SaveRows
 from gossipchat.store.engine.database import (
     SCHEMA_VERSION,
     SEARCH_INDEX,
     connect,
 )
+from gossipchat.store.kv_file import KeyValueFile
 from gossipchat.store.store import Store
 from tests.compat.releases import RELEASES, Release
 
@@ -48,6 +50,26 @@ def test_recorded_database_has_the_same_schema_as_a_new_one(
         database.execute(f"CREATE VIRTUAL TABLE words_0 USING {SEARCH_INDEX}")
 
     assert read_schema(recorded) == read_schema(new)
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_recorded_key_value_store_keeps_its_rows_and_has_the_schema_of_a_new_one(
+    release: Release, tmp_path: Path
+) -> None:
+    recorded = KeyValueFile(release.unpack("agent", tmp_path) / "kv.db")
+    new = KeyValueFile(tmp_path / "new.db")
+
+    with closing(recorded), closing(new):
+        rows = recorded.load().rows
+        new.save(SaveRows(purged_until_ms=0, rows=rows, marks=Marks()))
+
+    assert recorded.damaged_copy is None
+    assert {row.key: row.value for row in rows} == {
+        "flags/old": None,
+        "flags/größe": b"large",
+        "presence/agent": b"here",
+    }
+    assert read_schema(recorded.path) == read_schema(new.path)
 
 
 def test_newer_schema_that_sqlite_cannot_parse_is_not_mistaken_for_corruption(

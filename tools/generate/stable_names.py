@@ -232,7 +232,7 @@ def _monitoring_lines() -> Iterator[str]:
 
 
 def _sample_metrics() -> NodeMetrics:
-    """Return the measurements of a node that has every metric and label."""
+    """Return the measurements of a node that has every stable metric and label."""
     status = NodeStatus(
         name="",
         id="",
@@ -247,6 +247,7 @@ def _sample_metrics() -> NodeMetrics:
         traffic=Counter(),
         probe_durations=DurationHistogram(),
         commit_durations=DurationHistogram(),
+        key_value=None,  # These metrics are provisional.
     )
 
 

@@ -20,6 +20,14 @@ PROTOCOL_METHODS = (
 INTERNAL_PARAMETERS = ("allow_new_identity", "is_expected", "unordered")
 """The keyword arguments of the Python client that only our own commands pass."""
 
+PROVISIONAL_NAMES = (
+    "gossipchat.Cluster.kv",
+    "gossipchat.KeyChange",
+    "gossipchat.KeyValueStore",
+    "gossipchat.TwistedCluster.kv",
+)
+"""The exports and methods that a 1.x release may still change. See stability.md."""
+
 DOCUMENTED_NAMES = {"Watchers": "Subscription", "PagedSource": "Subscription"}
 """What the program gets from a method that is declared to return an internal type."""
 
@@ -28,7 +36,9 @@ def python_lines() -> Iterator[str]:
     """Yield a line for each stable fact about the library and the Python client."""
     for package in (gossipchat, client):
         for name in package.__all__:
-            yield from _export(f"{package.__name__}.{name}", getattr(package, name))
+            path = f"{package.__name__}.{name}"
+            if path not in PROVISIONAL_NAMES:
+                yield from _export(path, getattr(package, name))
 
 
 def enumeration_lines(
@@ -77,6 +87,8 @@ def _class(path: str, cls: type) -> Iterator[str]:
         for name in stable_fields(cls):
             yield f"python {path}.{name}: {_name_of(hints[name])}"
     for name, member in _our_members(cls).items():
+        if f"{path}.{name}" in PROVISIONAL_NAMES:
+            continue
         function: Any = member.fget if isinstance(member, property) else member
         function = getattr(function, "__func__", function)
         is_public = not name.startswith("_") and inspect.isfunction(function)

@@ -121,7 +121,10 @@ async def _leave(
     caller: ClusterCaller, request: schema.LeaveRequest
 ) -> schema.NodeLeft:
     await caller.member.leave()
-    return schema.NodeLeft(has_only_copy=caller.member.has_only_copy)
+    return schema.NodeLeft(
+        has_only_copy=caller.member.has_only_copy,
+        has_unconfirmed_writes=caller.member.has_unconfirmed_writes,
+    )
 
 
 @HANDLERS.register

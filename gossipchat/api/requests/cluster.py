@@ -137,6 +137,8 @@ class NodeLeft(Result, frozen=True, kw_only=True):
 
     has_only_copy: bool = False
     """Whether no other member has confirmed the node's latest messages."""
+    has_unconfirmed_writes: bool = False
+    """Whether no other member has stored its latest writes to the key-value store."""
 
 
 class EventInfo(Result, frozen=True, kw_only=True):

@@ -213,11 +213,11 @@ def _insert_after_name(option: list[str], args: list[str]) -> list[str]:
 
 
 def _first_words(section: Section) -> str:
-    """Name a section's top-level commands, with any subcommands in parentheses."""
+    """Name a section's top-level commands, with stable subcommands in parentheses."""
     subcommands: dict[str, list[str]] = {}
     for entry in commands_in(section):
         first, *rest = entry.path.split()
-        subcommands.setdefault(first, []).extend(rest)
+        subcommands.setdefault(first, []).extend(rest if entry.is_stable else ())
     return ", ".join(
         f"{name} ({', '.join(nested)})" if nested else name
         for name, nested in subcommands.items()

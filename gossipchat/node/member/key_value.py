@@ -175,6 +175,10 @@ class KeyValueService:
             and row.expires_ms > now_ms
         )
 
+    def keys(self, prefix: str) -> list[str]:
+        """Return the keys that have a value and start with a prefix, in order."""
+        return sorted(key for key in self._live if key.startswith(prefix))
+
     def watch(self, prefix: str) -> KeyWatch:
         """Return a source of the values under a prefix, and then of their changes."""
         return KeyWatch(self.machine.table, self._changes, prefix, self._reactor)

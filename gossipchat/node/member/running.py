@@ -324,6 +324,18 @@ class RunningMember:
             )
         return self._kv
 
+    @property
+    def has_live_keys(self) -> bool:
+        """Whether any key of the key-value store has a value."""
+        return self._kv is not None and bool(self._kv.machine.table.live)
+
+    @property
+    def has_unconfirmed_writes(self) -> bool:
+        """Whether this member has written keys that no other member has stored."""
+        if self._kv is None:
+            return False
+        return not self._kv.machine.is_flushed(self._kv.machine.last_write)
+
     def knows_other_members(self) -> bool:
         """Return whether the member list has another node that has not left."""
         return any(

@@ -26,7 +26,15 @@ PREFIX = "gossipchat_"
 
 STABLE_LABELS = ("code", "direction", "severity", "status")
 """The labels whose values are stable. The others name our mechanisms. The names of all
-metrics and labels are stable."""
+metrics and labels are stable, except that the key-value store's are provisional."""
+
+
+class KeyValueUsage(Struct, frozen=True, kw_only=True):
+    """How full the key-value store is."""
+
+    keys: int
+    size_bytes: int
+    limit_bytes: int
 
 
 class NodeMetrics(Struct, frozen=True, kw_only=True):
@@ -39,6 +47,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
     probe_durations: DurationHistogram
     commit_durations: DurationHistogram | None
     """The durations of writes to the log, or None if the node has no log."""
+    key_value: KeyValueUsage | None
+    """The size of the key-value store, or None in a team."""
 
     def to_text(self) -> str:
         """Return the metrics in Prometheus's text exposition format."""
@@ -68,6 +78,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         if self.status.team is not None:
             yield from self._team_metrics(self.status.team)
+        if self.key_value is not None:
+            yield from self._key_value_metrics(self.key_value)
         if self.commit_durations is not None:
             yield from self._storage_metrics(self.commit_durations)
 
@@ -186,6 +198,17 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "Times that this node switched to another cluster key.",
             self._count("keys.rotated"),
         )
+
+    def _key_value_metrics(self, usage: KeyValueUsage) -> Iterator[Metric]:
+        yield _single(
+            "kv_keys", "Keys of the key-value store that have a value.", usage.keys
+        )
+        yield _single(
+            "kv_size_bytes",
+            "Size of the key-value store, including tombstones.",
+            usage.size_bytes,
+        )
+        yield _single("kv_limit_bytes", "The setting kv.max_bytes.", usage.limit_bytes)
 
     def _memory_metrics(self) -> Iterator[Metric]:
         tables = self.status.memory

@@ -88,6 +88,8 @@ class DenialReason(StrEnum):
     """
     An admin has yet to approve a hosted person's computer, which should ask again.
     """
+    HAS_LIVE_KEYS = "has_live_keys"
+    """A new server's key-value store has values, and a team has no such store."""
 
 
 class _Message(Struct, frozen=True, array_like=True, kw_only=True):

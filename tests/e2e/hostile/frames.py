@@ -7,6 +7,7 @@ annotation cannot express, or have no effect unless they refer to something real
 
 from collections.abc import Callable, Iterator
 from itertools import count
+from random import Random
 from typing import Any, get_args
 
 from msgspec.structs import replace
@@ -28,6 +29,10 @@ DATAGRAM_TYPES = [
 ]
 
 SERF_PAYLOAD_BYTES = 400
+
+MAX_FINGERPRINTS = 4000
+ROWS_PER_FRAME = 32
+"""Nearly the most fingerprints per bucket, and largest rows, that fit in a frame."""
 
 _lamport_times = count(1)
 
@@ -116,7 +121,38 @@ def _message(attacker: Attacker, cls: Any, address: Address) -> Any:
             return frames.Claims(messages=_invented_members(attacker, address))
         case frames.Routed:
             return _routed_packet(attacker, address)
+    if cls in get_args(frames.KeyValueFrame):
+        return _key_value_frame(rng, cls)
     return extreme_message(rng, cls)
+
+
+def _key_value_frame(rng: Random, cls: Any) -> Any:
+    match cls:
+        case frames.Summary:
+            hashes = rng.randbytes(frames.ROW_BUCKETS * frames.ROW_HASH_BYTES)
+            return replace(extreme_message(rng, frames.Summary), hashes=hashes)
+        case frames.RowsRequest:
+            indexes = rng.sample(
+                range(frames.ROW_BUCKETS), frames.MAX_BUCKETS_PER_REQUEST
+            )
+            size = frames.ROW_HASH_BYTES * rng.choice([0, MAX_FINGERPRINTS])
+            buckets = (frames.BucketRequest(i, rng.randbytes(size)) for i in indexes)
+            return frames.RowsRequest(tuple(buckets))
+        case frames.Rows:
+            return frames.Rows(
+                serial=rng.getrandbits(63),
+                rows=tuple(_invented_row(rng) for _ in range(ROWS_PER_FRAME)),
+                kind=rng.choice(list(frames.RowsKind)),
+            )
+    return extreme_message(rng, cls)
+
+
+def _invented_row(rng: Random) -> frames.Row:
+    """Return a row whose fields are at their limits, and whose times suit its value."""
+    row = extreme_message(rng, frames.Row)
+    expires_ms = 0 if row.value is None else max(1, row.expires_ms)
+    horizon_ms = max(expires_ms, row.horizon_ms)
+    return replace(row, expires_ms=expires_ms, horizon_ms=horizon_ms)
 
 
 def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:

@@ -38,6 +38,7 @@ EVERY_COMMAND = [
     *(["cluster", "forget", "nobody"], ["keygen"], ["keys", "list"], ["rtt", "anna"]),
     *(["rtt", "anna", "anna"], ["tags", "set", "a=b"], ["tags", "remove", "a"]),
     *(["reachability"], ["event", "name"], ["event", "name", "payload"]),
+    *(["kv", "put", "a", "b"], ["kv", "get", "b"], ["kv", "delete", "a"]),
     *(["query", "name"], ["query", "name", "--timeout", "1"], ["version"]),
     *(["say", "lobby", "x", "--nick", "zoe"], ["say", "lobby", "x", "--token", "t"]),
     *(["people"], ["verify", "anna"], ["verify", "nobody", "--accept"]),

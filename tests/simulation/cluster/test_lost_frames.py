@@ -50,10 +50,14 @@ INVITE_KINDS = get_args(frames.InviteFrame)
 """Invite frames, which are not simulated. A joining device repeats its request until it
 gets a response, so it tolerates lost frames."""
 
+KEY_VALUE_KINDS = get_args(frames.KeyValueFrame)
+"""The key-value store never repeats a frame. A link loses frames only by closing, and
+the store compares the copies again on the next one."""
+
 OTHER_KINDS = [
     kind
     for kind in get_args(frames.Frame)
-    if kind not in (*NOT_SIMULATED, *INVITE_KINDS)
+    if kind not in (*NOT_SIMULATED, *INVITE_KINDS, *KEY_VALUE_KINDS)
     and kind not in (*MEMBERSHIP_KINDS, *ROUTING_KINDS, *TEAM_KINDS, *TRANSFER_KINDS)
 ]
 

@@ -234,6 +234,11 @@ PROBES: dict[str, list[JsonObject]] = {
     "query": [{"name": "x"}],
     "keys": [{"operation": "list"}],
     "tags": [{"remove": ["x"]}],
+    "kv_get": [{"key": "x"}],
+    "kv_put": [{"key": "x", "value": ""}],
+    "kv_delete": [{"key": "x"}],
+    "kv_list": NO_FIELDS,
+    "kv_watch": NO_FIELDS,
     "reachability": NO_FIELDS,
     "rtt": [{"a": "bob"}],
 }

@@ -11,8 +11,11 @@ from zipfile import ZipFile
 import pytest
 
 from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.gossip.kv.events import Marks, SaveRows
+from gossipchat.gossip.wire.frames import FOREVER, Row
 from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
 from gossipchat.node.datadir.data_dir import read_identity
+from gossipchat.store import kv_file
 from gossipchat.store.engine.database import SCHEMA_VERSION, connect
 from tests.unit.store.builders import WALL, open_store
 
@@ -155,6 +158,68 @@ def test_newer_release_is_left_to_back_up_its_own_directory(archive: Path) -> No
 
     with pytest.raises(StoreError, match="from a newer"):
         write_backup(data, archive.with_name("second"), ignore_progress)
+
+
+def save_key(file: kv_file.KeyValueFile) -> Row:
+    row = Row("k", b"v", order_key=1, run=2, expires_ms=FOREVER, horizon_ms=FOREVER)
+    file.save(SaveRows(purged_until_ms=0, rows=(row,), marks=Marks()))
+    return row
+
+
+def test_backup_has_the_keys_that_are_only_in_the_write_ahead_log(
+    archive: Path,
+) -> None:
+    data = archive.with_name("data")
+    second = archive.with_name("second")
+    restored = archive.with_name("restored")
+    with closing(kv_file.KeyValueFile(data / "kv.db")) as file:
+        row = save_key(file)
+        write_backup(data, second, ignore_progress)
+
+    restore_backup(second, restored, ignore_progress)
+
+    assert [path.name for path in restored.glob("kv.db*")] == ["kv.db"]
+    with closing(kv_file.KeyValueFile(restored / "kv.db")) as file:
+        assert file.load().rows == (row,)
+
+
+def test_newer_key_value_store_is_neither_backed_up_nor_restored(archive: Path) -> None:
+    data = archive.with_name("data")
+    with closing(kv_file.KeyValueFile(data / "kv.db")) as file:
+        save_key(file)
+    with closing(connect(data / "kv.db")) as database:
+        database.execute(f"PRAGMA user_version = {kv_file.SCHEMA_VERSION + 1}")
+    with ZipFile(archive, "w") as later:
+        names = ["identity.json", "kv.db"]
+        manifest = {"version": 1, "created": "2027-01-01T00:00:00Z", "files": names}
+        later.writestr(MANIFEST, json.dumps(manifest))
+        for name in names:
+            later.write(data / name, name)
+
+    with pytest.raises(StoreError, match=r"kv\.db has format 2 from a newer"):
+        write_backup(data, archive.with_name("second"), ignore_progress)
+    with pytest.raises(StoreError, match=r"backup: kv\.db has format 2 from a newer"):
+        restore_backup(archive, archive.with_name("restored"), ignore_progress)
+
+    assert sorted(os.listdir(archive.parent)) == ["backup", "data"]
+
+
+@pytest.mark.parametrize("offset", [0, 4096], ids=["header", "table"])
+def test_damaged_key_value_store_is_named_and_skipped(
+    archive: Path, offset: int
+) -> None:
+    data = archive.with_name("data")
+    with closing(kv_file.KeyValueFile(data / "kv.db")) as file:
+        save_key(file)
+    with (data / "kv.db").open("r+b") as damaged:
+        damaged.seek(offset)
+        damaged.write(b"damaged!")
+
+    written = write_backup(data, archive.with_name("second"), ignore_progress)
+
+    assert [file.name for file in written.skipped] == ["kv.db"]
+    with ZipFile(written.path) as opened:
+        assert "kv.db" not in opened.namelist()
 
 
 def test_files_that_were_damaged_before_the_backup_are_skipped(archive: Path) -> None:

@@ -25,6 +25,7 @@ MODULES = (
     "events",
     "export",
     "files",
+    "key_value",
     "keys",
     "people",
     "rooms",

@@ -63,19 +63,25 @@ def stop(session: NodeSession) -> None:
     The node leaves the cluster gracefully. The command returns once the other members
     have been notified, which takes at most five seconds. The node keeps its messages
     and its place in a team, and rejoins when you start it again. The command says so
-    if no other member has the node's latest messages yet.
+    if no other member has the node's latest messages, or its latest writes to the
+    key-value store.
     """
     result = session.client.request(schema.LeaveRequest())
     name = escape_controls(session.client.hello.name)
     if not session.as_json:
         print_line(f"Stopped {name}. It will rejoin when you start it again.")
     if result.has_only_copy:
-        click.echo(
-            f"Nobody else has confirmed the latest messages from {name}, so this may be"
-            " their only copy. They will be delivered when it runs again and reaches"
-            " another member.",
-            err=True,
-        )
+        _warn_of_only_copy(f"the latest messages from {name}")
+    if result.has_unconfirmed_writes:
+        _warn_of_only_copy(f"the latest writes to the key-value store from {name}")
+
+
+def _warn_of_only_copy(what: str) -> None:
+    click.echo(
+        f"Nobody else has confirmed {what}, so this may be their only copy. They will"
+        " be delivered when it runs again and reaches another member.",
+        err=True,
+    )
 
 
 @command(

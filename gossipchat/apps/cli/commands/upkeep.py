@@ -118,6 +118,7 @@ def backup(file: str, data_dir: Path, as_json: bool) -> None:
     The node can keep running. The archive is readable only by you, but is not
     encrypted: whoever has it can read your conversations and act as this device.
     If FILE is `-`, the archive goes to standard output, so that you can encrypt it.
+    It includes the key-value store.
     """
     from gossipchat.node.backup import stream_backup, write_backup
 

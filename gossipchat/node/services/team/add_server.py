@@ -54,6 +54,10 @@ STALE_CODE = (
 _DENIALS = {
     DenialReason.INVALID: "the server rejected this team's roster",
     DenialReason.UNAVAILABLE: "the server cannot write to its disk",
+    DenialReason.HAS_LIVE_KEYS: (
+        "the server's key-value store has keys, and a team has no such store; delete"
+        " them there with `gossipchat kv delete KEY`, and use the same code again"
+    ),
 }
 
 

@@ -27,3 +27,13 @@ def refuse_on_new_server(member: RunningMember) -> None:
             " `gossipchat server add` there with the code that the server printed. If"
             f" this is your own computer, stop the node and delete {saved_options}"
         )
+
+
+def refuse_with_live_keys(member: RunningMember) -> None:
+    """Raise ``RefusedError`` if entering a team would put values out of reach."""
+    if member.has_live_keys:
+        raise RefusedError(
+            "this node's key-value store has keys, and a team has no such store; delete"
+            " them first (`gossipchat kv list`, `gossipchat kv delete KEY`), or use a"
+            " separate data directory for the team (--data DIR)"
+        )

@@ -62,6 +62,7 @@ from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.cluster_kind import (
     admission_mode_of,
     refuse_on_new_server,
+    refuse_with_live_keys,
 )
 from gossipchat.node.services.team.join_client import JoinClient
 from gossipchat.team.admission_mode import AdmissionMode
@@ -219,6 +220,7 @@ class Enrollment:
             raise RefusedError(SHARED_KEY_CLUSTER)
         if admission_mode_of(node) is AdmissionMode.TEAM:
             raise RefusedError(f"this node is already in the team {self._team_name}")
+        refuse_with_live_keys(node)
         handle = self._owner_name().handle
         name = validate_display_name(name) or f"{handle}'s team"
         if len(name) > MAX_NAME_CHARACTERS:
@@ -318,6 +320,8 @@ class Enrollment:
                 raise RefusedError(
                     f"the inviter's node sent an invalid {exc}"
                 ) from None
+            # An approval can take long. The same code works again after this refusal.
+            refuse_with_live_keys(self._node)
 
             contacts = _contacts(client, approval)
             handle = suggest_handle(approval.handle)
@@ -410,6 +414,7 @@ class Enrollment:
         refuse_on_new_server(self._node)
         mode = admission_mode_of(self._node)
         if mode is AdmissionMode.ALONE:
+            refuse_with_live_keys(self._node)
             return
         if mode is AdmissionMode.SHARED_KEY:
             raise RefusedError(SHARED_KEY_CLUSTER)

@@ -61,6 +61,7 @@ DENIALS = {
     DenialReason.INVALID: (
         "this device cannot be added to the team's roster; ask an admin for a new code"
     ),
+    DenialReason.HAS_LIVE_KEYS: "the inviter's node sent an unexpected response",
     DenialReason.UNAVAILABLE: (
         "the inviter's node could not complete the join; ask the inviter to check"
         " its warnings (`gossipchat status`), and use the same code again"

@@ -117,6 +117,8 @@ class NewServer:
             return JoinDenial(reason=DenialReason.USED)
         if message.offer.person is not None:
             return JoinDenial(reason=DenialReason.INVALID)
+        if self._member.has_live_keys:
+            return JoinDenial(reason=DenialReason.HAS_LIVE_KEYS)
         if isinstance(message, ServerApproval):
             return await self._join(message)
         self._expect_approval()

@@ -27,6 +27,7 @@ keys = hashes.map(AuthorKey)
 feeds = st.builds(FeedId, keys, u64)
 texts = st.binary(max_size=20).map(lambda raw: raw.decode("utf-8", "surrogateescape"))
 names = texts.map(NodeName)
+row_keys = st.text(min_size=1, max_size=20)
 tags = st.dictionaries(texts, texts, max_size=5)
 metas = st.binary(max_size=512)
 vsns = st.tuples(*[u8] * 6)
@@ -71,6 +72,7 @@ gossipchat_datagrams = (
     | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), u32)
     | st.builds(datagrams.TypingDatagram, hashes)
     | st.builds(datagrams.DialBack, keys, keys)
+    | st.builds(datagrams.LatestWrite, row_keys, u64, u63)
 )
 packet_or_stream_messages = instances_of(
     memberlist.Ack,
@@ -152,6 +154,22 @@ feed_ranges = st.builds(
     tip=st.sampled_from([b"", b"\x01" * 8]),
     signed=st.none() | u64,
 )
+tombstones = st.builds(frames.Row, row_keys, st.none(), u64, u63, st.just(0), u32)
+rows = tombstones | st.builds(
+    frames.Row,
+    key=row_keys,
+    value=st.binary(max_size=80),
+    order_key=u64,
+    run=u63,
+    expires_ms=st.integers(1, frames.FOREVER),
+    horizon_ms=st.just(frames.FOREVER),
+)
+bucket_hashes = st.just(b"") | hashes.map(lambda part: part * 64)
+bucket_requests = st.lists(
+    st.builds(frames.BucketRequest, u8, st.just(b"") | hashes),
+    max_size=4,
+    unique_by=lambda bucket: bucket.index,
+).map(tuple)
 link_frames = (
     st.builds(frames.Hello, u32, hashes, names)
     | st.builds(frames.Have, tuples_of(feed_ranges), st.booleans())
@@ -179,4 +197,8 @@ link_frames = (
     | st.builds(frames.Close, st.text(max_size=20))
     | st.builds(frames.Clock, u32, u32, st.booleans())
     | st.builds(frames.LinkAck, u32)
+    | st.builds(frames.Summary, bucket_hashes, st.booleans(), u32)
+    | st.builds(frames.RowsRequest, bucket_requests)
+    | st.builds(frames.Rows, u63, tuples_of(rows), st.sampled_from(frames.RowsKind))
+    | st.builds(frames.RowsAck, u63, st.booleans(), u32, u32)
 )

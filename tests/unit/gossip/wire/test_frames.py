@@ -27,6 +27,9 @@ ANN = NodeName("ann")
 
 HELLO, HAVE, WANT, BATCHES = range(4)
 PRUNE, DIGEST, CLOSE = range(6, 9)
+SUMMARY = 80
+ROWS_REQUEST = 81
+ROWS = 82
 
 
 def raw_frame(*items: object) -> bytes:
@@ -96,6 +99,13 @@ def test_frame_encodings_match_the_documented_format() -> None:
         (frames.Close("full"), [8, "full"]),
         (frames.Clock(3, wall_ms, is_response=True), [24, 3, wall_ms, True]),
         (frames.LinkAck(received_bytes=700), [25, 700]),
+        (frames.Summary(b"", is_fetching=True, wall_ms=5), [80, b"", True, 5]),
+        (frames.RowsRequest((frames.BucketRequest(3, HASH),)), [81, [[3, HASH]]]),
+        (
+            frames.Rows(6, (frames.Row("k", b"v", 1, 2, 3, 4),), frames.RowsKind(2)),
+            [82, 6, [["k", b"v", 1, 2, 3, 4]], 2],
+        ),
+        (frames.RowsAck(6, is_stored=True, delay_ms=7, wall_ms=5), [83, 6, True, 7, 5]),
     ]
 
     for frame, array in cases:
@@ -184,6 +194,23 @@ MALFORMED = {
         for day_hashes in (HASH[:16], HASH * 2)
     ],
     "invalid-close-reason": [raw_frame(CLOSE, "x" * 65), raw_frame(CLOSE, b"full")],
+    "invalid-summary": [raw_frame(SUMMARY, bytes(8), False, 0)],
+    "invalid-buckets": [
+        raw_frame(ROWS_REQUEST, buckets)
+        for buckets in ([[256, b""]], [[0, bytes(7)]], [[0, b""], [0, b""]])
+    ],
+    "invalid-row": [
+        raw_frame(ROWS, 1, [row], 0)
+        for row in (
+            ["", b"v", 1, 2, 3, 4],
+            ["é" * 257, b"v", 1, 2, 3, 4],
+            ["k", bytes(30_001), 1, 2, 3, 4],
+            ["k", b"v", 1, 2, 0, 4],
+            ["k", None, 1, 2, 3, 4],
+            ["k", b"v", 1, 2, 5, 4],
+            ["k", b"v", 1, 2, 3, 2**53 + 1],
+        )
+    ],
 }
 
 

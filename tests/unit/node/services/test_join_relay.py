@@ -160,6 +160,7 @@ class Server:
             settings=SimpleNamespace(data=data),
             files=inline_files(data),
             transport=self.net,
+            has_live_keys=False,
         )
         server = NewServer(member, self._restart)
         self.code = JoinCode.parse_server_code(server.instructions()[-1])

@@ -1,0 +1,115 @@
+"""Handle the requests about the key-value store."""
+
+from collections import deque
+from collections.abc import Iterator
+
+from gossipchat.api.cluster_caller import ClusterCaller
+from gossipchat.api.dispatch import Handlers
+from gossipchat.api.requests import key_value as schema
+from gossipchat.api.requests.base import Done
+from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.base.errors import WaitTimeoutError
+from gossipchat.gossip.kv.rows import check_key, check_write
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.member.key_value import KeyValueService
+from gossipchat.node.member.kv_watch import KeyChange
+
+HANDLERS = Handlers()
+
+LOAD_TIMEOUT = 30.0
+"""Seconds for which a request waits until the store is loaded."""
+
+
+@HANDLERS.register
+async def _get(
+    caller: ClusterCaller, request: schema.KvGetRequest
+) -> schema.KeyValueInfo:
+    check_key(request.key)
+    store = caller.member.kv
+    await _loaded(store, stale=request.stale)
+    return schema.KeyValueInfo(key=request.key, value=store.get(request.key))
+
+
+@HANDLERS.register
+async def _put(caller: ClusterCaller, request: schema.KvPutRequest) -> Done:
+    check_write(request.key, request.value, request.ttl)
+    store = caller.member.kv
+    await _loaded(store, stale=request.stale)
+    await store.write(request.key, request.value, ttl=request.ttl)
+    return Done()
+
+
+@HANDLERS.register
+async def _delete(caller: ClusterCaller, request: schema.KvDeleteRequest) -> Done:
+    check_key(request.key)
+    store = caller.member.kv
+    await _loaded(store, stale=request.stale)
+    await store.write(request.key, None)
+    return Done()
+
+
+@HANDLERS.register
+def _list(caller: ClusterCaller, request: schema.KvListRequest) -> ItemStream:
+    store = caller.member.kv
+
+    def values(_: None) -> Iterator[schema.KeyValueInfo]:
+        # Look each value up lazily, so that a slow reader keeps no old ones in memory.
+        for key in store.keys(request.prefix):
+            value = store.get(key)
+            if value is not None:
+                yield schema.KeyValueInfo(key=key, value=value)
+
+    return Listing[schema.KeyValueInfo](
+        lambda: _loaded(store, stale=request.stale).addCallback(values),
+        lambda info: info,
+    )
+
+
+@HANDLERS.register
+def _watch(caller: ClusterCaller, request: schema.KvWatchRequest) -> ItemStream:
+    return _ChangeStream(caller.member.kv, request)
+
+
+class _ChangeStream(ItemStream):
+    """A watch that asks for more changes only when the client has taken the others."""
+
+    follows = True
+
+    def __init__(self, store: KeyValueService, request: schema.KvWatchRequest) -> None:
+        self._store = store
+        self._stale = request.stale
+        self._watch = store.watch(request.prefix)
+        self._changes: deque[KeyChange] = deque()
+        self._is_loaded = False
+
+    def take(self) -> schema.KeyValueInfo | None:
+        if self._changes:
+            change = self._changes.popleft()
+            return schema.KeyValueInfo(key=change.key, value=change.value)
+        if self._is_loaded:
+            self._watch.request_more()
+        return None
+
+    def _start(self) -> None:
+        loading = _loaded(self._store, stale=self._stale)
+        self._unsubscribe = loading.cancel
+        loading.addCallbacks(self._follow, self._fail)
+
+    def _follow(self, _: None) -> None:
+        self._is_loaded = True
+        self._unsubscribe = self._watch.add(self._queue_change)
+        self._wake()
+
+    def _queue_change(self, change: KeyChange) -> None:
+        self._changes.append(change)
+        self._wake()
+
+
+@deferred
+async def _loaded(store: KeyValueService, *, stale: bool) -> None:
+    try:
+        await store.loaded(LOAD_TIMEOUT, stale=stale)
+    except WaitTimeoutError as exc:
+        raise WaitTimeoutError(
+            f"{exc}. To use this node's own copy, however old it is, pass --stale"
+        ) from None
