@@ -10,7 +10,7 @@ from enum import Enum, auto
 from math import inf
 
 from gossipchat.gossip.kv.config import HARD_LIMIT_FACTOR
-from gossipchat.gossip.kv.neighbor import Neighbor
+from gossipchat.gossip.kv.neighbor import KvNeighbor
 from gossipchat.gossip.kv.table import Table
 from gossipchat.gossip.wire.frames import Row
 
@@ -53,7 +53,7 @@ class Discards:
         return self._room is not _Room.ENOUGH
 
     def read_clocks(
-        self, neighbors: Collection[Neighbor], now: float, wall_ms: int
+        self, neighbors: Collection[KvNeighbor], now: float, wall_ms: int
     ) -> None:
         """
         Set ``purge_until_ms`` to our wall time, unless that is ahead of everyone's.

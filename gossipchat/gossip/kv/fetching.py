@@ -16,7 +16,7 @@ the second, and so receives the store only once.
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
-from gossipchat.gossip.kv.neighbor import Neighbor
+from gossipchat.gossip.kv.neighbor import KvNeighbor
 from gossipchat.gossip.kv.table import Table
 from gossipchat.gossip.wire.frames import (
     MAX_BUCKETS_PER_REQUEST,
@@ -38,7 +38,7 @@ def summarize(table: Table, *, is_fetching: bool, wall_ms: int) -> Summary:
     return Summary(hashes=hashes, is_fetching=is_fetching, wall_ms=wall_ms)
 
 
-def note_summary(neighbor: Neighbor, summary: Summary) -> None:
+def note_summary(neighbor: KvNeighbor, summary: Summary) -> None:
     """Plan to request the buckets in which a neighbor has rows."""
     neighbor.summary = summary
     # A bucket that is already waiting keeps its place, so every one gets its turn.
@@ -47,15 +47,15 @@ def note_summary(neighbor: Neighbor, summary: Summary) -> None:
             neighbor.unfetched[bucket] = bucket_hash
 
 
-def fetch_again(neighbors: Iterable[Neighbor]) -> None:
+def fetch_again(neighbors: Iterable[KvNeighbor]) -> None:
     """Plan to request every bucket, because this member may lack any row."""
     for neighbor in neighbors:
         neighbor.unfetched |= dict.fromkeys(range(ROW_BUCKETS))
 
 
 def next_request(
-    neighbors: Collection[Neighbor], table: Table, now: float
-) -> tuple[Neighbor, RowsRequest] | None:
+    neighbors: Collection[KvNeighbor], table: Table, now: float
+) -> tuple[KvNeighbor, RowsRequest] | None:
     """Return the request to send now, and its recipient, if one is due."""
     if any(each.is_answering and not each.is_stalled(now) for each in neighbors):
         return None
@@ -80,7 +80,7 @@ def keys_to_send(table: Table, request: RowsRequest) -> Iterator[str]:
 
 
 def _take_differing_buckets(
-    neighbor: Neighbor, table: Table
+    neighbor: KvNeighbor, table: Table
 ) -> tuple[BucketRequest, ...]:
     buckets: list[BucketRequest] = []
     size = 0

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT, Neighbor
+from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT, KvNeighbor
 
 
 class ClusterView(Protocol):
@@ -82,7 +82,7 @@ class Loading:
         self._interrupted: dict[AuthorKey, float] = {}
         """When each link was lost over which rows were still to come."""
 
-    def link_lost(self, neighbor: Neighbor, now: float) -> None:
+    def link_lost(self, neighbor: KvNeighbor, now: float) -> None:
         """Give a neighbor a moment to return, if only a part of its rows arrived."""
         if self.state is not LoadState.LOADED and neighbor.has_more:
             self._interrupted[neighbor.peer] = now
@@ -92,7 +92,7 @@ class Loading:
         self._interrupted.pop(peer, None)
 
     def update(
-        self, neighbors: Collection[Neighbor], now: float, *, is_refusing: bool
+        self, neighbors: Collection[KvNeighbor], now: float, *, is_refusing: bool
     ) -> None:
         """Move to the state that the facts now call for."""
         if self.state is LoadState.LOADED:
@@ -114,7 +114,7 @@ class Loading:
             self.state = LoadState.FETCHING
 
     def _fetching_obstacle(
-        self, neighbors: Collection[Neighbor], now: float
+        self, neighbors: Collection[KvNeighbor], now: float
     ) -> Obstacle | None:
         self._interrupted = {
             peer: lost_at
@@ -129,7 +129,7 @@ class Loading:
             return Obstacle(ObstacleKind.CONNECTING)
         return None
 
-    def _is_awaited(self, neighbor: Neighbor, now: float) -> bool:
+    def _is_awaited(self, neighbor: KvNeighbor, now: float) -> bool:
         if neighbor.summary is not None and not neighbor.has_more:
             return False
         if not neighbor.is_stalled(now):
@@ -137,7 +137,7 @@ class Loading:
         # A link stays open while its peer is frozen, even if that peer counts as dead.
         return neighbor.peer in self._cluster.live_members()
 
-    def _vouching_obstacle(self, neighbors: Collection[Neighbor]) -> Obstacle | None:
+    def _vouching_obstacle(self, neighbors: Collection[KvNeighbor]) -> Obstacle | None:
         fetching = []
         for neighbor in neighbors:
             if neighbor.summary is None or neighbor.has_more:

@@ -29,8 +29,8 @@ from gossipchat.gossip.kv.delivery import StuckCheck, Unconfirmed
 from gossipchat.gossip.kv.discards import Discards
 from gossipchat.gossip.kv.events import Effect, Event, Marks, SavedRows
 from gossipchat.gossip.kv.loading import ClusterView, Loading, LoadState
-from gossipchat.gossip.kv.neighbor import Neighbor, Receipt
-from gossipchat.gossip.kv.outbox import MAX_QUEUED_CHANGES, Outbox
+from gossipchat.gossip.kv.neighbor import KvNeighbor, RowsReceipt
+from gossipchat.gossip.kv.outbox import MAX_QUEUED_CHANGES, RowOutbox
 from gossipchat.gossip.kv.rows import merge, new_row, size_of
 from gossipchat.gossip.kv.saving import Saving
 from gossipchat.gossip.kv.table import Table
@@ -92,8 +92,8 @@ class KeyValue:
         self._discards = Discards(self.table, config.max_bytes)
         self._unconfirmed = Unconfirmed(self.table)
         self._stuck_check = StuckCheck(self.table)
-        self._neighbors: dict[AuthorKey, Neighbor] = {}
-        self._receipts_being_saved: list[tuple[Neighbor, Receipt]] = []
+        self._neighbors: dict[AuthorKey, KvNeighbor] = {}
+        self._receipts_being_saved: list[tuple[KvNeighbor, RowsReceipt]] = []
         self._summary_due_at = inf
         """When to announce the rows that we have fetched, if fetching goes on."""
         self._was_storing = True
@@ -210,8 +210,8 @@ class KeyValue:
                     fetching.fetch_again(self._neighbors.values())
             case shared.LinkMade(peer):
                 self.loading.link_made(peer)
-                self._neighbors[peer] = Neighbor(
-                    peer=peer, outbox=Outbox(self.table), responded_at=moment.now
+                self._neighbors[peer] = KvNeighbor(
+                    peer=peer, outbox=RowOutbox(self.table), responded_at=moment.now
                 )
             case shared.LinkLost(peer) if peer in self._neighbors:
                 self.loading.link_lost(self._neighbors.pop(peer), moment.now)
@@ -286,7 +286,7 @@ class KeyValue:
         effects += [shared.RequestCompleted(each, None) for each in writes.requests]
         return effects
 
-    def _push(self, key: str, *, exclude: Neighbor | None = None) -> None:
+    def _push(self, key: str, *, exclude: KvNeighbor | None = None) -> None:
         for neighbor in self._neighbors.values():
             if neighbor is not exclude:
                 neighbor.outbox.push(key)
@@ -294,7 +294,7 @@ class KeyValue:
     # --- Frames -----------------------------------------------------------------------
 
     def _receive_frame(
-        self, sender: Neighbor, frame: KeyValueFrame, moment: Moment
+        self, sender: KvNeighbor, frame: KeyValueFrame, moment: Moment
     ) -> list[Effect]:
         if isinstance(frame, Summary | RowsAck):
             sender.clock_base_ms = frame.wall_ms - moment.now * 1000
@@ -322,10 +322,10 @@ class KeyValue:
         return [shared.CloseLink(largest.peer, "overloaded")]
 
     def _receive_rows(
-        self, sender: Neighbor, frame: Rows, moment: Moment
+        self, sender: KvNeighbor, frame: Rows, moment: Moment
     ) -> list[Effect]:
         self._is_in_use = True
-        sender.receipt = Receipt(serial=frame.serial, at=moment.now)
+        sender.receipt = RowsReceipt(serial=frame.serial, at=moment.now)
         is_requested = frame.kind is not RowsKind.CHANGED
         if is_requested:
             sender.responded_at = moment.now
@@ -367,7 +367,9 @@ class KeyValue:
         self._saving.row_received(row.key)
         return merged
 
-    def _receive_ack(self, sender: Neighbor, ack: RowsAck, now: float) -> list[Effect]:
+    def _receive_ack(
+        self, sender: KvNeighbor, ack: RowsAck, now: float
+    ) -> list[Effect]:
         rows = sender.outbox.handle_ack(ack, now)
         if not ack.is_stored:
             sender.needs_own_writes = False
@@ -421,7 +423,7 @@ class KeyValue:
         ]
 
     def _frames_for(
-        self, neighbor: Neighbor, moment: Moment
+        self, neighbor: KvNeighbor, moment: Moment
     ) -> Iterator[KeyValueFrame]:
         outbox = neighbor.outbox
         if neighbor.needs_summary or (outbox.has_overflowed and outbox.is_idle):
@@ -459,7 +461,7 @@ class KeyValue:
         return self._saving.failure is None and not self.is_refusing
 
     def _acknowledge(
-        self, receipts: list[tuple[Neighbor, Receipt]], moment: Moment
+        self, receipts: list[tuple[KvNeighbor, RowsReceipt]], moment: Moment
     ) -> list[Effect]:
         effects: list[Effect] = []
         for neighbor, receipt in receipts:

@@ -5,25 +5,25 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.kv.outbox import Outbox
+from gossipchat.gossip.kv.outbox import RowOutbox
 from gossipchat.gossip.wire.frames import Summary
 
 STALL_TIMEOUT = 5.0
 """Seconds without a response after which a neighbor no longer holds up the others."""
 
 
-class Receipt(NamedTuple):
+class RowsReceipt(NamedTuple):
     """A frame of rows that has arrived, and has yet to be acknowledged."""
 
     serial: int
     at: float
 
 
-class Neighbor(Struct, kw_only=True, eq=False):
+class KvNeighbor(Struct, kw_only=True, eq=False):
     """The member at the other end of a link."""
 
     peer: AuthorKey
-    outbox: Outbox
+    outbox: RowOutbox
     responded_at: float
     """When the link opened, we sent a request, or a part of the answer arrived."""
     clock_base_ms: float | None = None
@@ -36,7 +36,7 @@ class Neighbor(Struct, kw_only=True, eq=False):
     """The buckets that we have yet to request, each with its hash if that is known."""
     is_answering: bool = False
     """Whether we are waiting for the end of the answer to a request."""
-    receipt: Receipt | None = None
+    receipt: RowsReceipt | None = None
     """The latest frame of rows, unless its ack has been sent or awaits a save."""
 
     # What we have, and it may lack.

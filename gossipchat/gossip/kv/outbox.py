@@ -48,7 +48,7 @@ class _Sent(NamedTuple):
     at: float
 
 
-class Outbox:
+class RowOutbox:
     """
     Queue keys for a neighbor, and turn them into frames as fast as its link allows.
 

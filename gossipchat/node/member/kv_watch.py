@@ -101,7 +101,7 @@ class KeyWatch:
             self._delivery.schedule(0)
 
     def _deliver(self) -> None:
-        page = []
+        page: list[KeyChange] = []
         while self._pending and len(page) < PAGE_SIZE:
             key, _ = self._pending.popitem(last=False)
             row = self._live.get(key)
