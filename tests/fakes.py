@@ -461,8 +461,8 @@ class FakeNode(InlineNode):
             self.member._member_watchers,
             self.member._event_watchers,
         ]
-        # The node itself keeps two watchers of the members: outages and interruptions.
-        return sum(map(len, groups)) - 2
+        # The node itself watches the members for outages, interruptions and flapping.
+        return sum(map(len, groups)) - 3
 
     @property
     def next_error(self) -> GossipChatError | None:
