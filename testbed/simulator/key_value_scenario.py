@@ -246,7 +246,11 @@ class _Scenario:
         value = str(self._serial).encode().ljust(self._rng.choice([10, 1500]))
         key = self._rng.choice(KEYS)
         # Some keys never have a ttl, some always, and the rest sometimes.
-        ttls = [[None], [SHORT_TTL, LONG_TTL], [None, SHORT_TTL, LONG_TTL]]
+        ttls: list[list[float | None]] = [
+            [None],
+            [SHORT_TTL, LONG_TTL],
+            [None, SHORT_TTL, LONG_TTL],
+        ]
         self._model.write(node, key, value, self._rng.choice(ttls[KEYS.index(key) % 3]))
 
     def _delete(self, node: SimulatedNode) -> None:

@@ -173,8 +173,9 @@ class WaitingTests(KeyValueTestCase):
     @pytest.mark.full
     async def test_flush_and_leave_report_a_write_without_a_second_copy(self) -> None:
         events: list[LogEvent] = []
-        globalLogPublisher.addObserver(events.append)
-        self.addCleanup(globalLogPublisher.removeObserver, events.append)
+        observer: Any = events.append
+        globalLogPublisher.addObserver(observer)
+        self.addCleanup(globalLogPublisher.removeObserver, observer)
         data = self.make_directory()
         alice, store = await self.open_store("alice", data=data)
         await store.flush(0)
