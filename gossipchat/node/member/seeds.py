@@ -56,6 +56,20 @@ FIRST_ATTEMPT_POLL_INTERVAL = 0.02
 STOPPED_REASON = "this member has stopped"
 
 
+class _Attempt(Struct):
+    """A join that is in progress."""
+
+    result: Signal[str | None]
+    expected: NodeName
+    started_at: float
+
+    def serves(self, expected: NodeName, now: float) -> bool:
+        """Return whether another join can wait for this one instead of repeating it."""
+        # An attempt that has outlasted its timeouts must not block retries forever.
+        is_recent = now - self.started_at < MAX_RETRY_DELAY
+        return is_recent and self.expected in (expected, NO_NAME)
+
+
 class Seeds(Struct):
     """Start joins, retry them, and track which seeds have not responded."""
 
@@ -77,7 +91,7 @@ class Seeds(Struct):
     """Seeds that have not responded. ``member_seen`` clears this set."""
     _errors: dict[str, str] = field(default_factory=dict)
     """Describes the latest failure of each seed that is unreachable."""
-    _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
+    _pending: dict[Address, _Attempt] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _untried: set[str | Address] = field(default_factory=set)
     """The seeds in their first lookup, and the addresses in their first join."""
@@ -109,7 +123,10 @@ class Seeds(Struct):
         self, address: Address, expected: NodeName = NO_NAME
     ) -> Deferred[str | None]:
         """
-        Make one attempt to join through an address.
+        Make one attempt to join through an address, or wait for the one in progress.
+
+        A seed is slow when many members join at once, and each repeated request would
+        cost it another member list.
 
         Args:
             address: The address to contact.
@@ -121,7 +138,15 @@ class Seeds(Struct):
         """
         if self._is_stopped:
             return succeed(STOPPED_REASON)
-        result = self._pending.setdefault(address, Signal()).wait()
+        now = self.reactor.seconds()
+        pending = self._pending.get(address)
+        if pending is not None and pending.serves(expected, now):
+            return pending.result.wait()
+        signal = Signal[str | None]() if pending is None else pending.result
+        self._pending[address] = _Attempt(
+            result=signal, expected=expected, started_at=now
+        )
+        result = signal.wait()
         self.request_join(JoinClusterRequest(address, expected=expected))
         return result
 
@@ -135,7 +160,7 @@ class Seeds(Struct):
         self._untried.discard(address)
         pending = self._pending.pop(address, None)
         if pending is not None:
-            pending.fire(error)
+            pending.result.fire(error)
 
     def member_seen(self, address: Address) -> None:
         """Record that another member is alive, and end the warning if it is a seed."""
@@ -249,7 +274,7 @@ class Seeds(Struct):
         if not grace:
             for address in list(self._pending):
                 self.join_finished(address, STOPPED_REASON)
-        joins = [pending.wait() for pending in self._pending.values()]
+        joins = [pending.result.wait() for pending in self._pending.values()]
         return DeferredList(joins, consumeErrors=True).addTimeout(grace, self.reactor)
 
     async def _resolve_seed(self, seed: str, host: str, port: int) -> Sequence[Address]:

@@ -154,9 +154,35 @@ def test_node_that_is_alone_retries_its_seed_more_often_than_a_node_with_peers(
     harness.retry(10)
     harness.attempts.clear()
 
-    harness.pump([1] * 60)
+    for _ in range(60):
+        harness.seeds.join_finished(A, "connection refused")
+        harness.advance(1)
 
     assert len(harness.attempts) == 60 / interval
+
+
+@pytest.mark.parametrize("remembered", [[], [A]])
+def test_seed_that_is_still_answering_is_not_asked_again(
+    remembered: list[Address],
+) -> None:
+    harness = Harness([A], remembered)
+    harness.pump([MIN_RETRY_DELAY] * 19)
+    manual_join = outcome(harness.seeds.join(A))
+    assert harness.attempts == [A]
+
+    harness.seeds.join_finished(A, "timed out")
+    harness.advance(MAX_RETRY_DELAY_WHEN_ALONE)
+
+    assert manual_join == ["timed out"]
+    assert harness.attempts == [A, A]
+
+
+def test_join_does_not_wait_for_one_that_accepts_only_a_remembered_member() -> None:
+    harness = Harness([], remembered=[B])
+
+    harness.seeds.join(B)
+
+    assert harness.attempts == [B, B]
 
 
 @pytest.mark.parametrize("seed_joins_us", [False, True])
