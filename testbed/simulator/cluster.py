@@ -85,6 +85,7 @@ from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.stored import StoredTeam, TeamRevision
 from gossipchat.team.sync import events as team_events
 from gossipchat.team.sync.machine import TeamMachine
+from testbed.simulator.agents import SerfAgent
 from testbed.simulator.cpu import Cpu
 from testbed.simulator.disk import SimulatedDisk, StoredRules
 from testbed.simulator.encryption import encryption_key_for, seal_with
@@ -625,6 +626,7 @@ class SimulatedNode(Process):
         address: The host's current address, which is private if it is at a site.
         public_address: The address that the host has when it is not at a site.
         reachable: The node's ``--reachable`` setting.
+        is_serf_agent: Whether the node starts as a stand-in for a Serf agent.
         key: The public identity key.
         cpu: The host's CPU, or None if the node's work takes no time.
         files: The node's attachments.
@@ -656,6 +658,7 @@ class SimulatedNode(Process):
         self.address = address
         self.public_address = address
         self.reachable = Reachable.AUTO
+        self.is_serf_agent = False
         key_bytes = sha256(secret.encode()).digest()
         self.set_identity(Ed25519PrivateKey.from_private_bytes(key_bytes))
         self.tags: dict[str, str] = {}
@@ -864,6 +867,9 @@ class SimulatedNode(Process):
         components = cluster.components
         config = cluster.replication_config
         rng = Random(cluster.scheduler.rng.getrandbits(64))
+        if self.is_serf_agent:
+            agent = SerfAgent.like(self._create_membership(rng, self.address))
+            return MembershipOnlyPeer(agent)
         if cluster.membership_only:
             return MembershipOnlyPeer(self._create_membership(rng, self.address))
         roster = team.roster if team else None

@@ -197,7 +197,7 @@ class Membership:
     def is_leaving(self, name: NodeName) -> bool:
         """Return whether a member has sent a leave intent, but has not left yet."""
         member = self.state.members.get(name)
-        return member is not None and member.serf_status is SerfStatus.LEAVING
+        return member is not None and member.is_leaving
 
     def is_our_turn_to_retry(self, seed: Address) -> bool:
         """Decide whether to retry a seed now, or to leave that to other members."""

@@ -167,6 +167,11 @@ class SerfState(GoStruct, frozen=True, tag=2):
     )
     """The sender's name, if it vouches for the members that it lists as alive. This is
     an extension too."""
+    leaving_ltimes: Annotated[
+        dict[NodeName, int], replace(_LTIMES_BY_NAME, omitempty=True)
+    ] = field(default_factory=dict, name="gcl")
+    """The time of the leave intent of each member that has not finished leaving. This
+    is an extension too."""
 
 
 # --- Queries --------------------------------------------------------------------------

@@ -81,6 +81,10 @@ class ChangeTracker:
 
     def member_updated(self, member: Member) -> None:
         """Report a member's new state, if it differs from the last reported one."""
+        last = self._last_changes.get(member.name)
+        if last is not None and self._has_vanished(last.member, successor=member):
+            # The successor took the name before the failure was detected.
+            self.member_updated(replace(last.member, status=Status.DEAD))
         kind = _classify(member, self._last_changes.get(member.name))
         if kind is not None:
             change = Change(kind=kind, member=member)
@@ -99,6 +103,17 @@ class ChangeTracker:
             self._report(Change(kind=ChangeKind.LEFT, member=departed))
         self._report(MemberReaped(member))
 
+    def _has_vanished(self, member: Member, *, successor: Member) -> bool:
+        """Return whether a live member has lost its name, and has no other."""
+        if member.status not in LIVE_STATUSES or member.key == successor.key:
+            return False
+        # The loser of a name conflict goes on under its fallback name.
+        return member.key is None or not any(
+            change.member.key == member.key and change.member.status in LIVE_STATUSES
+            for name, change in self._last_changes.items()
+            if name != member.name
+        )
+
 
 def _classify(member: Member, last: Change | None) -> ChangeKind | None:
     """
@@ -115,6 +130,8 @@ def _classify(member: Member, last: Change | None) -> ChangeKind | None:
         kind = ChangeKind.LEFT if member.status is Status.LEFT else ChangeKind.FAILED
         return kind if last is not None and last.kind is not kind else None
     if last is None or last.member.status not in LIVE_STATUSES:
+        return ChangeKind.JOINED
+    if member.key != last.member.key:
         return ChangeKind.JOINED
     if member.tags != last.member.tags or member.address != last.member.address:
         return ChangeKind.UPDATED

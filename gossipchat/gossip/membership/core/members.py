@@ -68,8 +68,8 @@ LIST_BYTES_PER_MEMBER = 3300
 ``MIN_LIST_BYTES``."""
 
 DIGEST_BYTES = 4
-"""Size of the digest of a member list. It need not resist forgery, because a forged
-digest can only delay a push/pull."""
+"""Size of a digest of members. It need not resist forgery, because a forged digest can
+only delay a push/pull."""
 
 _by_position = attrgetter("position")
 
@@ -171,6 +171,7 @@ class MemberRecord(Struct, eq=False):
     """The last few round-trip times that were used to update our coordinate."""
     suspicion: Suspicion | None = None
     serf_status: SerfStatus = SerfStatus.FAILED
+    """Change another member's with ``Members.set_serf_status``."""
     status_ltime: int = 0
     """The Lamport time of the newest join or leave intent about the member."""
     is_rejoining: bool = False
@@ -190,9 +191,10 @@ class MemberRecord(Struct, eq=False):
     """When this node last passed on a claim about the member's current state."""
     position: int = 0
     """The member's position on the ring, derived from its name."""
-    term: int = 0
-    """The value that the member contributes to ``Members.digest`` by XOR, or 0 if the
-    member is not live."""
+    live_term: int = 0
+    """The value that the member contributes to ``Members.live_digest`` by XOR."""
+    dead_term: int = 0
+    """The value that the member contributes to ``Members.dead_digest`` by XOR."""
     checksum: int = -1
     """A CRC-32 of ``address``, ``meta`` and ``vsn``, or -1 until they are all known.
     Change those fields with ``set_record``, which keeps it up to date."""
@@ -225,6 +227,11 @@ class MemberRecord(Struct, eq=False):
         return self.state <= State.SUSPECT
 
     @property
+    def is_leaving(self) -> bool:
+        """Whether the member has sent a leave intent, but has not left yet."""
+        return self.serf_status is SerfStatus.LEAVING
+
+    @property
     def is_paused(self) -> bool:
         """Whether the member is a suspect whose process is paused (see ``pause``)."""
         return self.suspicion is not None and self.suspicion.paused_until is not None
@@ -237,11 +244,7 @@ class MemberRecord(Struct, eq=False):
     @property
     def may_be_partitioned(self) -> bool:
         """Whether the member has fallen silent, and this node does not know why."""
-        if (
-            self.crash_confirmed
-            or self.is_paused
-            or self.serf_status is SerfStatus.LEAVING
-        ):
+        if self.crash_confirmed or self.is_paused or self.is_leaving:
             return False
         return self.status in (Status.SUSPECT, Status.DEAD)
 
@@ -390,6 +393,8 @@ class Members:
         """The members that are currently suspect, by name."""
         self.agents: set[NodeName] = set()
         """The names of the live Serf agents."""
+        self.dead_digest = 0
+        """A hash of the names of the dead members, without those that have left."""
         self._rng = rng
         self._by_key: dict[AuthorKey, MemberRecord] = {}
         self._by_name = {local.name: local}
@@ -426,15 +431,13 @@ class Members:
         return len(self._ring) + len(self.suspects)
 
     @property
-    def digest(self) -> int:
+    def live_digest(self) -> int:
         """
-        A hash of the names and incarnations of the live members, including this node.
+        A hash of the records and leave intents of the live members, including ours.
 
         It is the XOR of one term per member, so a change updates it in constant time.
         """
-        local = self.local
-        local_term = digest_term(local.incarnation, local.name) if local.is_live else 0
-        return self._digest_of_others ^ local_term
+        return self._digest_of_others ^ _live_term(self.local)
 
     def others(self) -> Iterator[MemberRecord]:
         """Iterate over all members except this node."""
@@ -480,6 +483,7 @@ class Members:
         if member.name not in self._by_name and self.has_room(member.name, b"", {}):
             self._by_name[member.name] = member
             self._charge(member)
+            self._update_digests(member)
 
     def has_room(self, name: NodeName, meta: bytes, tags: Mapping[str, str]) -> bool:
         """Return whether a new or updated member fits within the memory limit."""
@@ -505,11 +509,14 @@ class Members:
 
     def set_incarnation(self, member: MemberRecord, incarnation: int) -> None:
         """Change only the incarnation of another member, which must be alive."""
-        self._digest_of_others ^= member.term
         member.incarnation = incarnation
         member.spread_at = NEVER
-        member.term = digest_term(incarnation, member.name)
-        self._digest_of_others ^= member.term
+        self._update_digests(member)
+
+    def set_serf_status(self, member: MemberRecord, status: SerfStatus) -> None:
+        """Change the Serf status of a member that is in the list."""
+        member.serf_status = status
+        self._update_digests(member)
 
     def put_in_table(self, member: MemberRecord) -> None:
         """Add a record to the list and the SWIM table, and index it by its state."""
@@ -522,11 +529,9 @@ class Members:
                 self._by_key[member.key] = member
         elif member.state is State.SUSPECT:
             self.suspects[member.name] = member
-        if member.is_live and member is not self.local:
-            member.term = digest_term(member.incarnation, member.name)
-            self._digest_of_others ^= member.term
-            if member.key is None:
-                self.agents.add(member.name)
+        if member.is_live and member is not self.local and member.key is None:
+            self.agents.add(member.name)
+        self._update_digests(member)
         if not member.in_table:
             self._add_to_probe_order(member)
 
@@ -537,6 +542,7 @@ class Members:
         if member is None:
             return
         self._remove_key(member)
+        self._set_terms(member, live=0, dead=0)
         if not member.in_table:
             return
         self._remove_from_live(member)
@@ -684,9 +690,19 @@ class Members:
         if member.key is not None and self._by_key.get(member.key) is member:
             del self._by_key[member.key]
 
+    def _update_digests(self, member: MemberRecord) -> None:
+        if member is self.local:
+            return
+        dead_term = digest_term(member.name) if member.status is Status.DEAD else 0
+        self._set_terms(member, live=_live_term(member), dead=dead_term)
+
+    def _set_terms(self, member: MemberRecord, *, live: int, dead: int) -> None:
+        self._digest_of_others ^= member.live_term ^ live
+        self.dead_digest ^= member.dead_term ^ dead
+        member.live_term = live
+        member.dead_term = dead
+
     def _remove_from_live(self, member: MemberRecord) -> None:
-        self._digest_of_others ^= member.term
-        member.term = 0
         self.suspects.pop(member.name, None)
         self.agents.discard(member.name)
         index = bisect_left(self._ring, member.position, key=_by_position)
@@ -701,3 +717,12 @@ class Members:
         self._table = [member for member in self._table if member.in_table]
         self._rng.shuffle(self._table)
         self._probe_index = 0
+
+
+def _live_term(member: MemberRecord) -> int:
+    if not member.is_live:
+        return 0
+    # Two runs of a member can have the same incarnation, so the record counts too.
+    return digest_term(
+        member.incarnation, member.name, member.checksum, int(member.is_leaving)
+    )

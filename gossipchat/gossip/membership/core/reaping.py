@@ -5,7 +5,7 @@ from gossipchat.gossip.effects import MemberForgotten, Notify
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core import diagnosis
-from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
+from gossipchat.gossip.membership.core.members import MemberRecord
 from gossipchat.gossip.membership.core.state import MembershipState, after
 from gossipchat.gossip.membership.events import Effect, Status
 from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, ROUTE_TAG
@@ -106,4 +106,4 @@ def _is_expected_after_restart(member: MemberRecord) -> bool:
     if member.status is Status.LEFT or _is_ephemeral(member):
         return False
     # Of two members that are stopped together, one misses the end of the other's leave.
-    return member.serf_status is not SerfStatus.LEAVING
+    return not member.is_leaving

@@ -62,7 +62,8 @@ MAX_CATCH_UPS = 6
 
 MAX_SKIPPED = 29
 """Maximum number of consecutive periodic push/pulls that are skipped because the
-digests match. Some are still needed, because digests do not cover Serf's intents."""
+digests match. Some are still needed, because two different lists can have the same
+digest."""
 
 EVENTS_PER_REPAIR = EVENT_SLOTS // 4
 """Number of user events after which a node starts a push/pull. It thus has several
@@ -479,9 +480,13 @@ def _as_alive(node: NodeState, address: Address) -> Alive:
 
 # --- Digests --------------------------------------------------------------------------
 #
-# The ack to a gossipchat node's probe carries a digest of the live members, their
-# incarnations and Serf's event clock. Comparing digests shows whether a push/pull is
-# needed.
+# The ack to a gossipchat node's probe carries a digest. Comparing digests shows whether
+# a push/pull is needed, so they must cover whatever decides a member's status.
+#
+# The first part covers the live members and Serf's event clock. If there are dead
+# members, a second part covers their names, because one node may list a member as dead
+# and another as left. A newcomer never learns of earlier deaths, so that part can
+# differ for a day. It therefore only keeps periodic push/pulls from being skipped.
 #
 # An old digest may differ only because an update was still spreading at the time, so
 # only those from the last few periods are used. That is enough. Each node probes its
@@ -490,17 +495,17 @@ def _as_alive(node: NodeState, address: Address) -> Alive:
 
 
 def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
-    """Start a push/pull with a random member, unless all recent digests match ours."""
+    """Start a push/pull, if possible with a member whose digest differs from ours."""
     timer = after(_push_pull_interval(state), run_periodic_push_pull)
     partners = state.members.choose_alive(1)
 
     cutoff = now - DIGEST_MAX_AGE_PERIODS * state.config.probe_interval
-    recent_digests = {
-        member.digest for member in state.members if _has_digest_since(member, cutoff)
-    }
+    compared = [member for member in state.members if _has_digest_since(member, cutoff)]
+    digest = current_digest(state)
+    differing = [member for member in compared if member.digest != digest]
     # Serf agents send no digests, so a push/pull with one is never skipped.
     partner_has_identity = any(partner.key for partner in partners)
-    in_sync = partner_has_identity and recent_digests == {current_digest(state)}
+    in_sync = partner_has_identity and bool(compared) and not differing
     # Equal event clocks do not show that no event is missing in between.
     in_sync = in_sync and not state.serf.event_repairs_due
     # While a group fails or returns, the lists differ anyway, and the links are faster.
@@ -510,6 +515,8 @@ def run_periodic_push_pull(state: MembershipState, now: float) -> list[Effect]:
         state.push_pull.skipped += 1
         return [Count("push_pulls.skipped"), timer]
 
+    if partner_has_identity and differing:
+        partners = [state.rng.choice(differing)]
     state.push_pull.skipped = 0
     state.serf.event_repairs_due = max(0, state.serf.event_repairs_due - 1)
     effects = [
@@ -545,7 +552,7 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     probe period.
     """
     push_pull = state.push_pull
-    digest = current_digest(state)
+    digest = _live_digest(state)
     if push_pull.stable_digest != digest:
         push_pull.stable_digest = digest
         push_pull.stable_since = now
@@ -607,8 +614,13 @@ def digest_for(state: MembershipState, recipient: NodeName, now: float) -> bytes
 
 
 def current_digest(state: MembershipState) -> bytes:
-    """Return the digest of the live members and Serf's event clock."""
-    combined = state.members.digest ^ digest_term(state.serf.event_clock.value)
+    """Return the digest of the member list and Serf's event clock."""
+    dead = state.members.dead_digest
+    return _live_digest(state) + (dead.to_bytes(DIGEST_BYTES) if dead else b"")
+
+
+def _live_digest(state: MembershipState) -> bytes:
+    combined = state.members.live_digest ^ digest_term(state.serf.event_clock.value)
     return combined.to_bytes(DIGEST_BYTES)
 
 
@@ -619,7 +631,7 @@ def _find_member_ahead(
     Return a member whose member list seems to be newer than ours, if there is one.
 
     This is the member that acked most recently, provided that the last two members to
-    ack reported the same digest and that it differs from ours.
+    ack reported the same digest of the live members and that it differs from ours.
     """
     acks = islice(reversed(state.probing.recent_acks), CATCH_UP_ACK_COUNT)
     members = state.members.named(dict.fromkeys(acks))
@@ -630,7 +642,8 @@ def _find_member_ahead(
     cutoff = state.push_pull.stable_since + DIGEST_REFRESH_INTERVAL
     if not (_has_digest_since(latest, cutoff) and _has_digest_since(previous, cutoff)):
         return None
-    if latest.digest != previous.digest or latest.digest == our_digest:
+    their_digest = latest.digest[:DIGEST_BYTES]
+    if their_digest == our_digest or not previous.digest.startswith(their_digest):
         return None
     return latest
 

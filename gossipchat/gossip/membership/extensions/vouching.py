@@ -16,11 +16,7 @@ from typing import NamedTuple
 
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import Count, WantLink
-from gossipchat.gossip.membership.core.members import (
-    MAX_INCARNATION,
-    MemberRecord,
-    SerfStatus,
-)
+from gossipchat.gossip.membership.core.members import MAX_INCARNATION, MemberRecord
 from gossipchat.gossip.membership.core.state import GROUP_SIZE, MembershipState
 from gossipchat.gossip.membership.events import Effect, Status
 from gossipchat.gossip.membership.extensions import claims
@@ -237,4 +233,4 @@ def _is_renewed(state: MembershipState, member: MemberRecord, now: float) -> boo
 
 def _can_vouch_for(member: MemberRecord) -> bool:
     # A new incarnation would override the leave message that is about to come.
-    return member.state is State.ALIVE and member.serf_status is not SerfStatus.LEAVING
+    return member.state is State.ALIVE and not member.is_leaving

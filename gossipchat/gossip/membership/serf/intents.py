@@ -12,6 +12,10 @@ pings throughout, so that it is not suspected before the cluster learns that it 
 
 A node that still has messages to deliver sends the intent ahead of those phases. Others
 can then take over its work, while its links and relays keep working as before.
+
+An intent names a member but not its run, so a late leave intent can be applied to the
+member's successor. Only the member knows whether it is leaving. A node therefore shows
+it the intent (``updates.check_leave``), and a member that is staying refutes it.
 """
 
 from gossipchat.base.types import NodeName
@@ -36,7 +40,11 @@ from gossipchat.gossip.membership.events import (
     Status,
 )
 from gossipchat.gossip.membership.swim.refutation import announce_leave
-from gossipchat.gossip.membership.swim.updates import mark_left
+from gossipchat.gossip.membership.swim.updates import (
+    check_leave,
+    mark_left,
+    schedule_leave_check,
+)
 from gossipchat.gossip.wire.memberlist import State, UserMessage
 from gossipchat.gossip.wire.serf import (
     Intent,
@@ -123,14 +131,19 @@ def handle_intent(
         effects += _prune_reaped_member(state, intent)
         if not _buffer_intent(state, intent, now):
             return effects
-    elif _must_refute(state, intent):
-        return effects + broadcast_join(state)
+    elif _is_false_leave(state, intent):
+        return effects + _refute_leave(state, intent, is_gossip=body is not None)
     elif intent.ltime <= member.status_ltime:
         return effects
     elif isinstance(intent, JoinIntent):
         effects += _apply_join_intent(state, member, intent, now)
     else:
         effects += _apply_leave_intent(state, member, intent, now)
+        if member.is_leaving and body is None:
+            # A push/pull mostly lists runs that have ended, so do not wait.
+            effects += check_leave(state, member.name, intent.ltime, now)
+        elif member.is_leaving:
+            effects.append(schedule_leave_check(state, member))
 
     if body is not None and state.broadcasts.fits(user_message(body)):
         effects.append(Spread(UserMessage(body)))
@@ -141,30 +154,45 @@ def merge_intent(state: MembershipState, intent: Intent, now: float) -> list[Eff
     """
     Apply an intent that another node's push/pull implies.
 
-    The intent is gossiped only if it decides between dead and left. Digests cover only
-    live members, so the other nodes would not notice that they need a push/pull.
+    The intent is gossiped only if it decides between dead and left. The other nodes
+    would otherwise report a false death, or miss a real one, until their own push/pull.
     """
     member = state.members.get(intent.node)
     if member is None:
         return handle_intent(state, intent, body=None, now=now)
     is_leave = isinstance(intent, LeaveIntent)
     is_known_leave = member.serf_status is SerfStatus.LEFT and not member.is_rejoining
-    if is_leave and not is_known_leave and intent.ltime == member.status_ltime:
+    is_tie = intent.ltime == member.status_ltime and member.state is not State.ALIVE
+    if is_leave and is_tie and not is_known_leave and not member.is_leaving:
         # The leave intent was lost, so this is the time of the preceding join. Serf
         # adds one in every push/pull, which lets an old leave overtake a later join.
+        # A member that is alive may be a successor whose join intent is still to come.
         intent = LeaveIntent(ltime=intent.ltime + 1, node=intent.node)
     is_correction = member.status is (Status.DEAD if is_leave else Status.LEFT)
     body = encode_serf(intent) if is_correction else None
     return handle_intent(state, intent, body, now)
 
 
-def _must_refute(state: MembershipState, intent: Intent) -> bool:
+def _is_false_leave(state: MembershipState, intent: Intent) -> bool:
     """Return whether an intent wrongly says that this node is leaving."""
     if not isinstance(intent, LeaveIntent) or intent.node != state.local.name:
         return False
+    return state.local.serf_status is SerfStatus.ALIVE
+
+
+def _refute_leave(
+    state: MembershipState, intent: Intent, *, is_gossip: bool
+) -> list[Effect]:
+    local = state.local
     # On a tie with our join intent, each member keeps whichever it received first.
-    is_current = intent.ltime >= state.local.status_ltime
-    return is_current and state.local.serf_status is SerfStatus.ALIVE
+    if intent.ltime >= local.status_ltime:
+        return broadcast_join(state)
+    if not is_gossip:
+        return []  # The other node gets our join intent from the same push/pull.
+    # The sender has missed our join intent. The ack to its ping will carry this copy.
+    join = encode_serf(JoinIntent(ltime=local.status_ltime, node=local.name))
+    intents = state.broadcasts.intents
+    return [*state.broadcasts.put(intents, user_message(join), about=local.name)]
 
 
 def _broadcast(state: MembershipState, intent: Intent) -> list[Effect]:
@@ -225,8 +253,8 @@ def _apply_join_intent(
             return []  # The time of the leave is unknown, so the join may be older.
         return [after(REJOIN_TIMEOUT, _fail_rejoin, member.name)]
     effects: list[Effect] = []
-    if member.serf_status is SerfStatus.LEAVING:
-        member.serf_status = SerfStatus.ALIVE
+    if member.is_leaving:
+        state.members.set_serf_status(member, SerfStatus.ALIVE)
         effects.append(Notify(LeaveIntentChanged(member.name)))
     # The time is needed on disk only to override a leave, and a newcomer has none.
     is_newcomer = not previous_ltime and member.incarnation == 1
@@ -239,7 +267,7 @@ def _fail_rejoin(state: MembershipState, name: NodeName, now: float) -> list[Eff
     if member is None or not member.is_rejoining:
         return []
     member.is_rejoining = False
-    member.serf_status = SerfStatus.FAILED
+    state.members.set_serf_status(member, SerfStatus.FAILED)
     if member.state is State.LEFT:
         # At the same incarnation, the old leave message would win again.
         incarnation = min(member.incarnation + 1, MAX_INCARNATION)
@@ -257,10 +285,10 @@ def _apply_leave_intent(
     member.is_rejoining = False
     effects: list[Effect] = []
     if member.serf_status is SerfStatus.ALIVE:
-        member.serf_status = SerfStatus.LEAVING
+        state.members.set_serf_status(member, SerfStatus.LEAVING)
         effects.append(Notify(LeaveIntentChanged(member.name)))
     elif not member.is_live and member is not state.local:
-        effects += mark_left(member, now)
+        effects += mark_left(state, member, now)
 
     if not intent.prune or member is state.local:
         return effects

@@ -29,7 +29,6 @@ from gossipchat.base.types import Address, NodeName, batched
 from gossipchat.gossip.effects import Count, Notify, RequestCompleted, RequestRejected
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.coordinates import distance
-from gossipchat.gossip.membership.core.members import SerfStatus
 from gossipchat.gossip.membership.core.state import LeavePhase, MembershipState, after
 from gossipchat.gossip.membership.core.workload import Step
 from gossipchat.gossip.membership.events import Effect, Status
@@ -367,10 +366,11 @@ def local_state(state: MembershipState, now: float) -> bytes:
     """
     Encode Serf's part of a push/pull: clocks, intents and recent events.
 
-    Members that are about to leave are omitted. The receiver treats any listed member
-    that has not left as having joined at the listed time. It would then ignore the real
-    leave intent, which has the same time, and report the departure as a failure.
-    Members that are rejoining are omitted too, or their join would pass for a leave.
+    Members that are about to leave have a field of their own. Serf treats any listed
+    member that has not left as having joined at the listed time. It would then ignore
+    the real leave intent, which has the same time, and report the departure as a
+    failure. Members that are rejoining are omitted, or their join would pass for a
+    leave.
 
     A member that sent its own leave message is listed as left even if its intent was
     lost.
@@ -378,14 +378,17 @@ def local_state(state: MembershipState, now: float) -> bytes:
     members = [
         member
         for member in state.members
-        if (member.status_ltime or member.in_table)
-        and member.serf_status is not SerfStatus.LEAVING
-        and not member.is_rejoining
+        if (member.status_ltime or member.in_table) and not member.is_rejoining
     ]
     del members[MAX_NODES:]
     serf_state = wire.SerfState(
         ltime=state.serf.clock.value,
-        status_ltimes={member.name: member.status_ltime for member in members},
+        status_ltimes={
+            each.name: each.status_ltime for each in members if not each.is_leaving
+        },
+        leaving_ltimes={
+            each.name: each.status_ltime for each in members if each.is_leaving
+        },
         left_members=tuple(
             member.name for member in members if member.status is Status.LEFT
         ),
@@ -488,6 +491,8 @@ def _implied_intents(remote: wire.SerfState) -> Iterator[wire.Intent]:
     left = dict.fromkeys(remote.left_members)
     for name in left:
         yield LeaveIntent(ltime=remote.status_ltimes.get(name, 0), node=name)
+    for name, ltime in remote.leaving_ltimes.items():
+        yield LeaveIntent(ltime=ltime, node=name)
     for name, ltime in remote.status_ltimes.items():
         if name not in left:
             yield JoinIntent(ltime=ltime, node=name)

@@ -11,7 +11,7 @@ from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import Address, AuthorKey
+from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.members import MemberRecord, SerfStatus
@@ -30,11 +30,15 @@ from gossipchat.gossip.membership.identity import (
     verified_key,
 )
 from gossipchat.gossip.membership.swim.refutation import refute_alive, refute_suspicion
-from gossipchat.gossip.wire.memberlist import Alive, Dead, State
-from gossipchat.gossip.wire.serf import LeaveIntent
+from gossipchat.gossip.wire.memberlist import Alive, Dead, State, UserMessage
+from gossipchat.gossip.wire.serf import LeaveIntent, encode_serf
 
 DEFERRED_CLAIM_TTL = 30.0
 """Seconds for which a claim that a member has moved can still be retried."""
+
+LEAVE_CHECK_PERIODS = 2
+"""Number of probe periods between checks that a member is really leaving. Most leaves
+have finished before the first check."""
 
 MAX_NAMES_PER_DEVICE = 4
 """Maximum number of members with the same key in a team. A device leaves a record
@@ -94,10 +98,10 @@ def apply_dead(
     return []
 
 
-def mark_left(member: MemberRecord, now: float) -> list[Effect]:
+def mark_left(state: MembershipState, member: MemberRecord, now: float) -> list[Effect]:
     """Record that a member that seemed to have failed actually left on purpose."""
     previous_status = member.status
-    member.serf_status = SerfStatus.LEFT
+    state.members.set_serf_status(member, SerfStatus.LEFT)
     effects = [persist_member(member, now)]
     if member.status is not previous_status:
         effects.append(member.notify_changed(previous_status))
@@ -118,8 +122,8 @@ def _mark_dead(
     state.members.set_state(member, claim.incarnation, new_state, now)
     member.accused_by = claim.by
     if was_live:
-        was_leaving = member.serf_status is SerfStatus.LEAVING
-        member.serf_status = SerfStatus.LEFT if was_leaving else SerfStatus.FAILED
+        outcome = SerfStatus.LEFT if member.is_leaving else SerfStatus.FAILED
+        state.members.set_serf_status(member, outcome)
     effects: list[Effect] = [Spread(claim)]
     if member.status is previous_status:
         return effects
@@ -239,7 +243,8 @@ def _add_member(state: MembershipState, claim: Alive, now: float) -> list[Effect
         member.status_ltime = intent.ltime
         if isinstance(intent, LeaveIntent):
             member.serf_status = SerfStatus.LEAVING
-    return effects + _mark_alive(state, member, claim, now)
+    effects += _mark_alive(state, member, claim, now)
+    return effects + check_leave(state, member.name, member.status_ltime, now)
 
 
 def _update_member(
@@ -300,8 +305,12 @@ def _mark_alive(
     reason = _describe_arrival(arrival, moved=member.address != claim.address)
     previous_tags = member.tags
     previous_fields = _stored_fields(member)
+    previous_key = member.key
 
     effects = _adopt_record(state, member, claim, now)
+    if arrival is not _Arrival.JOINED and member.key != previous_key:
+        # Another node has the name now, and it has not announced a leave.
+        state.members.set_serf_status(member, SerfStatus.ALIVE)
     _set_alive(state, member, arrival, claim.incarnation, now)
 
     # A recovery changes nothing on disk, however many members a heal brings back.
@@ -358,7 +367,7 @@ def _set_alive(
     if arrival is _Arrival.RECOVERED:
         state.healing.returned.put(member.name, now)
     if arrival in (_Arrival.RECOVERED, _Arrival.RETURNED):
-        member.serf_status = SerfStatus.ALIVE
+        member.serf_status = SerfStatus.ALIVE  # ``set_state`` updates the digests.
     if not member.is_live:
         state.last_addresses.pop(member.name, None)
     member.crash_confirmed = False
@@ -478,6 +487,32 @@ def _longest_unused(members: list[MemberRecord]) -> MemberRecord | None:
 # --- Not in the paper: members that return or move ------------------------------------
 
 
+def check_leave(
+    state: MembershipState, name: NodeName, ltime: int, now: float
+) -> list[Effect]:
+    """
+    Show a member its leave intent, and keep doing so until it has left or refuted it.
+
+    An intent has only a name, so it may be from an earlier run of the member. The
+    current run may never hear of it otherwise, or this node may have missed its answer.
+    """
+    member = state.members.get(name)
+    if member is None or not member.is_leaving or member.status_ltime != ltime:
+        return []
+    if member is state.local or not state.members.can_reach(member):
+        return []
+    intent = UserMessage(encode_serf(LeaveIntent(ltime=ltime, node=name)))
+    # The ping makes a stranger drop the packet, and its ack carries the refutation.
+    packet = member.packet(state.ping(name), intent)
+    return [packet, schedule_leave_check(state, member)]
+
+
+def schedule_leave_check(state: MembershipState, member: MemberRecord) -> Effect:
+    """Return the timer for the next ``check_leave`` of a member."""
+    delay = LEAVE_CHECK_PERIODS * state.config.probe_interval
+    return after(delay, check_leave, member.name, member.status_ltime)
+
+
 def retry_deferred_claim(state: MembershipState, now: float) -> list[Effect]:
     """
     Retry one rejected address change for a member that is no longer alive.
@@ -511,14 +546,16 @@ def _prompt_if_ambiguous(
     state: MembershipState, member: MemberRecord | None, claim: Alive, now: float
 ) -> list[Effect]:
     """
-    Ask a member to announce itself again if one incarnation has two different records.
+    Ask a member to announce itself again if incarnations cannot order two records.
 
-    That happens if it changes its tags while another member vouches for it. Neither
-    claim overrides the other, and the digests of the member lists would still match.
+    One incarnation has two records if the member changes its tags while another member
+    vouches for it, or restarts without its data. With a new key, it also starts
+    counting again, so a lower incarnation may be the newer one.
     """
-    if member is None or member.key is None or member.state is not State.ALIVE:
+    if member is None or member.state is not State.ALIVE:
         return []
-    if claim.incarnation != member.incarnation:
+    has_other_key = verified_key(claim.meta, claim.node, state.label) != member.key
+    if claim.incarnation != member.incarnation and not has_other_key:
         return []
     if not state.cooldowns.allows(("accused", member.name), 1.0, now):
         return []

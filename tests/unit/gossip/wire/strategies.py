@@ -118,6 +118,7 @@ serf_messages = instances_of(
     timeout_ns=u63,
     is_gossipchat=st.booleans(),
     voucher=names,
+    leaving_ltimes=st.dictionaries(names, u64, max_size=5),
     tags=tags,
     vsn=vsns,
     keys=st.none() | tuples_of(texts),

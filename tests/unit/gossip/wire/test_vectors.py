@@ -50,7 +50,7 @@ def assert_fields_match(message: Any, expected: dict[str, Any]) -> None:
             assert list(value) == list(go_fields[go_name] or ())
         elif name == "events":
             assert list(value) == list(map(as_events, go_fields[name]["non_nil"]))
-        elif name in ("is_gossipchat", "voucher"):
+        elif name in ("is_gossipchat", "voucher", "leaving_ltimes"):
             assert not value
         elif name not in ("filters", "digest"):  # These have separate tests.
             assert value == go_fields[go_name]

@@ -388,13 +388,17 @@ def test_work_queue_reports_an_exception_in_one_step_and_runs_the_rest() -> None
 # --- Serf's state ---------------------------------------------------------------------
 
 
-def test_serf_state_lists_intent_times_but_omits_members_that_are_leaving() -> None:
-    """The receiver would mistake the time of Bob's leave intent for that of a join."""
+def test_serf_state_lists_members_that_are_leaving_apart_from_the_others() -> None:
+    """An agent would mistake the time of Bob's leave intent for that of a join."""
     node = Harness().start(BOB, EVE)
 
     node.receive(b.serf(JoinIntent(7, EVE)), b.serf(LeaveIntent(9, BOB)))
     assert serf_state_of(node) == SerfState(
-        ltime=10, status_ltimes={ME: 0, EVE: 7}, event_ltime=1, query_ltime=1
+        ltime=10,
+        status_ltimes={ME: 0, EVE: 7},
+        leaving_ltimes={BOB: 9},
+        event_ltime=1,
+        query_ltime=1,
     )
 
     # Eve also counts as having left, although she sent no leave intent.
@@ -544,6 +548,7 @@ def test_outdated_state_digests_have_no_effect_on_when_push_pulls_start() -> Non
         (alive("joe"), True),
         (alive(EVE, incarnation=2), True),
         (dead(EVE, by=BOB), True),
+        (b.serf(LeaveIntent(3, EVE)), True),
         (b.serf(UserEventMessage(3, "deploy", b"", coalesce=True)), True),
         (suspect(EVE, by=BOB), False),
     ],
@@ -560,6 +565,47 @@ def test_state_digest_covers_live_members_their_incarnations_and_user_events(
     assert (digest_of(unchanged) != digest_of(updated)) == changes_digest
     # Eve is a Serf agent, so she is not sent a digest.
     assert digest_of(unchanged, pinged_by=EVE) == b""
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        pytest.param([alive(EVE)], [alive(EVE, meta=b"role")], id="tags"),
+        pytest.param([alive(EVE)], [alive(EVE, address=b.address_of("x"))], id="place"),
+        pytest.param(
+            [alive(EVE), dead(EVE, by=BOB)],
+            [alive(EVE), dead(EVE, by=BOB), b.serf(LeaveIntent(3, EVE))],
+            id="dead-or-left",
+        ),
+    ],
+)
+def test_state_digests_differ_if_nodes_disagree_about_one_incarnation(
+    first: list[Message], second: list[Message]
+) -> None:
+    digests = set()
+    for messages in (first, second):
+        node = Harness().start().add_nodes(BOB)
+        node.receive(*messages)
+        digests.add(digest_of(node))
+
+    assert len(digests) == 2
+
+
+def test_periodic_push_pull_goes_to_the_member_whose_digest_differs() -> None:
+    node = node_receiving_digests(FREQUENT_CONFIG, OURS, b"new.")
+    node.advance(4)
+
+    partners = {opened.to for opened, _ in node.advance(60).push_pulls()}
+
+    assert partners == {b.address_of(EVE)}
+
+
+def test_newcomer_does_not_try_to_catch_up_on_earlier_deaths() -> None:
+    """No push/pull would tell it of them."""
+    theirs = digest_of(Harness().start().add_nodes(BOB, EVE)) + b"dead"
+    node = node_receiving_digests(b.quiet_config(), theirs, theirs)
+
+    assert not node.advance(30).push_pulls()
 
 
 # --- After a sleep --------------------------------------------------------------------

@@ -355,11 +355,16 @@ def test_live_members_are_never_forgotten_and_cached_values_stay_correct(
         assert state.members.count <= 6
         live_count = sum(member.is_live for member in state.members)
         assert state.members.live_count == live_count
-        digest = 0
+        live_digest = 0
+        dead_digest = 0
         for member in state.members:
             if member.is_live:
-                digest ^= digest_term(member.incarnation, member.name)
-        assert state.members.digest == digest
+                record = (member.incarnation, member.name, member.checksum)
+                live_digest ^= digest_term(*record, int(member.is_leaving))
+            elif member.status is Status.DEAD:
+                dead_digest ^= digest_term(member.name)
+        assert state.members.live_digest == live_digest
+        assert state.members.dead_digest == dead_digest
 
 
 # --- Telling a member that it was declared dead ---------------------------------------
