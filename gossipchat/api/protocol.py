@@ -11,6 +11,7 @@ from gossipchat.base.errors import (
     GossipChatError,
     NoReachableMemberError,
     NoTeamError,
+    PositionError,
     RateLimitError,
     RefusedError,
     StoreError,
@@ -38,6 +39,7 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "confirmation_needed": ConfirmationNeededError,
     "store": StoreError,
     "refused": RefusedError,
+    "position": PositionError,
     "usage": UsageError,
     "internal": GossipChatError,
 }

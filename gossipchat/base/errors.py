@@ -152,7 +152,8 @@ class PositionError(UsageError):
 
     Attributes:
         position: The value to pass as ``since`` to go on with the broadcasts that
-            remain. It is 0 if the old position is not one of this data directory's.
+            remain. It is 0 if the old position is not one of this data directory's, and
+            in an error from ``gossipchat.client``.
     """
 
     def __init__(self, *args: object, position: int = 0) -> None:

@@ -10,7 +10,12 @@ from functools import partial
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import BroadcastLostError, GossipChatError, UsageError
+from gossipchat.base.errors import (
+    BroadcastLostError,
+    GossipChatError,
+    PositionError,
+    UsageError,
+)
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.base.warnings import SUBSCRIPTION_ENDED, Problem
 from gossipchat.chat.core.events import (
@@ -172,7 +177,7 @@ class BroadcastLog:
 
     def _validate(self, since: int) -> None:
         if not 0 <= since < 2**63:
-            raise UsageError(
+            raise PositionError(
                 f"since is {since}, but must be 0 or a broadcast's position"
             )
         if self.last_position is None:

@@ -184,9 +184,45 @@ def test_example_bot_answers_each_command_once_across_a_restart(
     bot.kill()
     missed = anna.say("!disk", "#alerts")
     with log.open("wb") as output:
-        lab.spawn(*arguments, output=output)
+        bot = lab.spawn(*arguments, output=output)
     (answer,) = lab.wait_for(lambda: anna.history("#alerts")[3:], "the bot resumes")
     assert answer["reply_to"] == missed
+    bot.kill()  # The next test shares the nodes.
+
+
+def test_example_bot_survives_a_command_in_an_archived_room_and_an_invalid_position(
+    nodes: list[NodeProcess],
+) -> None:
+    monitor, anna = nodes
+    lab = monitor.lab
+    log = lab.home / "bot.log"
+    script = ROOT / "docs/examples/disk_bot.py"
+    position = lab.home / "invalid-position"
+    position.write_text("99999-1")
+    arguments = (sys.executable, str(script), str(monitor.data_dir), str(position))
+    with log.open("wb") as output:
+        bot = lab.spawn(*arguments, output=output)
+    lab.wait_for(lambda: log.read_text().count("Listening") == 2, "the bot starts anew")
+    anna.say("hello", "#alerts")
+    lab.wait_for(lambda: position.read_text() != "99999-1", "the bot saves a position")
+    bot.kill()
+    bot.wait()
+
+    anna.say("!disk", "#alerts")
+    anna.request("input", room="#alerts", text="/archive")
+    lab.wait_for(lambda: monitor.request("room", room="#alerts")["is_archived"])
+    with log.open("wb") as output:
+        lab.spawn(*arguments, output=output)
+    lab.wait_for(lambda: "is archived" in log.read_text(), "the bot skips the command")
+
+    anna.request("input", room="#alerts", text="/unarchive")
+    command = anna.say("!disk", "#alerts")
+    lab.wait_for(
+        lambda: any(
+            each.get("reply_to") == command for each in anna.history("#alerts")
+        ),
+        "the bot answers the next command",
+    )
 
 
 def start_gitea(lab: Lab) -> Callable[..., None]:
