@@ -213,7 +213,7 @@ class CompleteLog:
     def obtainable(self, signed: FeedId) -> Ranges:
         return self.persisted(signed)
 
-    def expired_elsewhere(self, signed: FeedId) -> None:
+    def expired_elsewhere(self, signed: FeedId, now: float) -> None:
         return None
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:

@@ -112,6 +112,7 @@ class TeamNode(FakeNode):
             self.author,
             roster=self.roster,
             received=stored.received,
+            learned_floors=stored.learned_floors,
         )
         chat = self._make_chat(stored, replication, f"{self.name}-host")
         if self._nick is None:

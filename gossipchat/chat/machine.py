@@ -295,6 +295,7 @@ class Chat:
             effects.BatchesArrived: self._handle_batches,
             effects.HistoryFound: self.news.handle_history,
             effects.ExpiredElsewhere: self.news.handle_expired_elsewhere,
+            effects.FloorLearned: self.news.handle_floor_learned,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
             effects.ValidEntriesChanged: self._discarding.handle_report,

@@ -300,10 +300,29 @@ class ExpiredEntries(Struct, frozen=True, kw_only=True):
     last: int
     order_key: int
     """No deleted entry has a higher order key."""
+    source: AuthorKey | None = None
+    """The neighbor that reported the expiry, or None for this node's own retention."""
+
+
+MAX_LEARNED_FLOORS = 4096
+"""Number of feeds for which a node remembers an expiry elsewhere. It keeps the newest,
+because a reader that has missed an older one has almost certainly missed those too."""
+
+
+class FloorLearned(Struct, frozen=True):
+    """Entries that this node lacks have expired elsewhere. Chat saves this fact."""
+
+    floor: ExpiredEntries
+
+
+class ExpiryNoticed(Struct, frozen=True):
+    """A notification that live streams were told of news that expired elsewhere."""
+
+    missed: tuple[ExpiredEntries, ...]
 
 
 class ExpiredElsewhere(Struct, frozen=True):
-    """A neighbor's retention has deleted entries that this node lacks."""
+    """Another member's retention has deleted news that this node lacks."""
 
     feed: FeedId
     """The ID that the feed was signed with."""

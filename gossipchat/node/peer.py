@@ -115,6 +115,7 @@ ROUTES: dict[type, str] = {
     effects.BatchesArrived: CHAT,
     effects.HistoryFound: CHAT,
     effects.ExpiredElsewhere: CHAT,
+    effects.FloorLearned: CHAT,
     effects.RegisterChanged: CHAT,
     effects.ValidEntriesChanged: CHAT,
     datagrams.SendIndirectly: ROUTING,

@@ -10,6 +10,7 @@ from msgspec import field
 
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.chat.core.events import MAX_ROOM_NAMES, RememberRoom, StoredChat
+from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.feed import Feed, FeedEnd
 from gossipchat.gossip.membership.events import PersistCounter, PersistMember
 from gossipchat.gossip.membership.remembered import worth_remembering
@@ -21,7 +22,11 @@ from gossipchat.store.messages.actions import has_due_actions
 from gossipchat.store.messages.broadcasts import BroadcastTable, is_fetching_history
 from gossipchat.store.messages.discarding import read_restricted_devices
 from gossipchat.store.messages.held_replies import has_held_replies
-from gossipchat.store.messages.news_queue import has_waiting_news, read_history_ends
+from gossipchat.store.messages.news_queue import (
+    has_waiting_news,
+    read_history_ends,
+    read_learned_floors,
+)
 from gossipchat.store.people import read_people
 from gossipchat.store.private_rooms.room_keys import has_due_messages
 from gossipchat.store.private_rooms.room_records import (
@@ -54,6 +59,8 @@ class StoredState(StoredChat, frozen=True):
     """Lower arrival numbers belong to an earlier database, which this one replaced."""
     last_broadcast: int = 0
     """The position among the broadcasts that all future news will come after."""
+    learned_floors: tuple[ExpiredEntries, ...] = ()
+    """The entries that expired on other members before this node had them."""
     local_end: FeedEnd | None = None
     """Where to continue the local feed, or None if a new feed is needed."""
     received: dict[AuthorKey, int] = field(default_factory=dict)
@@ -102,6 +109,7 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
         has_due_actions=has_due_actions(database),
         has_waiting_news=has_waiting_news(database),
         history=read_history_ends(database),
+        learned_floors=read_learned_floors(database),
         is_fetching_history=is_fetching_history(database),
         last_broadcast=BroadcastTable(database).last_position(),
         private_rooms=read_summaries(database),

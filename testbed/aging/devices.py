@@ -183,6 +183,7 @@ class RunningDevice(InlineNode):
             roster=self.roster,
             received=stored.received,
             history=stored.history,
+            learned_floors=stored.learned_floors,
         )
         chat = self._make_chat(stored, replication, self.name)
         chat.people.local.name_owner(self.device.nick, is_default=True)

@@ -904,6 +904,7 @@ class SimulatedNode(Process):
             author,
             roster=roster,
             history=self.disk.news.history_ends(),
+            learned_floors=self.disk.news.learned_floors(),
         )
         return combine(
             create_membership(),

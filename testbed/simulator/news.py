@@ -4,6 +4,7 @@ from collections.abc import Callable, Container, Iterable, Sequence
 
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core import events
+from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.store.engine.database import NEWS_SCHEMA
 from gossipchat.store.messages.news_queue import (
@@ -14,6 +15,7 @@ from gossipchat.store.messages.news_queue import (
     has_waiting_news,
     items_in,
     read_history_ends,
+    read_learned_floors,
 )
 from testbed.databases import CopyableDatabase
 
@@ -45,6 +47,10 @@ class SimulatedNews:
         """Return the last sequence number of each feed's history."""
         return read_history_ends(self._database)
 
+    def learned_floors(self) -> tuple[ExpiredEntries, ...]:
+        """Return the saved floors of other members."""
+        return read_learned_floors(self._database)
+
     def add(
         self,
         request: events.Persist,
@@ -65,6 +71,7 @@ class SimulatedNews:
 
     def release(self, request: events.ReleaseNews) -> events.NewsReleased:
         """Release the next few waiting entries."""
+        self._queue.save_floors(request.learned_floors)
         self._queue.expire_elsewhere(
             request.expired, joined_key=0, now_key=request.wall_ms << COUNTER_BITS
         )

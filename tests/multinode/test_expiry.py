@@ -10,7 +10,11 @@ from gossipchat.chat.core.events import BroadcastRequest, ReportExpired
 from gossipchat.chat.delivery.news import WAIT
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.client.connection import JsonObject
+from gossipchat.gossip.effects import ExpiryNoticed
 from gossipchat.gossip.log.batch import Batch
+from gossipchat.gossip.log.clock import ALWAYS_ADOPTED_KEY
+from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.gossip.wire.frames import FeedRanges, Have
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
@@ -350,3 +354,115 @@ def test_readers_are_told_if_their_node_deletes_entries_that_were_waiting_their_
     send(team, "anna", "c")
 
     assert readers.read() == "!c"
+
+
+def replace_anna_with_cleo(team: InlineTeam, *, later: str = "") -> Readers:
+    """Bert misses what Anna deletes. Cleo then joins her briefly, and Anna goes."""
+    readers = Readers(team["bert"])
+    send(team, "anna", "a")
+    team.disconnect("bert")
+    send(team, "anna", "bc")
+    expire_all(team, "anna")
+    send(team, "anna", later)
+    team.start("cleo").wall_ms = team["anna"].wall_ms + 1000
+    team.connect("anna", "cleo")
+    team.disconnect("anna")
+    return readers
+
+
+@pytest.mark.parametrize("later", ["", "d"])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_readers_are_told_by_a_member_that_joined_after_the_expiry(
+    team: InlineTeam, later: str, restarts: bool
+) -> None:
+    readers = replace_anna_with_cleo(team, later=later)
+    if restarts:
+        team["cleo"].restart()
+
+    team.connect("bert", "cleo")
+    wait_out(team)
+
+    assert readers.read() == f"a!{later}"
+
+
+def test_expiry_is_passed_on_through_generations_of_members_that_miss_nothing(
+    team: InlineTeam,
+) -> None:
+    team.builder.invite("dora")
+    team.announce("anna", "bert")
+    readers = replace_anna_with_cleo(team)
+    team.start("dora").wall_ms = team["cleo"].wall_ms + 1000
+    newcomers = Readers(team["dora"])
+    team.connect("cleo", "dora")
+    team.disconnect("cleo")
+    wait_out(team)
+    assert newcomers.read() == ""
+    team["dora"].restart()
+
+    team.connect("bert", "dora")
+    wait_out(team)
+
+    assert readers.read() == "a!"
+
+
+def test_readers_are_told_after_a_restart_that_interrupted_the_wait(
+    team: InlineTeam,
+) -> None:
+    readers = replace_anna_with_cleo(team)
+    readers.read()
+    team.connect("bert", "cleo")
+    team.disconnect("bert")
+
+    team["bert"].restart()
+    wait_out(team)
+
+    readers.resume("position")
+    assert readers.read() == "a!"
+
+
+def test_entries_are_still_accepted_after_a_member_has_reported_their_expiry(
+    team: InlineTeam,
+) -> None:
+    readers = Readers(team["bert"])
+    team.disconnect("bert")
+    kept = send_and_capture(team, "a")
+    expire_all(team, "anna")
+    team.connect("anna", "bert")
+    wait_out(team)
+    team.disconnect("bert")
+
+    team.inject("bert", *kept)
+
+    assert readers.read() == "!a"
+
+
+def test_false_report_names_its_source_and_ends_with_the_authors_next_entry(
+    team: InlineTeam,
+) -> None:
+    """Cleo tells only Bert, and dates the expiry a century ahead."""
+    readers = Readers(team["bert"])
+    send(team, "anna", "a")
+    feed = team["anna"].author.feed
+    cleo = team.builder.device("cleo")
+    noticed: list[object] = []
+    bert = team["bert"].driver
+    bert.on_event = noticed.append
+    lie = FeedRanges.of(feed, (), 10**9, floor_order_key=ALWAYS_ADOPTED_KEY)
+    bert.feed(LinkOpened(999, cleo, dialed=False))
+    bert.feed(FrameReceived(999, Have((lie,))))
+    bert.feed(LinkEnded(999, reason=None))
+    wait_out(team)
+    (notice,) = [each for each in noticed if isinstance(each, ExpiryNoticed)]
+    assert [each.source for each in notice.missed] == [cleo]
+
+    send(team, "anna", "b")
+    assert readers.read() == "a!b"
+    team.disconnect("bert")
+    team["bert"].restart()
+    team.connect("anna", "bert")
+    wait_out(team)
+
+    readers.resume("position")
+    assert readers.read() == "a!b"
+    for node in team.nodes.values():
+        assert not node.peer.replication.has_expired_elsewhere(feed.entry(1000))

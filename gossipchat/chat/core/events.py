@@ -546,6 +546,8 @@ class NewsReleased(Struct, frozen=True, kw_only=True):
 
     news: News = News()
     waiting: tuple[WaitingFeed, ...] = ()
+    missed: tuple[effects.ExpiredEntries, ...] = ()
+    """The part of ``ReleaseNews.expired`` that has caused a notice."""
     has_more: bool = False
     failed: bool = False
 
@@ -742,6 +744,7 @@ Event = (
     | effects.ValidEntriesChanged
     | effects.HistoryFound
     | effects.ExpiredElsewhere
+    | effects.FloorLearned
     | _FromNode
     | _FromStore
     | _FromPeers
@@ -981,6 +984,8 @@ class ReleaseNews(Struct, frozen=True, kw_only=True):
     """For some feeds, the sequence number up to which to stop waiting."""
     expired: tuple[effects.ExpiredEntries, ...] = ()
     """What retention has deleted on every neighbor, so that it will not arrive."""
+    learned_floors: tuple[effects.ExpiredEntries, ...] = ()
+    """The floors to save for replication. They have no effect on the streams."""
     wall_ms: int = 0
     history_ends_at: int | None = None
     """The current order key, if the node has fetched all the history that it can."""

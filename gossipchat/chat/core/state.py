@@ -64,10 +64,10 @@ class LogView(Protocol):
         """Return the entries that have arrived or are on offer, in any branch."""
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
-        """Return whether a neighbor has said that its retention deleted an entry."""
+        """Return whether an entry is known to have expired on another member."""
 
-    def expired_elsewhere(self, signed: FeedId) -> ExpiredEntries | None:
-        """Find the news that this node lacks, and that its neighbors have deleted."""
+    def expired_elsewhere(self, signed: FeedId, now: float) -> ExpiredEntries | None:
+        """Find the news that this node lacks, and that other members have deleted."""
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """

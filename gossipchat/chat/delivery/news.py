@@ -5,7 +5,7 @@ The store releases each feed's entries in order
 (``gossipchat.store.messages.news_queue``). An entry that a member has offered is worth
 waiting for, even if the connection is lost. Any other must not block a stream, so it is
 skipped after a few seconds, and is marked if it arrives after all. If retention has
-deleted it on the neighbors, the streams also get a notice, whether or not any later
+deleted it on other members, the streams also get a notice, whether or not any later
 entry is waiting.
 
 Waits are counted in checks, so time for which the node was paused does not count.
@@ -23,11 +23,15 @@ from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.effects import (
+    MAX_LEARNED_FLOORS,
     ExpiredElsewhere,
     ExpiredEntries,
+    ExpiryNoticed,
     ExpiryQuery,
+    FloorLearned,
     HistoryEnd,
     HistoryFound,
+    Notify,
 )
 from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import span
@@ -85,6 +89,7 @@ class NewsDelivery:
         """What the next request reports."""
         self._reported = BoundedDict[FeedId, int](MAX_EXPIRING_FEEDS)
         """The last expired entry that the store knows of, which saves asking again."""
+        self._unsaved_floors = BoundedDict[FeedId, ExpiredEntries](MAX_LEARNED_FLOORS)
 
         self._unsaved_history: list[HistoryEnd] = []
         self._is_fetching_history = stored.is_fetching_history
@@ -103,6 +108,14 @@ class NewsDelivery:
         self._unsaved_history += found.ends
         return []
 
+    def handle_floor_learned(self, event: FloorLearned) -> list[Effect]:
+        """Save a floor, so that this node can still pass it on after a restart."""
+        # If the claim is false, our next entry then has a key that contradicts it.
+        self._state.clock.adopt(event.floor.order_key)
+        self._unsaved_floors.put(event.floor.feed, event.floor)
+        self._has_work = True
+        return self._next_step()
+
     def handle_expired_elsewhere(self, event: ExpiredElsewhere) -> list[Effect]:
         """Give the other neighbors a few seconds to offer what one has deleted."""
         if len(self._expiring) < MAX_EXPIRING_FEEDS:
@@ -113,7 +126,7 @@ class NewsDelivery:
     def has_unreported_expiry(self) -> bool:
         """Whether the store has yet to learn of entries that have expired elsewhere."""
         for feed in self._expiring:
-            expired = self._state.log.expired_elsewhere(feed)
+            expired = self._state.log.expired_elsewhere(feed, self._state.now)
             if expired and expired.last not in (0, self._reported.get(feed)):
                 return True
         return bool(self._expired)
@@ -173,11 +186,17 @@ class NewsDelivery:
             self._reported.put(expired.feed, expired.last)
             if self._expired.get(expired.feed) == expired:
                 del self._expired[expired.feed]
+        for floor in request.learned_floors:
+            if self._unsaved_floors.get(floor.feed) == floor:
+                del self._unsaved_floors[floor.feed]
         if request.history_ends_at is not None and not released.has_more:
             self._is_fetching_history = bool(self._lacking_history)
         self._waits = {each.feed: self._wait_for(each) for each in released.waiting}
         self._is_resuming = False
-        return _deliveries(released.news, shown=()) + self._next_step()
+        effects = _deliveries(released.news, shown=())
+        if released.missed:
+            effects.append(Notify(ExpiryNoticed(released.missed)))
+        return effects + self._next_step()
 
     def _wait_for(self, waiting: WaitingFeed) -> tuple[WaitingFeed, _Wait]:
         # Keeping the first report means that newer gaps get a full wait of their own.
@@ -196,6 +215,7 @@ class NewsDelivery:
             self._request = events.ReleaseNews(
                 skip=self._skip,
                 expired=tuple(self._expired.values()),
+                learned_floors=tuple(self._unsaved_floors.values()),
                 wall_ms=self._state.wall_ms,
                 history_ends_at=self._state.clock.value if ends_history else None,
             )
@@ -234,7 +254,7 @@ class NewsDelivery:
             last = waiting.last_seq
             if expected and not is_offered:
                 last = expected.lowest - 1
-            if self._state.log.expired_elsewhere(waiting.feed):
+            if self._state.log.expired_elsewhere(waiting.feed, self._state.now):
                 # The notice must precede the later entries.
                 self._expiring[waiting.feed] = WAIT
                 last = min(last, self._end_of_next_gap(waiting.feed))
@@ -244,7 +264,7 @@ class NewsDelivery:
     def _check_expiring(self) -> None:
         found = []
         for feed in list(self._expiring):
-            expired = self._state.log.expired_elsewhere(feed)
+            expired = self._state.log.expired_elsewhere(feed, self._state.now)
             if expired is None or expired.last == self._reported.get(feed):
                 del self._expiring[feed]
             elif not expired.last:

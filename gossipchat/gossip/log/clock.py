@@ -31,6 +31,9 @@ _YEAR_MS = 31_556_952_000
 _LOWEST_CEILING_MS = MAX_PLAUSIBLE_WALL_MS + 100 * _YEAR_MS
 """Keys that began at the latest plausible time need a century to get here."""
 
+ALWAYS_ADOPTED_KEY = _LOWEST_CEILING_MS << COUNTER_BITS
+"""The highest key that every node adopts, whatever its wall clock says."""
+
 _CEILING_RATE = 16
 """How many times faster than keys the ceiling rises. Even if an attacker has pushed all
 keys up to the ceiling, they are far below it again a moment later."""

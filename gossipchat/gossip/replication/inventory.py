@@ -41,8 +41,9 @@ MAX_REFUSED_AUTHORS = 256
 """Maximum number of authors for which a refusal is remembered and reported."""
 
 MAX_EMPTIED_FEEDS = 256
-"""Number of completely expired feeds that a new neighbor is told of. A node that has
-missed an older one has almost certainly missed one of these too."""
+"""Number of completely expired feeds, and also of learned floors, that a new neighbor
+is told of. A node that has missed an older one has almost certainly missed one of these
+too."""
 
 FEED_BYTES = 1024
 """Approximate memory for a feed in the index, including its digest."""

@@ -11,6 +11,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
 - ``catch_up`` finds out whether this node has what its neighbors have.
+- ``floors`` remembers the entries that expired before this node could fetch them.
 - ``health`` finds the members with which messages are stuck.
 - ``removals`` replicates the valid history of a team's former devices.
 
@@ -49,10 +50,15 @@ from gossipchat.gossip.replication.allowance import RefusedAuthor
 from gossipchat.gossip.replication.catch_up import CatchUp
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import Effect, Event, Link, Load
+from gossipchat.gossip.replication.floors import LearnedFloors
 from gossipchat.gossip.replication.health import CHECK_INTERVAL, DeliveryHealth
 from gossipchat.gossip.replication.history import History, salvaged_history
 from gossipchat.gossip.replication.intake import FROM_DISK
-from gossipchat.gossip.replication.inventory import EncodedBatch, Inventory
+from gossipchat.gossip.replication.inventory import (
+    MAX_EMPTIED_FEEDS,
+    EncodedBatch,
+    Inventory,
+)
 from gossipchat.gossip.replication.overlay import Overlay, RedialDue
 from gossipchat.gossip.replication.progress import STALL_TIMEOUT
 from gossipchat.gossip.replication.push_rate import PushPacer
@@ -126,6 +132,7 @@ class Replication:
         roster: DeviceRoster | None = None,
         received: Mapping[AuthorKey, int] | None = None,
         history: Mapping[FeedId, int] | None = None,
+        learned_floors: Iterable[shared.ExpiredEntries] = (),
     ) -> None:
         """
         Create the state machine.
@@ -142,6 +149,7 @@ class Replication:
             roster: The team's roster, or None outside a team.
             received: The cost of the batches that each author has had stored so far.
             history: The last sequence number of each feed's history.
+            learned_floors: What earlier runs have learned of expiries elsewhere.
         """
         self.local_key = local_key
         restricted = None
@@ -166,6 +174,7 @@ class Replication:
                 is_new=all(feed.author == local_key for feed in feeds),
                 max_feeds=config.max_feeds,
             ),
+            learned_floors=LearnedFloors(self._inventory, learned_floors),
             pacer=PushPacer(burst=config.push_burst, interval=config.push_interval),
             link_memory=MemoryCap("link_state", link_state_bytes),
         )
@@ -273,36 +282,49 @@ class Replication:
         return ranges
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:
-        """Return whether a neighbor has said that its retention deleted an entry."""
+        """Return whether an entry is known to have expired on another member."""
         return entry.seq <= self.state.floor_elsewhere(entry.feed)
 
-    def expired_elsewhere(self, signed: FeedId) -> shared.ExpiredEntries | None:
+    def expired_elsewhere(
+        self, signed: FeedId, now: float
+    ) -> shared.ExpiredEntries | None:
         """
-        Find the news that this node lacks, and that a neighbor's retention has deleted.
+        Find the news that this node lacks, and that another's retention has deleted.
 
         Returns:
             None if there is no such news. Otherwise the result ends before the first
             of it that another neighbor offers, so its ``last`` can be 0.
         """
+        state = self.state
         feeds = self.feeds_of(signed) or [self._inventory[signed]]
-        floors = (
-            (neighbor.floors[feed.id], neighbor.floor_order_keys[feed.id])
-            for neighbor in self.state.neighbors
+        floors = [
+            shared.ExpiredEntries(
+                feed=signed,
+                last=neighbor.floors[feed.id],
+                order_key=neighbor.floor_order_keys[feed.id],
+                source=neighbor.peer,
+            )
+            for neighbor in state.neighbors
             for feed in feeds
             if feed.id in neighbor.floors
-        )
-        floor, order_key = max(floors, default=(0, 0))
-        lacking = span(self.state.history.end_of(signed) + 1, floor)
-        for feed in feeds:
-            lacking = lacking.minus(feed.ranges).minus(span(1, feed.floor))
-        if not lacking or self._inventory.is_restricted(signed.author):
+        ]
+        learned = state.learned_floors.get(signed)
+        if learned is not None:
+            floors.append(learned)
+        if not floors or self._inventory.is_restricted(signed.author):
             return None
-        offered = lacking.intersection(self.obtainable(signed))
-        if offered:
-            lacking = lacking.within(1, offered.lowest - 1)
-        return shared.ExpiredEntries(
-            feed=signed, last=lacking.highest, order_key=order_key
-        )
+        floor = max(floors, key=lambda each: each.last)
+        lacking = state.learned_floors.lacking(signed, floor.last)
+        lacking = lacking.minus(span(1, state.history.end_of(signed)))
+        if not lacking:
+            return None
+        offered = self.obtainable(signed)
+        if floor is learned:
+            # Losing the link to a member that still has the entries is no expiry.
+            offered = offered.union(state.interrupted_offer(signed, now))
+        if expected := lacking.intersection(offered):
+            lacking = lacking.within(1, expected.lowest - 1)
+        return replace(floor, last=lacking.highest)
 
     def segment_up_to(self, entry: EntryId) -> Segment | None:
         """Return the last range of a feed that starts at or before an entry."""
@@ -594,6 +616,7 @@ class Replication:
                 return [
                     *self._schedule(TimerKey.DIGEST),
                     *self._schedule_health_check(),
+                    *self._report_saved_floors(now),
                 ]
             case shared.Stalled():
                 for neighbor in self.state.links.values():
@@ -655,8 +678,7 @@ class Replication:
             case frames.Want() as want:
                 pull.receive_want(self.state, sender, want)
             case frames.Lack() as lack:
-                raised = pull.receive_lack(self.state, sender, lack)
-                effects += chain.from_iterable(map(self._report_expired, raised))
+                effects = self._receive_lack(sender, lack, now)
             case frames.Graft() as graft:
                 push.receive_graft(self.state, sender, graft)
             case frames.Prune() as prune:
@@ -711,17 +733,51 @@ class Replication:
             is_new_floor = item.floor > sender.floors.get(item.feed, 0)
             has_wanted_entries = pull.receive_have(self.state, sender, item)
             if is_new_floor:
-                effects += self._report_expired(item.feed)
+                effects += self._learn_floor(sender, item, now)
             if has_wanted_entries and have.fresh:
                 effects += push.wait_or_graft(self.state, sender, item.feed, now)
             elif has_wanted_entries:
                 sender.offer(item.feed)
         return effects
 
-    def _report_expired(self, feed: FeedId) -> list[Effect]:
-        signed = self.signed_feed(feed)
-        is_affected = self.expired_elsewhere(signed) is not None
-        return [shared.ExpiredElsewhere(signed)] if is_affected else []
+    def _receive_lack(
+        self, sender: Neighbor, lack: frames.Lack, now: float
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for item in pull.receive_lack(self.state, sender, lack):
+            effects += self._learn_floor(sender, item, now)
+        return effects
+
+    def _learn_floor(
+        self, sender: Neighbor, item: frames.FeedRanges, now: float
+    ) -> list[Effect]:
+        """Save, pass on and report a neighbor's floor, if we lack entries up to it."""
+        signed = self.signed_feed(item.feed)
+        claim = shared.ExpiredEntries(
+            feed=signed,
+            last=item.floor,
+            order_key=item.floor_order_key,
+            source=sender.peer,
+        )
+        effects: list[Effect] = []
+        if floor := self.state.learned_floors.learn(claim):
+            effects.append(shared.FloorLearned(floor))
+            self.state.withdraw_interrupted_offer(signed, span(1, floor.last))
+            for neighbor in self.state.neighbors:
+                if neighbor is not sender:
+                    neighbor.tell_floors([signed])
+        if self.expired_elsewhere(signed, now) is not None:
+            effects.append(shared.ExpiredElsewhere(signed))
+        return effects
+
+    def _report_saved_floors(self, now: float) -> list[Effect]:
+        """Report the floors that the last run may have saved but not yet acted on."""
+        floors = self.state.learned_floors
+        return [
+            shared.ExpiredElsewhere(floor.feed)
+            for floor in floors.latest(floors, MAX_EMPTIED_FEEDS)
+            if self.expired_elsewhere(floor.feed, now) is not None
+        ]
 
     def _receive_digest(
         self, sender: Neighbor, digest: frames.Digest, now: float
@@ -739,6 +795,7 @@ class Replication:
             # so the neighbor could not tell otherwise that it has missed them.
             for feed in self._inventory.emptied:
                 sender.advertise(feed)
+            sender.tell_floors(self.state.learned_floors)
         if digest.ms_since_join is not None:
             self._offer_history(sender, differing, digest.ms_since_join)
 
@@ -863,6 +920,7 @@ class Replication:
             # Retry the direct link for the neighbor's own batches. If it was pruned for
             # being slow, it may have become the fastest path since.
             neighbor.graft(neighbor.peer)
+            neighbor.tell_floors()
             effects += self._enforce_limit(neighbor, now)
         return [
             *effects,
@@ -899,6 +957,7 @@ class Replication:
             *push.next_tree_changes(neighbor),
             *pull.next_lacks(self.state, neighbor, now),
             *pull.next_haves(self.state, neighbor),
+            *pull.next_floors(self.state, neighbor),
         ]
         if neighbor.digests.is_ready(is_advertising=bool(neighbor.haves)):
             is_answer = neighbor.digests.owed_answer > 0

@@ -33,7 +33,7 @@ from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.feed import REGISTERS, Feed
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
-from gossipchat.gossip.replication.inventory import EncodedBatch
+from gossipchat.gossip.replication.inventory import MAX_EMPTIED_FEEDS, EncodedBatch
 from gossipchat.gossip.replication.state import Neighbor, RangeRequest, ReplicationState
 from gossipchat.gossip.wire.frames import (
     MAX_FEEDS_PER_FRAME,
@@ -349,6 +349,32 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor, now: float) -> list[
     return [Lack(feeds=tuple(items), is_stuck=state.is_stuck)] if items else []
 
 
+def next_floors(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
+    """
+    Build the frame that passes on learned floors, if one is needed.
+
+    A floor is held back while another neighbor offers its entry, because we are then
+    about to offer it too.
+    """
+    if not neighbor.should_tell_floors:
+        return []
+    neighbor.should_tell_floors = False
+    floors = state.learned_floors.latest(neighbor.untold_floors, MAX_EMPTIED_FEEDS)
+    neighbor.untold_floors.clear()
+    items = []
+    for floor in floors:
+        feed = floor.feed
+        if any(
+            each.offered_ranges(feed).covers(floor.last) for each in state.neighbors
+        ):
+            neighbor.untold_floors[feed] = None
+        elif floor.last > neighbor.floors.get(feed, 0):
+            items.append(
+                FeedRanges.of(feed, (), floor.last, floor_order_key=floor.order_key)
+            )
+    return [Lack(feeds=tuple(items))] if items else []
+
+
 def _may_offer(neighbor: Neighbor, feed: FeedId, ranges: Ranges, now: float) -> bool:
     """Return whether a neighbor offers any of some entries, or has yet to say."""
     if not neighbor.known:
@@ -359,7 +385,7 @@ def _may_offer(neighbor: Neighbor, feed: FeedId, ranges: Ranges, now: float) -> 
 def _highest_floor(
     state: ReplicationState, feed_id: FeedId, lacking: Ranges, now: float
 ) -> tuple[int, int]:
-    """Return the highest floor of this node and its neighbors, and its order key."""
+    """Return the highest floor that this node knows of, and its order key."""
     feed = state.inventory[feed_id]
     needed = state.inventory.missing(feed_id, lacking)
     may_arrive = any(_may_offer(each, feed_id, needed, now) for each in state.neighbors)
@@ -371,25 +397,32 @@ def _highest_floor(
         for neighbor in state.neighbors
         if feed_id in neighbor.floors
     ]
+    if learned := state.learned_floors.get(feed_id):
+        elsewhere.append((learned.last, learned.order_key))
     return max([(feed.floor, feed.floor_order_key), *elsewhere])
 
 
-def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> list[FeedId]:
+def receive_lack(
+    state: ReplicationState, sender: Neighbor, lack: Lack
+) -> list[FeedRanges]:
     """
     Cancel requests that a neighbor cannot serve, so they can go to other neighbors.
 
     Returns:
-        The feeds for which the neighbor has reported a higher floor than before.
+        The items with a floor that the neighbor may not have reported before.
     """
-    sender.is_stuck = lack.is_stuck
     raised = []
     for item in lack.feeds:
         lacking = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+        if not lacking:
+            raised.append(item)  # It answers no request, and only passes on a floor.
+            continue
+        sender.is_stuck = lack.is_stuck
         sender.unlearn(item.feed, lacking)
         sender.resolve_doubt(item.feed, lacking)
         previous_floor = sender.floors.get(item.feed, 0)
         if item.floor > previous_floor:
-            raised.append(item.feed)
+            raised.append(item)
         if item.floor != previous_floor:
             sender.learn(item.feed, NO_RANGES)  # Only feeds in ``known`` have a floor.
             sender.floors[item.feed] = item.floor

@@ -281,6 +281,8 @@ class Want(_FeedList, frozen=True, tag=2):
 class Lack(_FeedList, frozen=True, tag=4):
     """
     A response to ``Want`` that lists the requested entries the sender cannot supply.
+
+    An item without ranges is unsolicited, and passes on another member's floor.
     """
 
     is_stuck: bool = False

@@ -11,7 +11,7 @@ import os
 import signal
 import sys
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -32,7 +32,7 @@ from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import LOG_LEVELS, Address, AuthorKey, NodeName
 from gossipchat.base.warnings import WarningSeverity
 from gossipchat.base.wording import without_repeated_address
-from gossipchat.gossip.effects import LinkLost, LinkMade, MemberForgotten
+from gossipchat.gossip.effects import ExpiryNoticed, LinkLost, LinkMade, MemberForgotten
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
     Joined,
@@ -94,13 +94,16 @@ class EventLog:
     Args:
         now: Returns the current time in seconds.
         call_later: Calls a function after a delay in seconds.
+        name_of: Returns the name of the member with a given identity key, if known.
     """
 
     def __init__(
         self,
         now: Callable[[], float],
         call_later: Callable[[float, Callable[[], None]], object],
+        name_of: Callable[[AuthorKey], str | None] = lambda _: None,
     ) -> None:
+        self._name_of = name_of
         self._now = now
         self._call_later = call_later
         # When the latest members reached each status.
@@ -141,12 +144,33 @@ class EventLog:
                     reason=reason.partition(":")[0],
                     is_spoofable=True,
                 )
+            case ExpiryNoticed():
+                self._log_expiry(event)
             case ForkSeen(feed, seq, is_local=False):
                 self._warn_once(
                     f"author {feed.author.hex()[:8]}/{feed.epoch}",
                     f"signed two different entries with sequence number {seq}; its host"
                     " was restored from a snapshot or cloned, or its key was stolen",
                 )
+
+    def _log_expiry(self, event: ExpiryNoticed) -> None:
+        """Name each neighbor that reported an expiry, since it cannot be verified."""
+        for source in dict.fromkeys(each.source for each in event.missed):
+            if source is None:
+                continue
+            authors = dict.fromkeys(
+                each.feed.author for each in event.missed if each.source == source
+            )
+            listed = _list_names([self._label(author) for author in authors])
+            self._write(
+                LogLevel.warn,
+                f"member {self._label(source)!r} reported that entries from {listed}"
+                " expired before this node could fetch them; live streams have been"
+                " told that something may be missing",
+            )
+
+    def _label(self, key: AuthorKey) -> str:
+        return str(self._name_of(key) or key.hex()[:8])
 
     def _log_status_change(self, change: MemberChanged) -> None:
         member = change.member
@@ -184,9 +208,7 @@ class EventLog:
             names = [name for name, each in self._unlogged.items() if each is status]
             if not names:
                 continue
-            listed = ", ".join(repr(str(name)) for name in names[:MAX_SUMMARIZED_NAMES])
-            if len(names) > MAX_SUMMARIZED_NAMES:
-                listed += f" and {len(names) - MAX_SUMMARIZED_NAMES} others"
+            listed = _list_names(names)
             text = (
                 f"more members with the status {status.value} ({len(names)}): {listed}"
             )
@@ -283,6 +305,13 @@ def log_details(event: object, name_of: Callable[[AuthorKey], str | None]) -> No
         case _:
             return
     log.debug("{text}", text=escape_unprintable(text))
+
+
+def _list_names(names: Sequence[str]) -> str:
+    listed = ", ".join(repr(str(name)) for name in names[:MAX_SUMMARIZED_NAMES])
+    if len(names) > MAX_SUMMARIZED_NAMES:
+        listed += f" and {len(names) - MAX_SUMMARIZED_NAMES} others"
+    return listed
 
 
 def escape_unprintable(text: str) -> str:

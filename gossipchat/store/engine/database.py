@@ -33,7 +33,7 @@ from gossipchat.gossip.log.batch import PREV_OFFSET
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 33
+SCHEMA_VERSION = 34
 """The value of ``PRAGMA user_version``. A change to the schema, or to the encoding of a
 column, must increment it."""
 
@@ -200,7 +200,7 @@ AFFECTS_MEMBERS = "tag IS NULL AND grant_id IS NOT NULL"
 _DEVICE_BYTES = 32
 
 NEWS_SCHEMA = f"""
-    -- For these two tables, see news_queue.
+    -- For these tables, see news_queue.
     CREATE TABLE news_feeds (
         id INTEGER PRIMARY KEY,
         author BLOB NOT NULL,
@@ -228,6 +228,15 @@ NEWS_SCHEMA = f"""
         UNIQUE (feed, seq, order_key)
     ) STRICT;
     CREATE INDEX waiting_by_order ON waiting_news (order_key);
+    -- The last entry that this node lacks and that another member has deleted.
+    CREATE TABLE learned_floors (
+        author BLOB NOT NULL,
+        epoch INTEGER NOT NULL,  -- the signed epoch
+        floor INTEGER NOT NULL,
+        order_key INTEGER NOT NULL,
+        source BLOB NOT NULL,  -- the neighbor that reported it
+        UNIQUE (author, epoch)
+    ) STRICT;
 """
 
 # Epochs and order keys (order_key) are unsigned 64-bit integers, so their columns

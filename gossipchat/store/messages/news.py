@@ -96,7 +96,9 @@ class NewsTables:
 
     def release(self, request: events.ReleaseNews) -> events.NewsReleased:
         """Release the next few waiting entries."""
-        notice = self._expire_elsewhere(request)
+        self._queue.save_floors(request.learned_floors)
+        missed = self._expire_elsewhere(request)
+        notice = self.after_expiry(has_missed=bool(missed), wall_ms=request.wall_ms)
         self._queue.skip(request.skip)
         released, has_more = self._queue.release()
         last_broadcast = self._broadcasts.add([], released) or notice.last_broadcast
@@ -111,7 +113,9 @@ class NewsTables:
             has_waiting=bool(waiting),
             notice_number=notice.notice_number,
         )
-        return events.NewsReleased(news=news, waiting=waiting, has_more=has_more)
+        return events.NewsReleased(
+            news=news, waiting=waiting, missed=tuple(missed), has_more=has_more
+        )
 
     def expire_here(self, expired: ExpiredEntries, feed_row: int) -> bool:
         """
@@ -174,16 +178,15 @@ class NewsTables:
             self.record_deleted(StreamPosition(news_number, n), highest_n=n)
             self._broadcasts.record_deleted(position)
 
-    def _expire_elsewhere(self, request: events.ReleaseNews) -> events.News:
+    def _expire_elsewhere(self, request: events.ReleaseNews) -> list[ExpiredEntries]:
         if not request.expired:
-            return events.News()
+            return []
         self._record_join(request.wall_ms)
-        has_missed = self._queue.expire_elsewhere(
+        return self._queue.expire_elsewhere(
             request.expired,
             joined_key=self._joined_key(),
             now_key=request.wall_ms << COUNTER_BITS,
         )
-        return self.after_expiry(has_missed=has_missed, wall_ms=request.wall_ms)
 
     def _record_join(self, wall_ms: int) -> None:
         query = "INSERT OR IGNORE INTO marks VALUES ('joined_at', ?)"

@@ -24,7 +24,7 @@ from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.events import StoredBatch, WaitingFeed
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.gossip.effects import ExpiredEntries, HistoryEnd
+from gossipchat.gossip.effects import MAX_LEARNED_FLOORS, ExpiredEntries, HistoryEnd
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.ranges import Ranges, span
 from gossipchat.store.engine.database import fetch_value, to_signed, to_unsigned
@@ -222,7 +222,7 @@ class NewsQueue:
 
     def expire_elsewhere(
         self, entries: Iterable[ExpiredEntries], joined_key: int, now_key: int
-    ) -> bool:
+    ) -> list[ExpiredEntries]:
         """
         Stop waiting for entries that the neighbors have deleted.
 
@@ -232,18 +232,42 @@ class NewsQueue:
             now_key: The order key for the current time.
 
         Returns:
-            Whether the streams have missed any news that they have not been told of.
+            Those that include news which the streams have missed and not been told of.
         """
         feeds = _FeedRows(self._database)
-        has_missed = False
+        missed = []
         for expired in entries:
             feed = feeds[expired.feed]
-            if not feed.is_before_join(expired, joined_key):
-                has_missed |= feed.has_missed(expired.last)
+            is_before_join = feed.is_before_join(expired, joined_key)
+            if feed.has_missed(expired.last) and not is_before_join:
+                missed.append(expired)
             feed.expired_seq = max(feed.expired_seq, expired.last)
             feed.expired_key = max(feed.expired_key, min(expired.order_key, now_key))
         feeds.save()
-        return has_missed
+        return missed
+
+    def save_floors(self, floors: Sequence[ExpiredEntries]) -> None:
+        """Save floors that other members have reported, and keep only the newest."""
+        if not floors:
+            return
+        self._database.executemany(
+            "REPLACE INTO learned_floors VALUES (?, ?, ?, ?, ?)",
+            [
+                (
+                    floor.feed.author,
+                    to_signed(floor.feed.epoch),
+                    floor.last,
+                    to_signed(floor.order_key),
+                    floor.source,
+                )
+                for floor in floors
+            ],
+        )
+        self._database.execute(
+            "DELETE FROM learned_floors WHERE rowid IN (SELECT rowid"
+            " FROM learned_floors ORDER BY order_key DESC LIMIT -1 OFFSET ?)",
+            (MAX_LEARNED_FLOORS,),
+        )
 
     def expire_here(self, expired: ExpiredEntries, joined_key: int) -> bool:
         """Like ``expire_elsewhere``, for entries that this node is about to delete."""
@@ -417,6 +441,20 @@ def read_history_ends(database: sqlite3.Connection) -> dict[FeedId, int]:
         FeedId(author, to_unsigned(epoch)): seq
         for author, epoch, seq in database.execute(query)
     }
+
+
+def read_learned_floors(database: sqlite3.Connection) -> tuple[ExpiredEntries, ...]:
+    """Return the floors that ``NewsQueue.save_floors`` has saved."""
+    query = "SELECT author, epoch, floor, order_key, source FROM learned_floors"
+    return tuple(
+        ExpiredEntries(
+            feed=FeedId(author, to_unsigned(epoch)),
+            last=floor,
+            order_key=to_unsigned(order_key),
+            source=source,
+        )
+        for author, epoch, floor, order_key, source in database.execute(query)
+    )
 
 
 class _FeedRows(dict[FeedId, _Feed]):

@@ -73,7 +73,7 @@ class RegisterLog:
     def obtainable(self, signed: FeedId) -> Ranges:
         return NO_RANGES
 
-    def expired_elsewhere(self, signed: FeedId) -> None:
+    def expired_elsewhere(self, signed: FeedId, now: float) -> None:
         return None
 
     def has_expired_elsewhere(self, entry: EntryId) -> bool:

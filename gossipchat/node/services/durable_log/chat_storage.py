@@ -161,6 +161,7 @@ class ChatStorage:
             roster=roster,
             received=stored.received,
             history=stored.history,
+            learned_floors=stored.learned_floors,
         )
         introduction = AuthorIntroduction(name=name, program=__version__)
         has_person = self._has_person or team is not None

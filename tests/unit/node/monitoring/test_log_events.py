@@ -7,9 +7,15 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
-from gossipchat.base.types import Address, NodeName
+from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.base.warnings import CLOCKS_DISAGREE, UDP_BLOCKED
-from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRaised
+from gossipchat.gossip.effects import (
+    ExpiredEntries,
+    ExpiryNoticed,
+    MemberForgotten,
+    WarningCleared,
+    WarningRaised,
+)
 from gossipchat.gossip.membership.events import (
     Joined,
     JoinFailed,
@@ -239,3 +245,17 @@ def test_warning_about_undecodable_packets_does_not_quote_them() -> None:
     _, (warning,) = play([packet])
 
     assert "10.0.0.9" in warning and "sign in" not in warning
+
+
+def test_notice_of_expiry_is_logged_with_the_neighbor_that_reported_it() -> None:
+    author = AuthorKey(b"a" * 32)
+    source = AuthorKey(b"m" * 32)
+    clock = Clock()
+    event_log = EventLog(clock.seconds, clock.callLater, {source: "mallory"}.get)
+    missed = ExpiredEntries(feed=FeedId(author, 1), last=9, order_key=0, source=source)
+
+    with capturedLogs() as logged:
+        event_log.write(ExpiryNoticed((missed,)))
+
+    (line,) = logged
+    assert "'mallory' reported that entries from '61616161' expired" in line["text"]
