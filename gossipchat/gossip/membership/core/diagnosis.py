@@ -36,6 +36,10 @@ SAME_DEATH_PERIOD = 5.0
 """Seconds within which such reports count once. After a single loss of the network,
 several members may report a death, each at another incarnation."""
 
+LOST_CONTACT_PERIOD = 15.0
+"""Seconds for which this node's own loss of contact with a member explains such a
+report."""
+
 OWN_DEATHS = "own deaths"
 """The subject of the warning about those reports."""
 
@@ -142,6 +146,9 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     # Sleep explains a death, and a relayed node has no address that could be wrong.
     if state.has_stale_list(now) or state.local.address.is_relayed:
         return []
+    # With a wrong address, the others would all seem alive. Bad Wi-Fi cuts both ways.
+    if _has_just_lost_contact(state, now):
+        return []
     symptoms = state.symptoms
     if any(now - time < SAME_DEATH_PERIOD for time in symptoms.own_death_times):
         return []
@@ -185,6 +192,13 @@ def expire_address_warning(state: MembershipState, now: float) -> list[Effect]:
             )
         )
     ]
+
+
+def _has_just_lost_contact(state: MembershipState, now: float) -> bool:
+    """Return whether some member fell silent, or returned, a moment ago."""
+    silent = [each for each in state.members.not_alive() if each.may_be_partitioned]
+    times = [*(each.changed_at for each in silent), *state.healing.returned.values()]
+    return any(now - time < LOST_CONTACT_PERIOD for time in times)
 
 
 def _identify_sender(

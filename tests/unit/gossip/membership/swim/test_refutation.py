@@ -138,6 +138,24 @@ def test_address_change_resets_the_local_health_score() -> None:
     assert node.membership.state.health_score == 0
 
 
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_deaths_during_losses_of_contact_in_both_directions_cause_no_warning(
+    has_returned: bool,
+) -> None:
+    """With bad Wi-Fi at either end, each of two members declares the other dead."""
+    node = Harness(auto_ack=True).start(BOB)
+
+    for incarnation in range(1, 5):
+        node.advance(6)
+        node.receive(dead(BOB, incarnation, by=ME))
+        if has_returned:
+            node.receive(alive(BOB, incarnation + 1))
+        node.receive(dead(ME, node.member(ME).incarnation))
+        node.receive(alive(BOB, incarnation + 1))
+
+    assert not node.effects.warnings()
+
+
 def test_several_reports_of_a_death_after_one_reconnection_cause_no_warning() -> None:
     node = repeatedly_listed_as(State.DEAD, times=5, interval=0.5)
 
