@@ -1,78 +1,59 @@
 """
-Check the warnings about stuck messages against what is on the nodes' disks.
+Check the warnings about stuck messages against the nodes' disks and the network.
 
-The check goes both ways. A message that stays stuck between two live members must make
-both warn, and a node may warn only if an entry really was stuck. An entry is not stuck
-once retention has deleted it on every path along which links can be opened.
+This module gathers the facts, and ``delivery_rule`` judges them.
 """
 
-from collections import defaultdict
 from collections.abc import Iterator
 from itertools import permutations
-from math import inf
 
-from gossipchat.base.types import FeedId
+from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.membership.events import MemberChanged, Status
 from gossipchat.gossip.replication.machine import ETHERNET_MTU
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
-from testbed.simulator.invariants import Guarantee, InvariantChecker, Violation
+from testbed.simulator.delivery_rule import Direction, Facts
+from testbed.simulator.invariants import Guarantee, Violation
 
 POLL_INTERVAL = 1.0
 
-WARNING_DEADLINE = 60.0
-"""Seconds within which both members must report a stuck message. This is the promise
-for clusters of up to 16 members."""
-
-MIN_STUCK_TIME = 28.0
-"""Seconds for which an entry must have been stuck to justify a warning. This is the
-nodes' 30 s, less the error of polling."""
-
-CLEARING_DEADLINE = 15.0
-"""Seconds within which a warning must end once its entries have arrived. This allows
-for a few lost datagrams."""
-
-SILENT_CLEARING_DEADLINE = 35.0
-"""The same if the other member has stopped responding in the meantime."""
-
-GIVING_UP_TIME = 15.0
-"""Seconds for which a node waits for another path before it accepts that an entry has
-expired."""
-
-HANDOVER_TIME = 7.0
-"""Seconds after a stuck entry has expired in which a new one continues its wait. Each
-of the two nodes notices the expiry only at its next check."""
-
 _Entry = tuple[FeedId, int]
 _Pair = tuple[SimulatedNode, SimulatedNode]
-"""The node that has an entry, and the node that lacks it."""
+"""The node that has an entry, and the node that should receive it."""
 
 
 class DeliveryChecker:
     """
-    Poll a cluster, and add any wrong or missing warning to a checker's violations.
+    Poll a cluster, and record every missing or false warning.
 
     Polling starts at once, and draws no random numbers.
+
+    Attributes:
+        has_demanded_warning: Whether the rule has ever required a warning. If not, the
+            run would also have passed with nodes that never warn.
     """
 
-    def __init__(self, cluster: SimulatedCluster, checker: InvariantChecker) -> None:
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self.has_demanded_warning = False
         self._cluster = cluster
-        self._checker = checker
-        self._lacking_since: dict[_Pair, dict[_Entry, float]] = {}
-        self._given_up: dict[_Pair, set[_Entry]] = defaultdict(set)
-        """The entries that nobody could pass on at some time. Nodes stop asking about
-        them, so they need no warning even if another path appears."""
-        self._inherited_since: dict[_Pair, float] = {}
-        self._expired_at: dict[_Pair, float] = {}
-        self._had_path_at: dict[tuple[SimulatedNode, _Entry], float] = {}
-        self._stored: dict[SimulatedNode, set[_Entry]] = {}
-        self._floors: dict[SimulatedNode, dict[FeedId, int]] = {}
-        self._last_stuck_at: dict[_Pair, float] = {}
-        self._last_out_of_contact_at: dict[_Pair, float] = {}
-        self._reported: set[str] = set()
+        self._directions: dict[_Pair, Direction] = {}
+        self._complaints: dict[str, list[float]] = {}
+        """The times of the polls at which each complaint held."""
         self._notifications_read = 0
         self._verdicts: set[tuple[str, str]] = set()
         """Who has declared whom dead since the previous poll."""
         self._poll()
+
+    @property
+    def violations(self) -> list[Violation]:
+        """The violations so far. Each says for how long in all it held."""
+        return [
+            Violation(
+                Guarantee.HONEST_STATUS,
+                f"for {len(times) * POLL_INTERVAL:.0f} s, {complaint}",
+                times[0],
+            )
+            for complaint, times in self._complaints.items()
+        ]
 
     @property
     def _now(self) -> float:
@@ -80,31 +61,62 @@ class DeliveryChecker:
 
     def _poll(self) -> None:
         self._read_verdicts()
-        nodes = [node for node in self._cluster.nodes.values() if node.has_log]
-        self._stored = {node: _stored_entries(node) for node in nodes}
-        self._floors = {node: node.disk.floors() for node in nodes}
-        blockages = {
-            node: node.running_peer.replication.health.blockages()
-            for node in self._cluster.running_nodes
-            if not node.host.paused
-        }
-        for pair in permutations(nodes, 2):
-            holder, lacker = pair
-            self._observe(pair, self._stored[holder] - self._stored[lacker])
-            holder_warns = any(
-                each.is_outgoing and each.peer == lacker.key
-                for each in blockages.get(holder, ())
-            )
-            lacker_warns = any(
-                each.is_incoming and each.peer == holder.key
-                for each in blockages.get(lacker, ())
-            )
-            for node, warns in ((holder, holder_warns), (lacker, lacker_warns)):
-                for problem in self._problems(node, pair, warns=warns):
-                    self._report(
-                        f"{node.name} {problem} from {holder.name} to {lacker.name}"
-                    )
+        for pair, facts in self._gather_facts():
+            if pair not in self._directions:
+                self._directions[pair] = Direction(self._now)
+            self._directions[pair].observe(facts, self._now)
+        for complaint in self._judge():
+            self._complaints.setdefault(complaint, []).append(self._now)
         self._cluster.scheduler.call_later(POLL_INTERVAL, self._poll)
+
+    def _judge(self) -> Iterator[str]:
+        required: set[_Pair] = set()
+        allowed: set[tuple[SimulatedNode, AuthorKey]] = set()
+        for pair, direction in self._directions.items():
+            if direction.must_warn:
+                required.update((pair, (pair[1], pair[0])))
+            if direction.may_warn:
+                # A warning names a key, which a clone shares with its original.
+                allowed.update((node, other.key) for node, other in permutations(pair))
+        self.has_demanded_warning |= bool(required)
+
+        for node in self._cluster.chat_nodes:
+            if node.host.paused:
+                continue
+            blockages = node.running_peer.replication.health.blockages()
+            for each in blockages:
+                if (node, each.peer) not in allowed:
+                    yield f"{node.name} names {each.name}, although nothing is stuck"
+            named = {each.peer for each in blockages}
+            for other in self._cluster.chat_nodes:
+                if (node, other) in required and other.key not in named:
+                    yield f"{node.name} does not warn about {other.name}"
+
+    # --- Facts ------------------------------------------------------------------------
+
+    def _gather_facts(self) -> Iterator[tuple[_Pair, Facts]]:
+        nodes = [node for node in self._cluster.nodes.values() if node.has_log]
+        stored = {node: _stored_entries(node) for node in nodes}
+        deleted = {node: _deleted_entries(node) for node in nodes}
+        deleted_anywhere = set[_Entry]().union(*deleted.values())
+        reached = {node: self._reached_from(node) for node in nodes}
+        has_failing_disk = any(node.disk.write_error for node in nodes)
+        for holder, receiver in permutations(nodes, 2):
+            pair = (holder, receiver)
+            missing = stored[holder] - stored[receiver] - deleted[receiver]
+            owed = missing - deleted_anywhere
+            if holder.is_running and receiver.is_running:
+                owed = {(feed, seq) for feed, seq in owed if _is_replicated(feed, pair)}
+            facts = Facts(
+                received=stored[receiver],
+                missing=missing,
+                owed=owed,
+                is_in_contact=self._are_in_contact(holder, receiver),
+                is_direct=self._can_exchange_datagrams(holder, receiver),
+                has_path=receiver in reached[holder] and holder in reached[receiver],
+                has_any_fault=self._cluster.network.has_fault or has_failing_disk,
+            )
+            yield pair, facts
 
     def _read_verdicts(self) -> None:
         notifications = self._cluster.notifications
@@ -115,109 +127,39 @@ class DeliveryChecker:
         }
         self._notifications_read = len(notifications)
 
-    def _observe(self, pair: _Pair, difference: set[_Entry]) -> None:
-        holder, lacker = pair
-        previous = self._lacking_since.get(pair, {})
-        lacking = {
-            entry: previous.get(entry, self._now)
-            for entry in difference
-            if not self._has_deleted(lacker, entry)
-        }
-        self._lacking_since[pair] = lacking
-
-        # If a stuck entry expires, the wait goes on with the later ones.
-        starts = [
-            since
-            for entry, since in previous.items()
-            if self._has_deleted(holder, entry) or self._has_deleted(lacker, entry)
+    def _reached_from(self, start: SimulatedNode) -> list[SimulatedNode]:
+        """Return the nodes to which working links and disks lead."""
+        writable = [
+            node for node in self._cluster.chat_nodes if not node.disk.write_error
         ]
-        inherited = min([self._inherited_since.pop(pair, inf), *starts])
-        if starts:
-            self._expired_at[pair] = self._now
-        if lacking or self._now - self._expired_at.get(pair, -inf) <= HANDOVER_TIME:
-            self._inherited_since[pair] = inherited
-
-        for entry, since in lacking.items():
-            dead_end = self._dead_end(lacker, entry)
-            if dead_end:
-                self._given_up[pair].add(entry)
-            # With another fault on the way, retention is not the only cause.
-            has_full_disk = any(node.disk.write_error for node in dead_end)
-            if not dead_end or has_full_disk or self._has_stalled_link(dead_end):
-                self._had_path_at[lacker, entry] = self._now
-            had_path_at = self._had_path_at.get((lacker, entry), -inf)
-            is_excused = self._now - had_path_at > GIVING_UP_TIME
-            if not is_excused and self._now - min(since, inherited) >= MIN_STUCK_TIME:
-                self._last_stuck_at[pair] = self._now
-        if not self._are_in_contact(*pair):
-            self._last_out_of_contact_at[pair] = self._now
-
-    def _has_deleted(self, node: SimulatedNode, entry: _Entry) -> bool:
-        feed, seq = entry
-        return seq <= self._floors[node].get(feed, 0)
-
-    def _dead_end(self, lacker: SimulatedNode, entry: _Entry) -> list[SimulatedNode]:
-        """Return the nodes on the paths from a node, if retention cuts off an entry."""
-        deleters = [each for each in self._floors if self._has_deleted(each, entry)]
-        if not deleters:
-            return []
-        network = self._cluster.network
-        running = [each for each in self._stored if each.is_running]
-        reached = [lacker]
+        reached = [start]
         for node in reached:  # The list grows as the search proceeds.
-            if entry in self._stored[node]:
-                return []
-            if node in deleters or (node.disk.write_error and node is not lacker):
-                continue
             reached += [
                 other
-                for other in running
-                if other not in reached
-                and (
-                    network.can_connect(node.hostname, other.hostname)
-                    or network.can_connect(other.hostname, node.hostname)
-                )
+                for other in writable
+                if other not in reached and self._can_link(node, other)
             ]
-        return reached if any(node in deleters for node in reached) else []
+        return reached
 
-    def _has_stalled_link(self, nodes: list[SimulatedNode]) -> bool:
-        carries = self._cluster.network.carries
-        return any(
-            carries(1, source.hostname, target.hostname)
-            and not carries(ETHERNET_MTU, source.hostname, target.hostname)
-            for source, target in permutations(nodes, 2)
+    def _can_link(self, node: SimulatedNode, other: SimulatedNode) -> bool:
+        """Return whether either node can dial, and large packets pass both ways."""
+        network = self._cluster.network
+        routes = list(permutations([node.hostname, other.hostname]))
+        can_connect = any(network.can_connect(*route) for route in routes)
+        return can_connect and all(
+            network.carries(ETHERNET_MTU, *route) for route in routes
         )
 
-    def _problems(
-        self, node: SimulatedNode, pair: _Pair, *, warns: bool
-    ) -> Iterator[str]:
-        in_contact_for = self._now - self._last_out_of_contact_at.get(pair, 0.0)
-        if warns:
-            deadline = CLEARING_DEADLINE
-            if in_contact_for < SILENT_CLEARING_DEADLINE:
-                deadline = SILENT_CLEARING_DEADLINE
-            if self._now - self._last_justified_at(node, pair) > deadline:
-                yield "warns, although nothing is stuck on its way"
-        elif in_contact_for > WARNING_DEADLINE and any(
-            self._now - since > WARNING_DEADLINE and _is_replicated(feed, pair)
-            for (feed, seq), since in self._lacking_since[pair].items()
-            if (feed, seq) not in self._given_up[pair]
-        ):
-            yield "does not warn, although a message has been stuck for a minute"
-
-    def _last_justified_at(self, node: SimulatedNode, pair: _Pair) -> float:
-        """
-        Return when a node last had reason to warn about the other one of a pair.
-
-        A warning names a key, which a clone shares with its original.
-        """
-        keys = [each.key for each in pair]
-        times = (
-            stuck_at
-            for stuck, stuck_at in self._last_stuck_at.items()
-            if node in stuck and [each.key for each in stuck] == keys
+    def _can_exchange_datagrams(
+        self, node: SimulatedNode, other: SimulatedNode
+    ) -> bool:
+        network = self._cluster.network
+        return (
+            node.site is None
+            and other.site is None
+            and network.without_udp.isdisjoint([node.hostname, other.hostname])
+            and network.is_reachable_both_ways(node.hostname, other.hostname)
         )
-        return max(times, default=-inf)
 
     def _are_in_contact(self, node: SimulatedNode, other: SimulatedNode) -> bool:
         """Return whether two nodes run, list each other as live and can send pings."""
@@ -257,12 +199,6 @@ class DeliveryChecker:
             for relay in self._cluster.running_nodes
         )
 
-    def _report(self, description: str) -> None:
-        if description not in self._reported:
-            self._reported.add(description)
-            violation = Violation(Guarantee.HONEST_STATUS, description, self._now)
-            self._checker.violations.append(violation)
-
 
 def _stored_entries(node: SimulatedNode) -> set[_Entry]:
     return {
@@ -270,6 +206,11 @@ def _stored_entries(node: SimulatedNode) -> set[_Entry]:
         for batch in node.disk.batches()
         for seq in range(batch.first, batch.last + 1)
     }
+
+
+def _deleted_entries(node: SimulatedNode) -> set[_Entry]:
+    floors = node.disk.floors()
+    return {(feed, seq + 1) for feed, floor in floors.items() for seq in range(floor)}
 
 
 def _is_replicated(feed: FeedId, pair: _Pair) -> bool:

@@ -10,14 +10,15 @@ the faults last for minutes, so that ``delivery`` can check the warnings::
 
 from __future__ import annotations
 
-from functools import partial
+from collections.abc import Callable
 from math import inf
 from typing import Any
 
+from gossipchat.base.types import FeedId
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from testbed.simulator import nat_scenarios, scenarios, team_scenarios
 from testbed.simulator.cluster import SimulatedNode
-from testbed.simulator.delivery import WARNING_DEADLINE
+from testbed.simulator.delivery_rule import INDIRECT_WARNING_DEADLINE, WARNING_DEADLINE
 from testbed.simulator.invariants import Violation
 from testbed.simulator.nat_scenarios import NatScenario
 from testbed.simulator.scenarios import Action, FaultScenario
@@ -34,6 +35,10 @@ MAX_AGES = (inf, inf, 5.0, 40.0, 100.0)
 """The seconds for which a node may keep entries. Each node draws one of these."""
 
 TRIM_INTERVAL = 2.0
+
+WAIT_MARGIN = 30.0
+"""Seconds for which a blockage outlasts the deadline for its warnings. An entry that
+slips through, or a member that is briefly declared dead, postpones that deadline."""
 
 REDIAL_TIME = 20.0
 """Seconds after TCP is unblocked by which links have been reopened. Membership has seen
@@ -76,20 +81,8 @@ class _Expiring(_Blocked):
         super().start_nodes(size)
         for node in self.cluster.nodes.values():
             max_age = self.rng.choice(MAX_AGES)
-            if node.has_log and max_age != inf:
-                self._trim(node, max_age, {})
-
-    def _trim(
-        self, node: SimulatedNode, max_age: float, stored_at: dict[bytes, float]
-    ) -> None:
-        for batch in node.disk.batches():
-            age = self._now - stored_at.setdefault(batch.encoded, self._now)
-            is_kept = batch.last > node.disk.floors()[batch.feed]
-            if age > max_age and is_kept and node.is_running and not node.host.paused:
-                self.checker.entries_expired(batch.feed, batch.last)
-                node.handle(node.disk.trim(batch))
-        again = partial(self._trim, node, max_age, stored_at)
-        self.cluster.scheduler.call_later(TRIM_INTERVAL, again)
+            if node.has_log:
+                start_retention(node, max_age, self.checker.entries_expired)
 
 
 class BlockedMixedScenario(_Expiring):
@@ -125,6 +118,28 @@ class BlockedRetentionScenario(_Expiring, NatScenario):
 
     def __init__(self, seed: int, steps: int = STEPS, **settings: Any) -> None:
         super().__init__(seed, steps=steps, script=BLOCKED_RETENTION_SCRIPT, **settings)
+
+
+def start_retention(
+    node: SimulatedNode,
+    max_age: float,
+    on_expiry: Callable[[FeedId, int], object] = lambda feed, floor: None,
+) -> None:
+    """Make a node delete each batch ``max_age`` seconds after it has stored it."""
+    scheduler = node.cluster.scheduler
+    stored_at: dict[bytes, float] = {}
+
+    def trim() -> None:
+        for batch in node.disk.batches():
+            age = scheduler.now - stored_at.setdefault(batch.encoded, scheduler.now)
+            is_kept = batch.last > node.disk.floors()[batch.feed]
+            if age > max_age and is_kept and node.is_running and not node.host.paused:
+                on_expiry(batch.feed, batch.last)
+                node.handle(node.disk.trim(batch))
+        scheduler.call_later(TRIM_INTERVAL, trim)
+
+    if max_age != inf:
+        trim()
 
 
 # --- Actions --------------------------------------------------------------------------
@@ -201,7 +216,8 @@ def say_and_leave(scenario: FaultScenario) -> None:
 def wait(scenario: FaultScenario) -> None:
     """Send a message, and leave the faults in place until every warning is due."""
     say_long(scenario)
-    scenario.cluster.run(WARNING_DEADLINE + 10)
+    deadline = INDIRECT_WARNING_DEADLINE if scenario.cluster.sites else WARNING_DEADLINE
+    scenario.cluster.run(deadline + WAIT_MARGIN)
 
 
 def _block(scenario: FaultScenario, side: list[str]) -> None:
@@ -214,7 +230,7 @@ def _others(scenario: FaultScenario, side: list[str]) -> list[str]:
     return [hostname for hostname in scenario.cluster.nodes if hostname not in side]
 
 
-# --- Scripts, which must not change once they have regression seeds -------------------
+# --- Scripts --------------------------------------------------------------------------
 
 BLOCKED_SCRIPT: dict[Action, int] = {
     scenarios.say: 4,

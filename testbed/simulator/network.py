@@ -242,6 +242,11 @@ class Network:
 
     # --- Checking connectivity --------------------------------------------------------
 
+    @property
+    def has_fault(self) -> bool:
+        """Whether any route is partitioned, or drops TCP."""
+        return bool(self._blocked or self._max_write_bytes)
+
     def is_reachable(self, source: str, target: str) -> bool:
         """Return whether the route from source to target is free of partitions."""
         return (source, target) not in self._blocked and self._is_up(source, target)

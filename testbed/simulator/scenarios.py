@@ -129,7 +129,11 @@ class FaultScenario:
             at most one.
         destroyed: The hostnames of hosts that will never come back.
         forgeries: The number of forged messages so far.
+        delivery: The checker of the warnings about stuck messages, once the run has
+            begun.
     """
+
+    delivery: DeliveryChecker
 
     def __init__(
         self,
@@ -161,10 +165,10 @@ class FaultScenario:
         try:
             self.start_nodes(self._size)
             self.cluster.run_until(self.cluster.membership_converged, timeout=10)
-            DeliveryChecker(self.cluster, self.checker)
+            self.delivery = DeliveryChecker(self.cluster)
             self._perform_actions()
             self._repair_everything()
-            return self.check_recovery()
+            return self.check_recovery() + self.delivery.violations
         except Exception as exc:
             description = f"a node crashed with {exc!r}"
             return [Violation(Guarantee.SECURITY, description, self._now)]

@@ -187,6 +187,18 @@ class Inventory:
             return self.restricted.offered(feed_id)
         return self[feed_id].ranges
 
+    def sendable_of_any_branch(self, signed: FeedId) -> Ranges:
+        """
+        Return the sequence numbers that this node can send from any branch of a feed.
+
+        Nodes can disagree on the IDs of branches, so delivery checks treat them as one
+        feed. A branch that is stuck is thus noticed only once it is the longest.
+        """
+        ranges = NO_RANGES
+        for feed in self.feeds_of(signed):
+            ranges = ranges.union(self.sendable(feed.id))
+        return ranges
+
     def describe(self, feed_id: FeedId, ranges: Ranges) -> Iterator[FeedRanges]:
         """Build the items of a ``Have`` frame that advertise some ranges of a feed."""
         feed = self[feed_id]

@@ -346,7 +346,7 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor, now: float) -> list[
             ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
             items.append(FeedRanges.of(feed, ranges, floor, floor_order_key=order_key))
     neighbor.lacks.clear()
-    return [Lack(feeds=tuple(items), is_stuck=state.is_stuck)] if items else []
+    return [Lack(feeds=tuple(items))] if items else []
 
 
 def next_floors(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
@@ -389,7 +389,7 @@ def _highest_floor(
     feed = state.inventory[feed_id]
     needed = state.inventory.missing(feed_id, lacking)
     may_arrive = any(_may_offer(each, feed_id, needed, now) for each in state.neighbors)
-    if state.is_stuck or may_arrive:
+    if may_arrive:
         # Retention may not be what keeps the entries from us and our neighbors.
         return feed.floor, feed.floor_order_key
     elsewhere = [
@@ -417,7 +417,6 @@ def receive_lack(
         if not lacking:
             raised.append(item)  # It answers no request, and only passes on a floor.
             continue
-        sender.is_stuck = lack.is_stuck
         sender.unlearn(item.feed, lacking)
         sender.resolve_doubt(item.feed, lacking)
         previous_floor = sender.floors.get(item.feed, 0)

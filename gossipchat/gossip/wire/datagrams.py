@@ -42,9 +42,6 @@ MAX_OFFERED_RANGES = 16
 """Maximum number of ranges in a ``DeliveryQuestion``. It then takes about 1,000 bytes,
 which passes through tunnels that drop packets of the full size."""
 
-MAX_WAITED_SECONDS = 2**31
-"""The longest wait that a question can state, which leaves room for it to grow."""
-
 _Count = Annotated[int, Meta(ge=0)]
 
 
@@ -132,10 +129,6 @@ class DeliveryQuestion(ArrayMessage, frozen=True, tag=7):
     """The ``LinkFault`` of the sender's links to the member."""
     is_indirect: bool = False
     """Whether the direct path has failed, so that the answer must not rely on it."""
-    seconds: Annotated[int, Meta(ge=0, le=MAX_WAITED_SECONDS)] = 0
-    """How long the member had waited for the entries of the previous question."""
-    is_last: bool = False
-    """Whether the sender has no other entries with which a wait could continue."""
 
     def is_valid(self) -> bool:
         """Check the ranges."""

@@ -285,9 +285,6 @@ class Lack(_FeedList, frozen=True, tag=4):
     An item without ranges is unsolicited, and passes on another member's floor.
     """
 
-    is_stuck: bool = False
-    """Whether the sender is itself waiting for entries that a neighbor offers."""
-
 
 class Batches(ArrayMessage, frozen=True, tag=3):
     """Signed batches, exactly as their authors encoded them."""

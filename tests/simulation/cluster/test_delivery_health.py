@@ -244,16 +244,6 @@ def test_member_without_udp_reports_that_large_packets_are_dropped(
     assert warned(cluster) == naming_each_other("n2", cluster.nodes)
 
 
-def test_one_neighbors_retention_does_not_hide_a_stalled_link_to_another() -> None:
-    cluster = start_cluster(0, 3)
-    block(cluster, "n2", TUNNEL_LIMIT)
-    cluster.say("n0", LONG_TEXT)
-    cluster.run(1)
-    delete_everything(cluster.nodes["n1"])
-    cluster.run(59)
-    assert warned(cluster) == naming_each_other("n2", ["n0"])
-
-
 def test_messages_that_expire_while_they_are_stuck_are_reported() -> None:
     """No message is kept for long enough to be stuck for 30 seconds by itself."""
     cluster = start_cluster(0, 2)

@@ -4,6 +4,7 @@ import pytest
 
 from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.config import ReplicationConfig
+from gossipchat.gossip.wire.frames import Batches
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (
@@ -148,6 +149,32 @@ def test_gap_that_retention_has_left_delays_a_stream_only_briefly() -> None:
     reader = cluster.start("n1")
 
     assert cluster.run_until(lambda: "kept" in streamed(reader), 15)
+
+
+def test_stream_does_not_wait_for_an_offered_entry_that_expired_two_hops_away() -> None:
+    cluster = start_cluster(0, size=3)
+    author = cluster.nodes["n0"]
+    reader = cluster.nodes["n2"]
+    cluster.run(5)
+    cluster.crash("n1")
+    cluster.links.tamper = lambda source, target, frame: (
+        None
+        if isinstance(frame, Batches) and b"stuck" in b"".join(frame.batches)
+        else frame
+    )
+    cluster.say("n0", "stuck")
+    cluster.run(1)
+    [stuck] = [each for each in author.disk.batches() if b"stuck" in each.encoded]
+    cluster.say("n0", "kept")
+    assert cluster.run_until(lambda: bool(reader.history()), 30)
+    cluster.run(2)
+    assert streamed(reader) == []
+
+    cluster.limit_tcp(["n0"], ["n2"], 0)
+    author.handle(author.disk.trim(stuck))
+    cluster.start("n1")
+
+    assert cluster.run_until(lambda: streamed(reader) == ["kept"], 60)
 
 
 def test_each_branch_of_a_forked_feed_is_streamed_in_order() -> None:

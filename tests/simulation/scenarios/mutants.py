@@ -34,6 +34,7 @@ from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.machine import Membership
 from gossipchat.gossip.replication import events as replication
+from gossipchat.gossip.replication.health import WARNING_DELAY, Blockage, DeliveryHealth
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing import events as routing
 from gossipchat.gossip.routing.machine import Routing
@@ -457,6 +458,59 @@ class AsksAboutUnwrittenEntries(Replication):
                 )
                 event = replace(event, datagram=replace(question, offers=offers))
         return super().handle(event, now)
+
+
+class NeverWarns(DeliveryHealth):
+    """A mutant that reports no blockage."""
+
+    def blockages(self) -> list[Blockage]:
+        return []
+
+
+class NeverWarnsBehindNat(DeliveryHealth):
+    """A mutant that reports no blockage while it is relayed."""
+
+    def blockages(self) -> list[Blockage]:
+        return [] if self._is_relayed else super().blockages()
+
+
+class AlwaysWarns(DeliveryHealth):
+    """A mutant that names every live member."""
+
+    def blockages(self) -> list[Blockage]:
+        return [
+            Blockage(
+                peer=key,
+                name=contact.member.name,
+                is_incoming=True,
+                is_outgoing=True,
+                seconds=WARNING_DELAY,
+                can_store=True,
+                fault=replication.LinkFault.UNKNOWN,
+            )
+            for key, contact in self._contacts.items()
+        ]
+
+
+class NeverStopsWarning(DeliveryHealth):
+    """A mutant that keeps reporting its latest blockages."""
+
+    _latest: Sequence[Blockage] = ()
+
+    def blockages(self) -> list[Blockage]:
+        self._latest = super().blockages() or self._latest
+        return list(self._latest)
+
+
+def with_delivery_health(health: type[DeliveryHealth]) -> Components:
+    """Return the components of a node whose ``DeliveryHealth`` is replaced."""
+
+    class Replaced(Replication):
+        def __init__(self, *args: Any, **kwargs: Any) -> None:
+            super().__init__(*args, **kwargs)
+            self.health = health(self.state, self.overlay)
+
+    return Components(replication=Replaced)
 
 
 class AdvertisesUnwrittenBatches(Replication):

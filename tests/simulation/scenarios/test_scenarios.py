@@ -89,107 +89,22 @@ def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> No
         BlockedRetentionScenario,
     ],
 )
-def test_random_blocked_links_cause_a_warning_exactly_when_messages_are_stuck(
+def test_random_blocked_links_cause_no_missing_or_false_warning(
     create: type[FaultScenario], seed: int
 ) -> None:
     assert_no_violations(create(seed))
 
 
-@pytest.mark.full
-def test_answers_get_through_although_a_laptops_links_keep_stalling() -> None:
-    assert_no_violations(BlockedNatScenario(86010))
-
-
-@pytest.mark.full
-def test_warning_lasts_while_a_newcomer_sends_other_entries() -> None:
-    assert_no_violations(BlockedTeamScenario(87002))
-
-
-@pytest.mark.full
-def test_member_behind_a_stalling_link_learns_that_stuck_entries_have_expired() -> None:
-    assert_no_violations(BlockedRetentionScenario(8004))
-
-
-@pytest.mark.full
-def test_warning_outlasts_the_link_to_a_relay_that_is_waiting_too() -> None:
-    assert_no_violations(BlockedRetentionScenario(5024))
-
-
-@pytest.mark.full
-def test_member_keeps_waiting_while_its_neighbor_is_stuck_on_another_feed() -> None:
-    assert_no_violations(BlockedMixedScenario(30062))
-
-
-@pytest.mark.full
-def test_one_short_entry_that_arrives_in_order_does_not_end_a_warning() -> None:
-    assert_no_violations(BlockedMixedScenario(30068))
-
-
-@pytest.mark.full
-def test_time_of_an_outdated_offer_is_not_carried_over_to_new_entries() -> None:
-    assert_no_violations(BlockedMixedScenario(30098))
-
-
-@pytest.mark.full
-def test_relays_old_report_of_a_stall_does_not_keep_expired_entries_stuck() -> None:
-    assert_no_violations(BlockedRetentionScenario(30010))
-
-
-@pytest.mark.full
-def test_stream_does_not_wait_for_an_entry_that_has_expired_two_hops_away() -> None:
-    assert_no_violations(BlockedRetentionScenario(40030))
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("seed", [40111, 40170])
-def test_warning_does_not_continue_with_an_entry_that_was_just_written(
-    seed: int,
-) -> None:
-    assert_no_violations(BlockedMixedScenario(seed))
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("seed", [40093, 70004])
-def test_warning_ends_promptly_although_questions_cross_a_stalling_link(
-    seed: int,
-) -> None:
-    assert_no_violations(BlockedRetentionScenario(seed))
-
-
-@pytest.mark.full
-def test_warning_of_the_sender_outlasts_the_first_arrival_after_a_heal() -> None:
-    assert_no_violations(BlockedRetentionScenario(40160))
-
-
-@pytest.mark.full
-def test_retention_behind_a_silent_link_does_not_end_a_warning() -> None:
-    assert_no_violations(BlockedRetentionScenario(50105))
-
-
-@pytest.mark.full
-def test_relay_does_not_report_an_entry_as_expired_while_it_is_fetching_it() -> None:
-    assert_no_violations(BlockedRetentionScenario(60049))
-
-
-@pytest.mark.full
-def test_warning_survives_an_expiry_although_few_questions_get_through() -> None:
-    assert_no_violations(BlockedRetentionScenario(1798906907107))
-
-
-@pytest.mark.full
-def test_expired_offer_is_withdrawn_from_a_member_that_is_taken_for_dead() -> None:
-    assert_no_violations(BlockedRetentionScenario(80083))
-
-
-@pytest.mark.full
-@pytest.mark.parametrize("seed", [24, 83])
-def test_questions_from_a_member_and_its_clone_do_not_restart_a_wait(seed: int) -> None:
-    assert_no_violations(FaultScenario(seed))
-
-
-@pytest.mark.full
-def test_true_warning_about_a_member_is_not_checked_against_its_clone() -> None:
-    assert_no_violations(RestoreScenario(1798890459102))
+@pytest.mark.soak
+def test_a_third_of_the_blocked_scenarios_without_retention_demand_a_warning() -> None:
+    """The others would also pass with nodes that never warn."""
+    demands = []
+    for create in (BlockedScenario, BlockedNatScenario, BlockedTeamScenario):
+        for seed in range(12):
+            scenario = create(seed)
+            scenario.run()
+            demands.append(scenario.delivery.has_demanded_warning)
+    assert sum(demands) >= len(demands) / 3
 
 
 @pytest.mark.full

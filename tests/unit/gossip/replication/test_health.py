@@ -1,25 +1,29 @@
 """Tests for the questions with which members confirm that entries have arrived."""
 
+import pytest
+
 from gossipchat.gossip.effects import BatchesPersisted
+from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Feed, Segment
-from gossipchat.gossip.replication.events import DialFailed, LinkFault
-from gossipchat.gossip.replication.health import (
-    CHECK_INTERVAL,
-    MAX_UNREPEATED_CHECKS,
-    WARNING_DELAY,
-)
+from gossipchat.gossip.replication.events import DialFailed, FloorRaised, LinkFault
+from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
+from gossipchat.gossip.replication.health.answering import EXPIRY_DELAY
+from gossipchat.gossip.replication.health.timing import MAX_SILENCE
+from gossipchat.gossip.replication.machine import ETHERNET_MTU
 from gossipchat.gossip.wire.datagrams import (
     MAX_OFFERED_RANGES,
     DatagramMessage,
     DeliveryAnswer,
     DeliveryQuestion,
     SendDatagram,
+    SendIndirectly,
 )
-from gossipchat.gossip.wire.frames import FeedRanges
+from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack, Want
 from tests.unit.gossip.replication.builders import (
     ReplicationHarness,
     author,
     key,
+    make_batches,
     next_batch,
 )
 
@@ -34,9 +38,8 @@ def has_all(node: ReplicationHarness, *offers: FeedRanges, digest: bytes = b"") 
 
 
 def last_question(node: ReplicationHarness) -> DeliveryQuestion:
-    question = node.effects_of(SendDatagram)[-1].datagram
-    assert isinstance(question, DeliveryQuestion)
-    return question
+    sent = [effect.datagram for effect in node.effects_of(SendDatagram)]
+    return [each for each in sent if isinstance(each, DeliveryQuestion)][-1]
 
 
 def test_digest_is_confirmed_only_if_it_matches_and_all_entries_are_on_disk() -> None:
@@ -84,27 +87,44 @@ def test_member_whose_digest_differs_is_asked_about_individual_feeds() -> None:
     assert len(last_question(node).offers) == MAX_OFFERED_RANGES
 
 
-BATCH = next_batch(author(2))
-OFFER = FeedRanges.of(BATCH.feed, ((1, 1),))
-LATER_OFFER = FeedRanges.of(next_batch(author(3)).feed, ((1, 1),))
+# --- The answering side ---------------------------------------------------------------
+
+BATCHES = make_batches(2, count=4)
+OFFER = FeedRanges.of(BATCHES[0].feed, ((1, 4),))
+FIRST_OFFER = FeedRanges.of(BATCHES[0].feed, ((1, 1),))
+LATER_BATCH = next_batch(author(3))
+LATER_OFFER = FeedRanges.of(LATER_BATCH.feed, ((1, 1),))
+
+NEIGHBOR = 7
+"""The link over which entries arrive. The member that asks and answers is number 1."""
+
+LONG_ENOUGH = WARNING_DELAY + 2 * CHECK_INTERVAL
+
+
+def new_node(*batches: Batch) -> ReplicationHarness:
+    feeds = [Feed(batch.feed, [Segment.of(batch)]) for batch in batches]
+    node = ReplicationHarness(NEIGHBOR, feeds=feeds)
+    node.update_members(1)
+    return node
 
 
 def ask(
-    node: ReplicationHarness,
-    *offers: FeedRanges,
-    serial: int,
-    seconds: int = 0,
-    is_last: bool = False,
+    node: ReplicationHarness, *offers: FeedRanges, serial: int = 1, session: int = 1
 ) -> None:
     question = DeliveryQuestion(
-        session=1,
-        serial=serial,
-        digest=b"",
-        offers=offers,
-        seconds=seconds,
-        is_last=is_last,
+        session=session, serial=serial, digest=b"", offers=offers
     )
     node.handle(DatagramMessage(key(1), question))
+
+
+def keep_asking(
+    node: ReplicationHarness, *offers: FeedRanges, seconds: float, serial: int = 1
+) -> None:
+    for _ in range(round(seconds / CHECK_INTERVAL)):
+        ask(node, *offers, serial=serial)
+        node.receive(NEIGHBOR, Have(feeds=()))  # This keeps the link open.
+        node.drain(NEIGHBOR)
+        node.advance(CHECK_INTERVAL)
 
 
 def last_answer(node: ReplicationHarness) -> DeliveryAnswer:
@@ -113,109 +133,196 @@ def last_answer(node: ReplicationHarness) -> DeliveryAnswer:
 
 
 def warns(node: ReplicationHarness) -> bool:
-    return any(blockage.is_incoming for blockage in node.core.health.blockages())
+    return bool(node.core.health.blockages())
 
 
-def node_that_warns() -> ReplicationHarness:
-    """Return a node that has long lacked the entry in ``OFFER``."""
-    node = ReplicationHarness(1)
-    node.update_members(1)
-    for _ in range(15):
-        ask(node, OFFER, serial=1)
-        node.advance(CHECK_INTERVAL)
+def store(node: ReplicationHarness, *batches: Batch) -> None:
+    node.now += 0.001  # The batches arrive after the latest check.
+    node.receive_batches(NEIGHBOR, *batches)
+    node.handle(BatchesPersisted(batches))
+
+
+def large_batch(number: int) -> Batch:
+    return next_batch(author(number), size=2 * ETHERNET_MTU)
+
+
+def report_as_expired(node: ReplicationHarness, offer: FeedRanges) -> None:
+    item = FeedRanges.of(offer.feed, offer.ranges, offer.ranges[-1][1])
+    node.receive(NEIGHBOR, Lack(feeds=(item,)))
+
+
+def node_that_warns(offer: FeedRanges = OFFER) -> ReplicationHarness:
+    node = new_node()
+    keep_asking(node, offer, seconds=LONG_ENOUGH)
     assert warns(node)
     return node
 
 
-def test_offer_that_is_not_repeated_starts_no_warning_until_it_is() -> None:
-    node = ReplicationHarness(1)
-    node.update_members(1)
-    ask(node, OFFER, serial=1)
-
-    node.advance(2 * WARNING_DELAY)
+def test_node_warns_and_tells_the_member_once_entries_are_missing_for_long() -> None:
+    node = new_node()
+    keep_asking(node, OFFER, seconds=WARNING_DELAY - CHECK_INTERVAL)
     assert not warns(node)
 
-    ask(node, OFFER, serial=1)
+    keep_asking(node, OFFER, seconds=3 * CHECK_INTERVAL)
+
+    [blockage] = node.core.health.blockages()
+    assert blockage.is_incoming
+    assert not blockage.is_outgoing
+    assert last_answer(node).seconds >= WARNING_DELAY
+
+
+def test_node_repeats_its_answer_although_no_question_gets_through() -> None:
+    node = node_that_warns()
+    node.effects.clear()
+
     node.advance(2 * CHECK_INTERVAL)
+
+    assert not last_answer(node).has_all
+
+
+def test_entries_that_arrive_slowly_but_in_order_cause_no_warning() -> None:
+    node = new_node()
+    for batch in BATCHES:
+        keep_asking(node, OFFER, seconds=0.7 * WARNING_DELAY)
+        assert not warns(node)
+        store(node, batch)
+
+
+def test_short_entries_that_overtake_a_missing_one_do_not_delay_the_warning() -> None:
+    node = new_node()
+    for batch in BATCHES[1:]:
+        store(node, batch)
+        keep_asking(node, OFFER, seconds=LONG_ENOUGH / 3)
+
     assert warns(node)
 
 
-def test_question_that_was_overtaken_does_not_renew_a_withdrawn_offer() -> None:
-    node = ReplicationHarness(1)
-    node.update_members(1)
-    ask(node, serial=2)
+def test_newer_entries_that_arrive_do_not_hide_older_ones_that_are_missing() -> None:
+    node = new_node()
+    ask(node, LATER_OFFER)
+    for serial, batch in enumerate(BATCHES[:3], start=2):
+        keep_asking(node, LATER_OFFER, OFFER, serial=serial, seconds=LONG_ENOUGH / 3)
+        store(node, batch)
+    ask(node, LATER_OFFER, OFFER, serial=5)
 
-    ask(node, OFFER, serial=1)
-
-    assert not node.core.health.is_missing_entries_of({BATCH.feed.author})
+    assert last_answer(node).seconds >= WARNING_DELAY
 
 
-def test_warning_about_expired_entries_waits_briefly_for_the_next_question() -> None:
+def test_entries_that_wait_behind_others_in_a_catch_up_cause_no_warning() -> None:
+    node = new_node()
+    node.receive(NEIGHBOR, Have(feeds=(OFFER,)))
+    for number in range(10, 15):
+        store(node, large_batch(number))
+        keep_asking(node, OFFER, seconds=WARNING_DELAY / 2)
+        assert not warns(node)
+
+
+def test_warning_lasts_while_a_neighbor_sends_only_other_entries() -> None:
+    node = node_that_warns()
+    node.receive(NEIGHBOR, Have(feeds=(OFFER,)))
+
+    store(node, large_batch(10))
+    keep_asking(node, OFFER, seconds=2 * CHECK_INTERVAL)
+
+    assert warns(node)
+
+
+def test_it_takes_two_arrivals_of_short_entries_to_end_a_warning() -> None:
+    node = node_that_warns()
+    for batch, should_warn in ((BATCHES[0], True), (BATCHES[1], False)):
+        store(node, batch)
+        keep_asking(node, OFFER, seconds=2 * CHECK_INTERVAL)
+        assert warns(node) == should_warn
+
+
+def test_arrival_together_with_a_large_frame_ends_a_warning_at_once() -> None:
     node = node_that_warns()
 
-    ask(node, serial=2)
-    node.advance(3 * CHECK_INTERVAL)
-    assert warns(node)
-    assert last_answer(node).has_all
+    store(node, BATCHES[0], large_batch(10))
+    ask(node, OFFER)
 
-    node.advance(MAX_UNREPEATED_CHECKS * CHECK_INTERVAL)
     assert not warns(node)
 
 
-def test_warning_does_not_wait_for_a_next_question_if_none_is_coming() -> None:
+@pytest.mark.parametrize("follow_up", [(), (LATER_OFFER,)], ids=["nothing", "stuck"])
+def test_follow_up_decides_whether_a_warning_ends_after_a_short_entry_has_arrived(
+    follow_up: tuple[FeedRanges, ...],
+) -> None:
+    node = node_that_warns(FIRST_OFFER)
+    store(node, BATCHES[0])
+    keep_asking(node, FIRST_OFFER, seconds=2 * CHECK_INTERVAL)
+    assert last_answer(node).has_all
+    assert last_answer(node).seconds >= WARNING_DELAY
+
+    ask(node, *follow_up, serial=2)
+
+    assert warns(node) == bool(follow_up)
+
+
+def test_wait_keeps_its_time_when_newer_entries_replace_expired_ones() -> None:
+    node = new_node()
+    keep_asking(node, OFFER, seconds=LONG_ENOUGH / 2)
+    keep_asking(node, LATER_OFFER, serial=2, seconds=LONG_ENOUGH / 2)
+    assert warns(node)
+
+
+def test_warning_ends_when_the_member_has_nothing_left_to_offer() -> None:
     node = node_that_warns()
 
-    ask(node, serial=2, is_last=True)
-    node.advance(1.5 * CHECK_INTERVAL)
+    ask(node, serial=2)
 
     assert not warns(node)
     assert last_answer(node).seconds == 0
 
 
-def test_warning_continues_if_a_short_entry_arrives_and_a_later_one_does_not() -> None:
-    node = node_that_warns()
-    node.open_link(2)
-    node.receive_batches(2, BATCH)
-    node.handle(BatchesPersisted((BATCH,)))
-    ask(node, OFFER, serial=1)
+def test_node_asks_its_neighbors_whether_entries_that_none_offers_have_expired() -> (
+    None
+):
+    node = new_node()
+
+    keep_asking(node, OFFER, seconds=EXPIRY_DELAY)
+
+    wants = [each for each in node.frames_sent(NEIGHBOR) if isinstance(each, Want)]
+    assert {item.feed for each in wants for item in each.feeds} == {OFFER.feed}
+
+
+def test_entries_that_a_neighbor_has_deleted_are_given_up_only_after_a_repair() -> None:
+    node = new_node()
+    report_as_expired(node, OFFER)
+    keep_asking(node, OFFER, seconds=EXPIRY_DELAY - CHECK_INTERVAL)
+    assert not last_answer(node).has_all
+
+    keep_asking(node, OFFER, seconds=WARNING_DELAY)
+
     assert last_answer(node).has_all
-
-    ask(node, LATER_OFFER, serial=2, seconds=last_answer(node).seconds)
-    node.advance(3 * CHECK_INTERVAL)
-
-    assert warns(node)
-
-
-def test_warning_ends_at_the_check_after_a_question_finds_nothing_missing() -> None:
-    node = node_that_warns()
-    ask(node, serial=2)
-
-    ask(node, serial=3, seconds=last_answer(node).seconds)
-    assert warns(node)
-
-    node.advance(1.5 * CHECK_INTERVAL)
     assert not warns(node)
 
 
-def test_member_that_is_listed_as_dead_gets_an_answer_if_it_offers_nothing() -> None:
-    assert has_all(ReplicationHarness(1))
+def test_offer_that_is_not_repeated_starts_no_warning_until_it_is() -> None:
+    node = new_node()
+    ask(node, OFFER)
+
+    for _ in range(20):
+        node.advance(CHECK_INTERVAL)
+        assert not warns(node)
+        assert last_answer(node).seconds < WARNING_DELAY
+
+    keep_asking(node, OFFER, seconds=2 * CHECK_INTERVAL)
+    assert warns(node)
 
 
-def test_member_whose_serial_numbers_went_back_is_soon_answered_again() -> None:
-    node = ReplicationHarness(1)
-    node.update_members(1)
-    ask(node, serial=5000)
-    node.advance(2 * WARNING_DELAY)
+def test_warning_ends_if_the_member_stops_asking_but_the_doubt_remains() -> None:
+    node = node_that_warns()
 
-    ask(node, serial=10)
+    node.advance(MAX_SILENCE + 2 * CHECK_INTERVAL)
 
-    assert last_answer(node).serial == 10
+    assert not warns(node)
+    assert node.core.health.is_missing_entries_of({OFFER.author})
 
 
 def test_outdated_wait_does_not_pass_its_time_to_other_entries() -> None:
-    node = ReplicationHarness(1)
-    node.update_members(1)
-    ask(node, OFFER, serial=1)
+    node = new_node()
+    ask(node, OFFER)
     node.advance(2 * WARNING_DELAY)
 
     ask(node, LATER_OFFER, serial=2)
@@ -223,52 +330,183 @@ def test_outdated_wait_does_not_pass_its_time_to_other_entries() -> None:
     assert last_answer(node).seconds == 0
 
 
-def node_with_an_entry() -> ReplicationHarness:
-    node = ReplicationHarness(feeds=[Feed(BATCH.feed, [Segment.of(BATCH)])])
-    node.update_members(1)
+def test_question_that_was_overtaken_does_not_end_a_warning() -> None:
+    node = node_that_warns()
+
+    ask(node, serial=0)
+
+    assert warns(node)
+
+
+def test_member_whose_serial_numbers_went_back_is_soon_answered_again() -> None:
+    node = new_node()
+    ask(node, OFFER, serial=5000)
+    node.advance(2 * WARNING_DELAY)
+
+    ask(node, serial=10)
+
+    assert last_answer(node).serial == 10
+
+
+def test_questions_from_a_member_and_its_clone_do_not_restart_a_wait() -> None:
+    node = new_node()
+    for _ in range(6):
+        for session, serial in ((1, 900), (2, 5)):
+            ask(node, OFFER, session=session, serial=serial)
+            assert last_answer(node).serial == serial
+            node.advance(CHECK_INTERVAL)
+
+    assert warns(node)
+
+
+def test_member_that_is_listed_as_dead_is_answered_but_never_named() -> None:
+    node = ReplicationHarness(NEIGHBOR)
+
+    keep_asking(node, OFFER, seconds=LONG_ENOUGH)
+
+    assert last_answer(node).seconds == 0
+    assert not warns(node)
+
+
+# --- The asking side ------------------------------------------------------------------
+
+
+def node_that_asks() -> ReplicationHarness:
+    """Return a node that has just asked about the entry in ``FIRST_OFFER``."""
+    node = new_node(BATCHES[0])
+    while not node.effects_of(SendDatagram):
+        node.advance(1)
+    assert last_question(node).offers == (FIRST_OFFER,)
     return node
 
 
-def test_wait_that_has_started_again_is_no_longer_passed_on() -> None:
-    node = node_with_an_entry()
-    node.advance(2 * CHECK_INTERVAL)
-    for is_complete, seconds in ((True, 45), (False, 0)):
-        serial = last_question(node).serial
-        answer = DeliveryAnswer(1, serial, has_all=is_complete, seconds=seconds)
+def answer(
+    node: ReplicationHarness,
+    *,
+    has_all: bool,
+    seconds: float = 0,
+    serial: int | None = None,
+    session: int = 1,
+) -> None:
+    serial = serial or last_question(node).serial
+    datagram = DeliveryAnswer(session, serial, has_all=has_all, seconds=int(seconds))
+    node.handle(DatagramMessage(key(1), datagram))
 
-        node.handle(DatagramMessage(key(1), answer))
-        node.advance(1.5 * CHECK_INTERVAL)
 
-        assert last_question(node).seconds == seconds
+def delete(node: ReplicationHarness, batch: Batch) -> None:
+    node.handle(FloorRaised(batch.feed, batch.last, batch.tip, 0))
 
 
-def report_wait(node: ReplicationHarness, checks: int) -> None:
-    """Let time pass while member 1 answers that it still lacks the entries."""
-    for _ in range(checks):
-        answer = DeliveryAnswer(1, last_question(node).serial, False, seconds=45)
-        node.handle(DatagramMessage(key(1), answer))
+def test_node_warns_from_the_members_report_until_its_confirmation() -> None:
+    node = node_that_asks()
+    answer(node, has_all=False, seconds=WARNING_DELAY - 1)
+    assert not warns(node)
+
+    answer(node, has_all=False, seconds=WARNING_DELAY)
+    [blockage] = node.core.health.blockages()
+    assert blockage.is_outgoing
+    assert not blockage.is_incoming
+
+    answer(node, has_all=True)
+    assert not warns(node)
+
+
+def test_confirmed_entries_are_asked_about_again_only_after_a_restart() -> None:
+    node = node_that_asks()
+    answer(node, has_all=True)
+    node.effects.clear()
+    node.advance(WARNING_DELAY)
+    assert node.effects_of(SendDatagram) == []
+
+    ask(node, session=2)
+
+    assert last_question(node).offers == (FIRST_OFFER,)
+
+
+def test_late_answer_to_a_confirmed_question_starts_no_warning() -> None:
+    node = node_that_asks()
+    answer(node, has_all=True)
+
+    answer(node, has_all=False, seconds=WARNING_DELAY)
+
+    assert not warns(node)
+
+
+def test_question_takes_other_paths_only_once_it_goes_unanswered() -> None:
+    node = node_that_asks()
+    for _ in range(3):
+        answer(node, has_all=False)
         node.advance(CHECK_INTERVAL)
+    assert node.effects_of(SendIndirectly) == []
 
-
-def test_warning_is_passed_on_only_to_entries_that_have_waited_too() -> None:
-    node = node_with_an_entry()
     node.advance(2 * CHECK_INTERVAL)
-    report_wait(node, checks=2)
-    assert last_question(node).is_last
-    old, young = next_batch(author(3)), next_batch(author(4))
-    for link, batch, checks in ((2, old, 10), (3, young, 2)):
-        node.open_link(link)
-        node.receive_batches(link, batch)
-        node.handle(BatchesPersisted((batch,)))
-        assert node.core.persisted(batch.feed)
-        report_wait(node, checks)
-    assert not last_question(node).is_last
 
-    answer = DeliveryAnswer(1, last_question(node).serial, has_all=True, seconds=45)
-    node.handle(DatagramMessage(key(1), answer))
+    assert node.effects_of(SendIndirectly)
 
-    assert [offer.feed for offer in last_question(node).offers] == [old.feed]
-    assert last_question(node).seconds == 45
+
+def test_report_that_is_not_repeated_outlasts_lost_answers_but_not_a_minute() -> None:
+    node = node_that_asks()
+    answer(node, has_all=False, seconds=WARNING_DELAY)
+
+    node.advance(WARNING_DELAY)
+    assert warns(node)
+
+    node.advance(25)
+    assert not warns(node)
+
+
+def test_question_about_expired_entries_is_renewed_with_the_newer_ones() -> None:
+    node = node_that_asks()
+    old_serial = last_question(node).serial
+    store(node, LATER_BATCH)
+    delete(node, BATCHES[0])
+
+    node.advance(1.5 * CHECK_INTERVAL)
+    assert last_question(node).offers == (LATER_OFFER,)
+
+    # Over a link that stalls, every answer may be a renewal behind.
+    answer(node, has_all=False, seconds=WARNING_DELAY, serial=old_serial)
+    assert warns(node)
+
+
+def test_confirmation_from_before_a_renewal_does_not_cover_the_newer_entries() -> None:
+    node = node_that_asks()
+    old_serial = last_question(node).serial
+    store(node, LATER_BATCH)
+    delete(node, BATCHES[0])
+    node.advance(1.5 * CHECK_INTERVAL)
+
+    answer(node, has_all=True, serial=old_serial)
+    node.effects.clear()
+    node.advance(1.5 * CHECK_INTERVAL)
+
+    assert last_question(node).offers == (LATER_OFFER,)
+
+
+def test_confirmation_that_keeps_its_time_is_followed_up_with_newer_entries() -> None:
+    node = node_that_asks()
+    store(node, LATER_BATCH)
+
+    answer(node, has_all=True, seconds=WARNING_DELAY)
+
+    assert last_question(node).offers == (LATER_OFFER,)
+    assert warns(node)
+
+
+def test_follow_up_leaves_older_feeds_to_a_wait_of_their_own() -> None:
+    """Otherwise, the waits for many feeds that have all expired would add up."""
+    epochs = range(1000, 1001 + MAX_OFFERED_RANGES)
+    node = new_node(*(next_batch(author(2, epoch)) for epoch in epochs))
+    node.advance(2 * CHECK_INTERVAL)
+    answer(node, has_all=False)
+    assert len(last_question(node).offers) == MAX_OFFERED_RANGES
+
+    answer(node, has_all=True, seconds=EXPIRY_DELAY)
+
+    assert last_question(node).offers == ()
+
+
+# --- Silence --------------------------------------------------------------------------
 
 
 def stall(node: ReplicationHarness, seconds: float) -> None:
@@ -277,8 +515,16 @@ def stall(node: ReplicationHarness, seconds: float) -> None:
     node.advance(seconds)
 
 
+def test_silent_member_whose_links_do_not_fail_is_left_to_membership() -> None:
+    node = node_that_asks()
+
+    node.advance(2 * WARNING_DELAY)
+
+    assert not warns(node)
+
+
 def test_silent_member_that_has_not_confirmed_our_entry_is_said_to_lack_it() -> None:
-    node = node_with_an_entry()
+    node = node_that_asks()
 
     stall(node, 2 * WARNING_DELAY)
 
@@ -287,16 +533,13 @@ def test_silent_member_that_has_not_confirmed_our_entry_is_said_to_lack_it() -> 
     assert not blockage.is_incoming
 
 
-def test_silence_from_before_an_entry_existed_does_not_make_it_stuck() -> None:
-    node = ReplicationHarness()
-    node.update_members(1)
+def test_silent_member_whose_links_stall_is_said_to_have_entries_if_we_have_none() -> (
+    None
+):
+    node = new_node()
+
     stall(node, 2 * WARNING_DELAY)
-    node.open_link(2)
-    node.receive_batches(2, BATCH)
-    node.handle(BatchesPersisted((BATCH,)))
 
-    stall(node, WARNING_DELAY / 2)
-    assert not any(each.is_outgoing for each in node.core.health.blockages())
-
-    stall(node, WARNING_DELAY)
-    assert any(each.is_outgoing for each in node.core.health.blockages())
+    [blockage] = node.core.health.blockages()
+    assert blockage.is_incoming
+    assert not blockage.is_outgoing

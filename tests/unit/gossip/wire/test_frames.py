@@ -86,7 +86,7 @@ def test_frame_encodings_match_the_documented_format() -> None:
         (frames.Want(feeds, urgent=True), [2, raw_feeds, True]),
         (frames.Batches((b"a", b"bc")), [3, [b"a", b"bc"], None]),
         (frames.Batches((b"a",), branch=8), [3, [b"a"], 8]),
-        (frames.Lack(feeds), [4, raw_feeds, False]),
+        (frames.Lack(feeds), [4, raw_feeds]),
         (frames.Graft((KEY,)), [5, [KEY]]),
         (frames.Prune((KEY,)), [6, [KEY]]),
         (

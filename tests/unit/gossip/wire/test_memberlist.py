@@ -196,6 +196,4 @@ def test_empty_fields_are_encoded_as_nil_or_omitted_as_in_go() -> None:
 
 
 def test_datagram_is_encoded_as_an_ack_with_sequence_number_zero() -> None:
-    assert encode(DIGEST) == raw_datagram(
-        [7, SENDER, 1, 2, HASH, [], 0, False, 0, False]
-    )
+    assert encode(DIGEST) == raw_datagram([7, SENDER, 1, 2, HASH, [], 0, False])

@@ -1,0 +1,431 @@
+"""Run the delivery checks with every live member, and report the blockages."""
+
+from collections.abc import Container
+from heapq import nsmallest
+from itertools import count
+from math import ceil
+
+from msgspec import Struct
+
+from gossipchat.base.types import AuthorKey, NodeName
+from gossipchat.gossip.effects import MemberIdentified
+from gossipchat.gossip.log.ranges import span
+from gossipchat.gossip.replication.events import (
+    AlertHostsChanged,
+    DialFailed,
+    Effect,
+    LinkFault,
+    RelayingChanged,
+)
+from gossipchat.gossip.replication.health.answering import Answerer
+from gossipchat.gossip.replication.health.asking import Asker, Asking
+from gossipchat.gossip.replication.health.timing import (
+    CHECK_INTERVAL,
+    REPAIR_DELAY,
+    WARNING_DELAY,
+)
+from gossipchat.gossip.replication.overlay import Overlay
+from gossipchat.gossip.replication.pull import ask_for_floor
+from gossipchat.gossip.replication.state import ReplicationState
+from gossipchat.gossip.wire.datagrams import (
+    DeliveryAnswer,
+    DeliveryQuestion,
+    SendDatagram,
+    SendIndirectly,
+)
+
+CHECKS_PER_ROUND = 5
+"""Minimum number of checks between two questions to one member."""
+
+QUESTIONS_PER_CHECK = 3
+"""Number of ordinary members that a check asks, so a round covers a cluster of 16.
+
+In a larger cluster, a node asks only one per round until it finds a sign of trouble.
+The members together still ask each one of them about once per round."""
+
+
+class Blockage(Struct, frozen=True, kw_only=True):
+    """Messages have been stuck between this node and a live member for a while."""
+
+    peer: AuthorKey
+    name: NodeName
+    is_incoming: bool
+    """Whether this node lacks entries that the member has."""
+    is_outgoing: bool
+    """Whether the member lacks entries that this node has."""
+    seconds: float
+    """How long there has been no progress. It is at least ``WARNING_DELAY``."""
+    can_store: bool
+    """False if the member lacks the entries because it cannot write to its disk."""
+    fault: LinkFault
+    """How links have been failing, as far as either node knows."""
+
+
+class _Contact(Struct, kw_only=True):
+    """Both sides of our checks with one live member."""
+
+    member: MemberIdentified
+    asker: Asker
+    answerer: Answerer
+    session: int | None = None
+    """Identifies the member's process."""
+    last_turn: int = -CHECKS_PER_ROUND
+    """The number of the check that last started a question."""
+    fault: LinkFault = LinkFault.UNKNOWN
+    """How our links to the member have failed since it last confirmed a question."""
+
+    @property
+    def is_stalled(self) -> bool:
+        """
+        Whether our links to the member open and then stall.
+
+        We cannot retry a link to a relayed member, so its ``fault`` may be outdated.
+        """
+        return self.fault is LinkFault.STALLED and not self.member.address.is_relayed
+
+    def note_session(self, session: int) -> None:
+        """Notice a restart, which may have been onto an older disk."""
+        if session != self.session:
+            self.session = session
+            self.asker.forget_confirmations()
+
+    def forget_fault_if_idle(self) -> None:
+        """Forget how links have failed, unless entries are missing on either side."""
+        if self.asker.state is Asking.IDLE and not self.answerer.is_waiting:
+            self.fault = LinkFault.UNKNOWN
+
+
+class DeliveryHealth:
+    """
+    Check that entries get through between this node and each live member with a log.
+
+    Attributes:
+        servers: The team's servers, which are asked in every round.
+        alert_hosts: The nodes that have webhooks, which are too. A node that is in
+            either set asks every member in every round.
+    """
+
+    def __init__(self, state: ReplicationState, overlay: Overlay) -> None:
+        """Start with no members."""
+        self.servers: frozenset[AuthorKey] = frozenset()
+        self.alert_hosts: frozenset[AuthorKey] = frozenset()
+        self._is_relayed = False
+        self._state = state
+        self._inventory = state.inventory
+        self._overlay = overlay
+        self._contacts: dict[AuthorKey, _Contact] = {}
+        self._session = state.rng.getrandbits(32)
+        self._serials = count(1)
+        self._incoming_fault = LinkFault.UNKNOWN
+        self._checks = 0
+
+    def configure(self, change: AlertHostsChanged | RelayingChanged) -> None:
+        """Record which nodes have webhooks, or whether this node is relayed."""
+        if isinstance(change, AlertHostsChanged):
+            self.alert_hosts = change.hosts
+        else:
+            self._is_relayed = change.is_relayed
+
+    # --- Reporting --------------------------------------------------------------------
+
+    def blockages(self) -> list[Blockage]:
+        """Return the members with which messages are stuck, sorted by name."""
+        found = filter(None, map(self._blockage, self._contacts.values()))
+        return sorted(found, key=lambda blockage: blockage.name)
+
+    def is_missing_entries_of(self, authors: Container[AuthorKey]) -> bool:
+        """Return whether a live member has entries by the authors that we may lack."""
+        contacts = self._contacts.values()
+        return any(each.answerer.may_lack_entries_of(authors) for each in contacts)
+
+    def _blockage(self, contact: _Contact) -> Blockage | None:
+        incoming = self._incoming_seconds(contact)
+        outgoing = self._outgoing_seconds(contact)
+        if max(incoming, outgoing) < WARNING_DELAY:
+            return None
+        answer = contact.asker.answer
+        faults = [contact.fault]
+        if contact.answerer.is_waiting:
+            faults.append(self._incoming_fault)
+        if answer is not None:
+            faults.append(LinkFault.from_wire(answer.fault))
+        return Blockage(
+            peer=contact.member.key,
+            name=contact.member.name,
+            is_incoming=incoming >= WARNING_DELAY,
+            is_outgoing=outgoing >= WARNING_DELAY,
+            seconds=max(incoming, outgoing),
+            can_store=answer is None or answer.can_store,
+            fault=max(faults),
+        )
+
+    def _incoming_seconds(self, contact: _Contact) -> float:
+        """Return how long we have waited for a member's entries."""
+        waited = contact.answerer.seconds
+        # Without UDP, a link that stalls also keeps the member's questions from us. If
+        # we have nothing for the member, its own entries must be what stalls the link.
+        is_hidden = contact.is_stalled and self._is_cut_off(contact)
+        if is_hidden and not contact.asker.has_unconfirmed_entries():
+            return max(waited, contact.asker.silent_seconds)
+        return waited
+
+    def _outgoing_seconds(self, contact: _Contact) -> float:
+        """Return how long a member has waited for our entries."""
+        asker = contact.asker
+        reported = asker.answer.seconds if asker.answer else 0.0
+        if self._is_cut_off(contact) and asker.has_unconfirmed_entries():
+            return max(reported, asker.silent_seconds)
+        return reported
+
+    def _is_cut_off(self, contact: _Contact) -> bool:
+        """
+        Return whether a live member is silent, and our links to it fail.
+
+        That is the only evidence if Serf agents join us, since they forward only pings.
+        The pings of a relayed member share the links with its messages, so its silence
+        is for membership to explain.
+        """
+        if self._is_relayed or contact.member.address.is_relayed:
+            return False
+        is_silent = contact.asker.silent_seconds > 0
+        return is_silent and contact.fault is not LinkFault.UNKNOWN
+
+    # --- Members and links ------------------------------------------------------------
+
+    def member_changed(self, member: MemberIdentified) -> None:
+        """Record whether messages are expected to reach a member."""
+        if not (member.reachable and member.has_log and self._state.has_log):
+            self._contacts.pop(member.key, None)
+        elif member.key in self._contacts:
+            self._contacts[member.key].member = member
+        else:
+            self._contacts[member.key] = _Contact(
+                member=member,
+                asker=Asker(self._inventory, self._serials),
+                answerer=Answerer(self._state),
+            )
+
+    def link_opened(self, peer: AuthorKey) -> None:
+        """Forget that connections to a member have failed."""
+        contact = self._contacts.get(peer)
+        if contact is not None:
+            contact.fault = min(contact.fault, LinkFault.STALLED)
+
+    def link_silent(self, peer: AuthorKey) -> None:
+        """Record that the data on a link is not being acknowledged."""
+        contact = self._contacts.get(peer)
+        if contact is not None:
+            contact.fault = max(contact.fault, LinkFault.STALLED)
+
+    def dial_failed(self, failure: DialFailed) -> None:
+        """Record why a dial failed, unless the member is behind NAT."""
+        contact = self._contacts.get(failure.peer)
+        if contact is not None and not contact.member.address.is_relayed:
+            contact.fault = failure.fault
+
+    # --- Checks and datagrams ---------------------------------------------------------
+
+    def check(self, now: float) -> list[Effect]:
+        """Ask and answer the members. Call it every ``CHECK_INTERVAL``."""
+        self._checks += 1
+        self._incoming_fault = self._find_incoming_fault()
+        effects: list[Effect] = []
+        for contact in self._contacts.values():
+            contact.asker.check()
+            was_waiting = contact.answerer.is_waiting
+            contact.answerer.check(now)
+            if was_waiting:
+                effects += self._report_wait(contact)
+        for contact in self._next_turns():
+            self._start_question(contact)
+        for contact in self._contacts.values():
+            if contact.asker.is_open:
+                effects += self._ask(contact)
+        return effects + self._repair()
+
+    def receive_answer(self, sender: AuthorKey, answer: DeliveryAnswer) -> list[Effect]:
+        """Handle a member's answer to our question."""
+        contact = self._contacts.get(sender)
+        if contact is None or not contact.asker.expects(answer):
+            return []
+        contact.note_session(answer.session)
+        contact.asker.receive(answer)
+        contact.forget_fault_if_idle()
+        return self._ask(contact) if contact.asker.state is Asking.ASKED else []
+
+    def receive_question(
+        self, sender: AuthorKey, question: DeliveryQuestion
+    ) -> list[Effect]:
+        """Tell a member whether we have its entries."""
+        contact = self._contacts.get(sender)
+        if contact is None:
+            return self._answer_without_waiting(sender, question)
+        if contact.answerer.is_overtaken(question):
+            return []
+        contact.note_session(question.session)
+        if question.digest:
+            has_all = self._compare_digest(contact, question.digest)
+        else:
+            contact.answerer.receive(question)
+            has_all = not contact.answerer.awaited
+        # A member that offers nothing may be asking because it lacks entries.
+        may_be_lacking = not question.offers and contact.asker.has_unconfirmed_changes
+        effects: list[Effect] = []
+        if may_be_lacking and self._may_ask(contact):
+            self._start_question(contact)
+            effects += self._ask(contact)
+        return effects + self._answer(contact, question, has_all=has_all)
+
+    def _answer_without_waiting(
+        self, sender: AuthorKey, question: DeliveryQuestion
+    ) -> list[Effect]:
+        """
+        Answer a member that we do not list as live, but confirm nothing.
+
+        A laptop that wakes up only briefly would otherwise blame us for the silence.
+        """
+        answer = DeliveryAnswer(
+            session=self._session, serial=question.serial, has_all=False
+        )
+        return _send(sender, answer, is_indirect=question.is_indirect)
+
+    def _compare_digest(self, contact: _Contact, digest: bytes) -> bool:
+        """Return whether a member's inventory equals ours, which settles both sides."""
+        inventory = self._inventory
+        if digest != inventory.digest() or inventory.cache.pending:
+            return False
+        contact.answerer.end()
+        contact.asker.confirm(span(1, inventory.last_change))
+        contact.forget_fault_if_idle()
+        return True
+
+    def _ask(self, contact: _Contact) -> list[Effect]:
+        asker = contact.asker
+        return _send(
+            contact.member.key,
+            asker.question(self._session, contact.fault),
+            is_indirect=asker.is_indirect,
+            attempt=round(asker.silent_seconds / CHECK_INTERVAL),
+        )
+
+    def _report_wait(self, contact: _Contact) -> list[Effect]:
+        """Repeat our answer unasked, because few questions may be getting through."""
+        answerer = contact.answerer
+        return self._answer(contact, answerer.question, has_all=not answerer.awaited)
+
+    def _answer(
+        self, contact: _Contact, question: DeliveryQuestion, *, has_all: bool
+    ) -> list[Effect]:
+        answer = DeliveryAnswer(
+            session=self._session,
+            serial=question.serial,
+            has_all=has_all,
+            seconds=int(contact.answerer.seconds),
+            can_store=self._state.can_store,
+            fault=0 if has_all else self._incoming_fault.value,
+        )
+        return _send(contact.member.key, answer, is_indirect=question.is_indirect)
+
+    def _find_incoming_fault(self) -> LinkFault:
+        """
+        Return the likely reason why entries do not reach us.
+
+        Most members that ask have never had a link to us, and cannot know it.
+        """
+        faults = (
+            max(contact.fault, LinkFault.from_wire(contact.answerer.question.fault))
+            for contact in self._contacts.values()
+            if contact.answerer.is_waiting
+        )
+        return max(faults, default=LinkFault.UNKNOWN)
+
+    # --- Taking turns -----------------------------------------------------------------
+
+    def _next_turns(self) -> list[_Contact]:
+        """Choose the members to start a question with, longest unasked first."""
+        contacts = self._contacts.values()
+        important = self.servers | self.alert_hosts
+        limit = self._question_limit()
+        if not limit and not important:
+            return []
+        is_lacking = any(
+            self._incoming_seconds(each) >= REPAIR_DELAY for each in contacts
+        )
+
+        def has_reason(contact: _Contact) -> bool:
+            asker = contact.asker
+            if asker.has_unconfirmed_changes or asker.state is Asking.ABANDONED:
+                return True
+            # A node that lacks entries asks even if it has nothing to confirm. That
+            # makes the members that have them ask back, and so find out too. So does a
+            # node whose link has stalled, because questions may not be reaching it.
+            may_lack = is_lacking or contact.is_stalled
+            return may_lack and not contact.answerer.is_waiting
+
+        due = [each for each in contacts if self._may_ask(each) and has_reason(each)]
+        local_key = self._state.local_key
+
+        def place_in_line(contact: _Contact) -> tuple[int, bool, AuthorKey]:
+            # Each node starts after its own key, so that not all ask the same member.
+            key = contact.member.key
+            return contact.last_turn, key < local_key, key
+
+        others = [each for each in due if each.member.key not in important]
+        return [
+            *(each for each in due if each.member.key in important),
+            *nsmallest(limit, others, key=place_in_line),
+        ]
+
+    def _question_limit(self) -> int:
+        """Return the number of ordinary members that this check may ask."""
+        contacts = self._contacts.values()
+        for_everyone = ceil(len(contacts) / CHECKS_PER_ROUND)
+        is_important = self._state.local_key in self.servers | self.alert_hosts
+        if is_important or for_everyone <= QUESTIONS_PER_CHECK:
+            return max(for_everyone, QUESTIONS_PER_CHECK)
+        if any(map(self._shows_trouble, contacts)):
+            return QUESTIONS_PER_CHECK
+        return 0 if self._checks % CHECKS_PER_ROUND else 1
+
+    def _shows_trouble(self, contact: _Contact) -> bool:
+        waited = max(self._incoming_seconds(contact), self._outgoing_seconds(contact))
+        return waited >= REPAIR_DELAY
+
+    def _may_ask(self, contact: _Contact) -> bool:
+        has_waited = self._checks - contact.last_turn >= CHECKS_PER_ROUND
+        return has_waited and not contact.asker.is_open
+
+    def _start_question(self, contact: _Contact) -> None:
+        contact.last_turn = self._checks
+        contact.asker.start()
+
+    # --- Repairing --------------------------------------------------------------------
+
+    def _repair(self) -> list[Effect]:
+        """Turn to one member that is silent, or has entries that no neighbor has."""
+        candidates = []
+        for key, contact in self._contacts.items():
+            answerer = contact.answerer
+            is_late = answerer.awaited and answerer.seconds >= REPAIR_DELAY
+            if is_late and not answerer.sources():
+                for signed, ranges in answerer.awaited.items():
+                    ask_for_floor(self._state, signed, ranges.highest)
+                candidates.append(key)
+            elif contact.asker.silent_seconds >= REPAIR_DELAY and not contact.fault:
+                candidates.append(key)
+        if not candidates:
+            return []
+        return self._overlay.compare_with(self._state.rng.choice(candidates))
+
+
+def _send(
+    to: AuthorKey,
+    datagram: DeliveryQuestion | DeliveryAnswer,
+    *,
+    is_indirect: bool,
+    attempt: int = 0,
+) -> list[Effect]:
+    effects: list[Effect] = [SendDatagram(to=to, datagram=datagram)]
+    if is_indirect:
+        effects.append(SendIndirectly(to=to, datagram=datagram, attempt=attempt))
+    return effects
