@@ -48,6 +48,10 @@ MAX_POST_BYTES = MIB
 SMALL_POST_BYTES = 16 * 1024
 """A larger body can take too long to parse on the reactor."""
 
+MAX_TRAILER_BYTES = 1024
+"""Size from which a chunked body's trailer may be refused, and the most that h11 gets
+at once. Its time for a field that consists of spaces is quadratic: 1.5 s for 15 kB."""
+
 MAX_WAITING = 256
 """Maximum number of requests that wait for the disk. Each of them holds a socket."""
 
@@ -200,8 +204,8 @@ class _RawBody:
     async def read(self) -> bytes:
         while self._size <= MAX_POST_BYTES:
             if self._unread:
-                data = bytes(self._unread)
-                self._unread.clear()
+                data = bytes(self._unread[:MAX_TRAILER_BYTES])
+                del self._unread[:MAX_TRAILER_BYTES]
                 return data
             if self._is_closed:
                 raise UsageError(UNFINISHED)
@@ -217,7 +221,7 @@ def _body_parser(request: Any) -> h11.Connection:
         framing = b"Transfer-Encoding: chunked"
     else:
         framing = b"Content-Length: " + (request.getHeader(b"content-length") or b"0")
-    parser = h11.Connection(h11.SERVER)
+    parser = h11.Connection(h11.SERVER, max_incomplete_event_size=MAX_TRAILER_BYTES)
     parser.receive_data(b"POST / HTTP/1.1\r\nHost: localhost\r\n%b\r\n\r\n" % framing)
     return parser
 

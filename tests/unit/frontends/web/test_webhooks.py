@@ -224,11 +224,15 @@ _HEAD = "POST {path} HTTP/1.1\r\nHost: localhost\r\n"
         (_HEAD + "Content-Length: x\r\n\r\n", "malformed"),
         (_HEAD + "Cookie: " + "x" * MAX_HEAD_BYTES + "\r\n\r\n", "malformed"),
         (_HEAD + "Transfer-Encoding: chunked\r\n\r\nx\r\n", "chunks are invalid"),
+        (
+            _HEAD + f"Transfer-Encoding: chunked\r\n\r\n0\r\nA:{' ' * 3000}\r\n\r\n",
+            "chunks are invalid",
+        ),
         (_HEAD.replace("localhost", "db1") + "\r\n", "Host header"),
         (_HEAD.replace("POST", "PUT") + "\r\n", "must be POST"),
         ("GET {path}?text=down HTTP/1.1\r\nHost: localhost\r\n\r\n", "must be POST"),
     ],
-    ids=range(9),
+    ids=range(10),
 )
 async def test_any_failed_request_with_a_valid_secret_is_counted_once(
     hooks: Hooks, sent: str, reason: str
