@@ -11,7 +11,7 @@ to RFC 8446. ``docs/reference/tls.md`` lists what bounds the cost of each messag
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from enum import Enum, IntEnum, auto
 
 from cryptography import x509
@@ -34,7 +34,8 @@ MAX_EXTENSIONS = 64
 """Maximum number of extensions in a ClientHello. Browsers send about 20."""
 
 MAX_LINK_RECORDS = 32
-"""Maximum number of records in a link's handshake. An honest peer sends up to eight."""
+"""Maximum number of records that a link's peer may send up to its hello frame. An honest
+one sends at most a dozen."""
 
 LINK_CIPHER_SUITE = b"TLS_AES_256_GCM_SHA384"
 """The only suite that ``LinkScreen`` can decrypt."""
@@ -173,16 +174,19 @@ class FrontendScreen(Screen):
 
 class LinkScreen(Screen):
     """
-    Screens a link's peer up to its Finished message, and passes on whatever follows.
+    Screens a link's peer until it has sent a valid hello frame.
 
-    TLS 1.3 encrypts certificates, so this decrypts a copy of each record.
+    TLS 1.3 encrypts certificates, so this decrypts a copy of each record up to the
+    Finished message. Later records, such as key updates, are only counted.
 
     Args:
         is_dialer: Whether this node opened the connection.
+        is_handshaking: Returns whether the hello frame is still missing.
     """
 
-    def __init__(self, *, is_dialer: bool) -> None:
+    def __init__(self, *, is_dialer: bool, is_handshaking: Callable[[], bool]) -> None:
         super().__init__()
+        self._is_handshaking = is_handshaking
         self._hello = _Message.SERVER_HELLO if is_dialer else _Message.CLIENT_HELLO
         self._peer_role = b"SERVER" if is_dialer else b"CLIENT"
         self._secret: bytes | None = None
@@ -197,14 +201,14 @@ class LinkScreen(Screen):
 
     def admit(self, data: bytes) -> Iterator[bytes]:
         """Yield one record at a time, since OpenSSL derives the key from the hello."""
-        if self._phase is _Phase.FINISHED:
+        if not self._is_handshaking() and not self._unread:
             yield data
             return
         self._unread += data
-        while self._phase is _Phase.READING and (record := self._take_record()):
+        while self._is_handshaking() and (record := self._take_record()):
             self._check_record(record)
             yield record
-        if self._phase is not _Phase.READING and self._unread:
+        if not self._is_handshaking() and self._unread:
             rest = bytes(self._unread)
             self._unread.clear()
             yield rest
@@ -213,6 +217,8 @@ class LinkScreen(Screen):
         self._records += 1
         if self._records > MAX_LINK_RECORDS:
             raise DecodeError("TLS records", self._records, "fewer")
+        if self._phase is _Phase.FINISHED:
+            return
         if record[0] == _Record.HANDSHAKE:
             self._check_hello(record[_RECORD_HEADER_BYTES:])
         elif record[0] == _Record.ENCRYPTED:

@@ -90,9 +90,13 @@ def output_of(tls: SSL.Connection) -> bytes:
     return b""
 
 
+def link_screen(*, is_dialer: bool) -> LinkScreen:
+    return LinkScreen(is_dialer=is_dialer, is_handshaking=lambda: True)
+
+
 def link_end(*, is_dialer: bool) -> Screened:
     context = SharedTlsContext(Ed25519PrivateKey.generate()).getContext()
-    return Screened(context, LinkScreen(is_dialer=is_dialer), is_client=is_dialer)
+    return Screened(context, link_screen(is_dialer=is_dialer), is_client=is_dialer)
 
 
 def after_hellos(*, is_dialer: bool) -> tuple[Screened, ForgingPeer]:
@@ -157,6 +161,29 @@ def test_link_passes_a_plain_certificate_but_not_in_tiny_records(
         list(node.screen.admit(peer.encrypt(plain, record_bytes=1)))
 
 
+@pytest.mark.parametrize("has_sent_hello_frame", [False, True])
+def test_link_limits_key_updates_until_the_hello_frame(
+    has_sent_hello_frame: bool,
+) -> None:
+    def is_handshaking() -> bool:
+        return not has_sent_hello_frame or node.tls.get_peer_finished() is None
+
+    context = SharedTlsContext(Ed25519PrivateKey.generate()).getContext()
+    screen = LinkScreen(is_dialer=False, is_handshaking=is_handshaking)
+    node = Screened(context, screen, is_client=False)
+    peer = ForgingPeer(is_server=False)
+    flight = peer.respond(node.respond(peer.respond()))
+    peer.tls.sendall(b"hello")
+    flight += peer.respond() + peer.update_keys(100)
+
+    if has_sent_hello_frame:
+        node.respond(flight)
+        assert node.tls.recv(100) == b"hello"
+    else:
+        with pytest.raises(DecodeError, match="TLS records"):
+            node.respond(flight)
+
+
 def test_link_refuses_unencrypted_messages_once_it_has_keys() -> None:
     node, _ = after_hellos(is_dialer=False)
 
@@ -178,8 +205,8 @@ def test_long_list_is_refused_in_the_first_hello_and_in_a_second(
     """OpenSSL skips early data while it waits for a second hello."""
     first = client_hello() + CHANGE_CIPHER_SPEC
     for screen, before in [
-        (LinkScreen(is_dialer=False), b""),
-        (LinkScreen(is_dialer=False), first),
+        (link_screen(is_dialer=False), b""),
+        (link_screen(is_dialer=False), first),
         (FrontendScreen(), b""),
         (FrontendScreen(), first + EARLY_DATA),
     ]:
