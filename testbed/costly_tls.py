@@ -168,8 +168,12 @@ def costly_flights() -> list[Flight]:
 
 
 def costly_chain() -> bytes:
-    """Return a Certificate message of 15 kB that takes OpenSSL about ten seconds."""
-    return certificates(plain_certificate(), *[costly_certificate()] * 40)
+    """
+    Return a Certificate message that takes OpenSSL about ten seconds.
+
+    Its 13 kB leave room for a hello within the limit on a handshake's size.
+    """
+    return certificates(plain_certificate(), *[costly_certificate()] * 35)
 
 
 def certificates(*chain: bytes, extensions: bytes = b"") -> bytes:

@@ -34,8 +34,8 @@ MAX_EXTENSIONS = 64
 """Maximum number of extensions in a ClientHello. Browsers send about 20."""
 
 MAX_LINK_RECORDS = 32
-"""Maximum number of records that a link's peer may send up to its hello frame. An honest
-one sends at most a dozen."""
+"""Maximum number of records that a link's peer may send up to its hello frame. An
+honest one sends at most a dozen."""
 
 LINK_CIPHER_SUITE = b"TLS_AES_256_GCM_SHA384"
 """The only suite that ``LinkScreen`` can decrypt."""
