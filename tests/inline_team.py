@@ -30,6 +30,11 @@ from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.replication.machine import Replication
+from gossipchat.gossip.wire.datagrams import (
+    DatagramMessage,
+    SendDatagram,
+    TypingDatagram,
+)
 from gossipchat.gossip.wire.frames import Batches, Frame
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.host import DeviceOffer, OfferDevice
@@ -93,8 +98,16 @@ class TeamNode(FakeNode):
     def end(self, link: int, reason: str) -> None:
         self.closed_links.append(reason)
 
+    def _send_datagram(self, effect: SendDatagram) -> None:
+        """Deliver typing hints to neighbors. Other datagrams are lost."""
+        if isinstance(effect.datagram, TypingDatagram):
+            for node in self._inline_team.neighbors(self.name):
+                if node.key == effect.to:
+                    node.driver.feed(DatagramMessage(self.key, effect.datagram))
+
     def _start(self) -> None:
         self.host_requests.deliver = partial(self._inline_team.deliver, self.name)
+        self.driver.add_handlers({SendDatagram: self._send_datagram})
         super()._start()
 
     def _next_epoch(self) -> int:
@@ -188,6 +201,11 @@ class InlineTeam:
                 self[local].driver.feed(member)
                 self[local].driver.feed(LinkOpened(link, key, dialed=local < remote))
         self.run()
+
+    def neighbors(self, name: str) -> list[TeamNode]:
+        """Return the devices that have a link to a device."""
+        pairs = [pair for pair in self._links.values() if name in pair]
+        return [self[end] for pair in pairs for end in pair if end != name]
 
     def disconnect(self, name: str) -> None:
         """Close all links of a device."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 
 from gossipchat.api import schema
@@ -38,6 +38,7 @@ class Caller(ClusterCaller):
         registry: Where the frontend looks up the uploads of all its connections.
 
     Attributes:
+        client_id: Tells this client from others. A browser's tabs share one.
         doubted_conversation: The conversation that the user may wrongly believe they
             have left, because a command such as ``/join`` has just failed there.
         pending_switches: The number of unfinished commands, such as ``/join``, that
@@ -58,6 +59,7 @@ class Caller(ClusterCaller):
         registry: UploadRegistry,
     ) -> None:
         super().__init__(node.member, wall_ms, invite_services=lambda: node)
+        self.client_id: Hashable = session or object()
         self.node = node
         self.totals = totals
         self.session = session

@@ -270,6 +270,7 @@ class Chat:
             events.AcceptLoss: lambda _: [*self.receipts.copies.accept_loss()],
             events.SharePreferences: self.linked.set_preferences,
             events.LocalTyping: self._typing.handle_local,
+            events.LocalInput: self._typing.handle_input,
             # From the node
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,

@@ -20,7 +20,8 @@ DISABLE_AUTOWRAP = "\x1b[?7l"
 ENABLE_AUTOWRAP = "\x1b[?7h"
 
 DEFAULT_COLUMNS = 80
-"""The width to assume for a terminal that does not report one."""
+DEFAULT_ROWS = 24
+"""The size to assume for a terminal that does not report one."""
 
 
 def write_line(stream: TextIO, text: str) -> None:
@@ -53,6 +54,14 @@ def terminal_columns(stream: TextIO) -> int:
         return os.get_terminal_size(stream.fileno()).columns or DEFAULT_COLUMNS
     except OSError:
         return DEFAULT_COLUMNS
+
+
+def terminal_rows(stream: TextIO) -> int:
+    """Return the height of a terminal, ignoring ``$LINES``, which can be stale."""
+    try:
+        return os.get_terminal_size(stream.fileno()).lines or DEFAULT_ROWS
+    except OSError:
+        return DEFAULT_ROWS
 
 
 def is_dumb_terminal() -> bool:

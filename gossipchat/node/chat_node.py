@@ -372,6 +372,9 @@ class ChatNode:
         elif isinstance(event, events.HostedDeviceErased) and self.host is not None:
             self.host.handle_erased(event.device)
             self._history_trimmed()
+        elif isinstance(event, events.RemoteInput):
+            if view := self._views.get(event.person):
+                view.attention.handle_remote_input(event.conversation)
         elif not self.file_service.handle_event(event):
             self._handle_chat_event(event)
 

@@ -388,6 +388,10 @@ def calls_about(
         "sidebar.close": lambda: view.sidebar.close(conversation),
         "reading.mark_read": lambda: view.reading.mark_read(conversation),
         "reading.mark_seen": lambda: view.reading.mark_seen(conversation, [1]),
+        "reading.unread_with_numbers": lambda: view.reading.unread_with_numbers(
+            conversation, [1]
+        ),
+        "attention.report": lambda: view.attention.report(conversation, "client"),
         "reading.first_unread": lambda: view.reading.first_unread(
             conversation, None, 9
         ),

@@ -7,7 +7,7 @@ from tests.fakes import FakeNode
 
 
 class Phone:
-    """A recipient that waits while its person reads elsewhere, as Web Push does."""
+    """A recipient that is not an open client, like a push subscription."""
 
     def __init__(
         self,
@@ -20,10 +20,9 @@ class Phone:
         self.is_reachable = True
         self._received: list[NotificationInfo] = []
         notifications = (view or node.owner).notifications
-        recipient = notifications.add_recipient(
+        notifications.add_recipient(
             self._deliver, shows_private_text=shows_private_text
         )
-        notifications.defer_to_other_clients(recipient, "phone")
 
     def after(self, seconds: float = 10) -> list[tuple[str, str]]:
         """Let time pass, and return the title and body of each new notification."""

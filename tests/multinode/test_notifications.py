@@ -7,6 +7,7 @@ from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model import notifier
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.node.net.web_push import is_private
+from gossipchat.node.services.messaging.attention import ATTENTION_SPAN
 from gossipchat.node.services.messaging.notifications import ANNOUNCEMENT_RETRY_DELAY
 from gossipchat.node.services.push import TEST_NOTIFICATION
 from testbed.team_builder import TeamBuilder
@@ -99,46 +100,11 @@ def test_message_that_is_read_or_deleted_in_time_causes_no_notification(
     node.clock.pump([1] * 10)
     assert api.receive() == []
 
-    # An open client does not wait for the person to stop reading.
+    node.clock.advance(ATTENTION_SPAN)
     unread = node.receive_message("@alice", "bob", "hello")
     node.clock.pump([1] * 10)
     (notification,) = items(api.receive())
     assert (notification["message"], notification["count"]) == (str(unread.id), 1)
-
-
-def test_only_reading_in_another_client_delays_a_notification(node: FakeNode) -> None:
-    phone = Phone(node)
-    node.owner.reading.report_activity("phone")
-    node.receive_message("@alice", "bob", "one")
-    assert phone.after() == [("bob", "one")]
-
-    node.receive_message("@alice", "bob", "two")
-    for _ in range(int(notifier.MAX_READING_WAIT) // 10 - 1):
-        node.owner.reading.report_activity("laptop")
-        assert phone.after(10) == []
-    assert phone.after(20) == [("bob", "two")]
-
-
-@pytest.mark.full
-def test_reading_on_a_laptop_delays_or_cancels_a_hosted_devices_notification() -> None:
-    builder = TeamBuilder.of("anna", "bert")
-    builder.add_server("hub")
-    team = InlineTeam(builder)
-    phone = Phone(team["hub"], team.host("phone", on="hub", to="bert"))
-
-    def read_on_laptop(room: str) -> None:
-        team.run(0.5)
-        team["bert"].api.call("read", room=room, n=1000)
-        team.run(1)
-
-    team["anna"].say("chatter")
-    read_on_laptop("#lobby")
-    team["anna"].say("@bert read later", room="#ops")
-    team["anna"].say("never read", room="@bert")
-    team.run(10)
-    read_on_laptop("#ops")
-    assert phone.after(notifier.READING_TIMEOUT - 10) == []
-    assert phone.after(20) == [("anna", "never read")]
 
 
 @pytest.mark.full

@@ -19,7 +19,7 @@ def _notifications(caller: Caller, request: schema.NotificationsRequest) -> Item
 
     def watch(queue: Callable[[schema.NotificationInfo], None]) -> Unsubscribe:
         recipient = notifications.add_recipient(
-            queue, shows_private_text=request.private_text
+            queue, shows_private_text=request.private_text, client=caller.client_id
         )
         return recipient.stop
 

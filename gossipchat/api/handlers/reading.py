@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
@@ -16,6 +17,7 @@ from gossipchat.base.errors import UsageError
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.node.async_utils import deferred
+from gossipchat.node.services.messaging.attention import LastInput
 from gossipchat.node.services.messaging.outage_history import (
     contact_changes,
 )
@@ -29,19 +31,26 @@ HANDLERS = Handlers()
 
 
 @HANDLERS.register
-async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
+async def _read(caller: Caller, request: schema.ReadRequest) -> schema.ReadResult:
     conversation = caller.view.names.resolve(request.room)
-    caller.view.reading.report_activity(caller.session)
-    if request.seen:
-        await caller.view.reading.mark_seen(conversation, request.seen)
+    last_input = LastInput(
+        age=request.idle_ms / 1000,
+        newest=inf if request.newest_at_input is None else request.newest_at_input,
+    )
+    awaits_input = await caller.view.attention.report(
+        conversation, caller.client_id, request.seen, last_input
+    )
+    result = schema.ReadResult(
+        awaits_input=awaits_input, is_idle=not last_input.is_recent
+    )
     if request.n is None:
-        return schema.Done()
+        return result
     within = await caller.timeline_or_thread(conversation, request.thread)
     if isinstance(within, Thread):
         await caller.view.reading.mark_thread_read(within, request.n)
     else:
         await caller.view.reading.mark_read(conversation, request.n)
-    return schema.Done()
+    return result
 
 
 @HANDLERS.register

@@ -81,18 +81,35 @@ class OutageHistory(Result, frozen=True, kw_only=True):
     """The moments in order of time."""
 
 
-class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
-    """
-    Mark messages as read, because they were on the screen or the user dismissed them.
+class ReadResult(Result, frozen=True, kw_only=True):
+    """What has become of the messages that a client reported as ``seen``."""
 
-    Reading a message says nothing about the ones before it.
+    awaits_input: bool = False
+    """Whether some were not marked as read. The client reports those that are still on
+    the screen again at the next input."""
+    is_idle: bool = False
+    """Whether the last input is so old that nobody may be watching."""
+
+
+class ReadRequest(SingleRequest[ReadResult], frozen=True, kw_only=True, tag="read"):
+    """
+    Report the user's input in a conversation and what is on the screen, or dismiss.
+
+    The node decides which of the messages count as read. Without ``idle_ms`` and
+    ``newest_at_input``, the user is giving input now, so all of them do. Reading a
+    message says nothing about the ones before it.
     """
 
     access = Access.SIGNED_IN
 
     room: ConversationRef
     seen: Annotated[tuple[Number, ...], Meta(max_length=MAX_SEEN)] = ()
-    """The arrival numbers of messages that were on the screen."""
+    """The arrival numbers of messages that are on the screen."""
+    idle_ms: Number = 0
+    """The time since the user's last input in this client. If there has been none, it
+    is the time since the Unix epoch."""
+    newest_at_input: Number | None = None
+    """The highest arrival number that the client knew of at that input."""
     n: Number | None = None
     """Dismiss all messages in the timeline up to this arrival number."""
     thread: MessageId | None = None

@@ -556,6 +556,7 @@ async def read(call: CommandCall) -> InputResult:
         await reading.mark_all_read()
         return InputResult(lines=("Marked all conversations as read.",))
     conversation = call.caller.view.names.resolve(await _named_or_current(call))
+    await call.caller.view.attention.report(conversation, call.caller.client_id)
     if call.thread is not None and not call.arguments:
         found = await call.caller.view.threads.find(
             EntryId.parse(call.thread), conversation

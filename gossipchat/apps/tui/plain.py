@@ -46,6 +46,7 @@ from gossipchat.client.terminal import (
     fit_to_terminal,
     is_dumb_terminal,
     terminal_columns,
+    terminal_rows,
     without_autowrap,
 )
 
@@ -316,6 +317,10 @@ class PlainApp:
             return
         data = self._terminal.read()
         self._at_eof = not data
+        if data and self._terminal.is_interactive:
+            self._session.handle_key_press(
+                terminal_columns(sys.stdout), terminal_rows(sys.stdout)
+            )
         if self._editor is not None:
             self._editor.feed(data)
             self._refresh()

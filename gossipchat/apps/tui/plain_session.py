@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
+from math import ceil
 
 from gossipchat.api import schema
 from gossipchat.apps.tui.notices import notice
@@ -14,6 +15,7 @@ from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.formatting import (
     NOT_RESPONDING,
     RESPONDING_AGAIN,
+    display_width,
     escape_controls,
     format_message,
     format_moment,
@@ -45,6 +47,10 @@ class PlainSession(ChatSession):
     def __init__(self, send: Send, since: int) -> None:
         super().__init__(send, since)
         self._output: list[str] = []
+        self._printed: deque[tuple[str, schema.Message | None]] = deque(
+            maxlen=schema.MAX_SEEN
+        )
+        """The latest output since the user's last input, with each line's message."""
         self._backlog_request: PendingRequest | None = None
         self._backlog_numbers: set[int] = set()
         """The arrival numbers in the backlog, which the live stream can overlap."""
@@ -67,9 +73,23 @@ class PlainSession(ChatSession):
             self.deliveries.last_sent_count if self.is_current else "offline"
         )
 
-    def show(self, line: str) -> None:
-        """Add a line to the output."""
+    def show(self, line: str, message: schema.Message | None = None) -> None:
+        """Add a line to the output, with the message that it shows, if any."""
         self._output.append(line)
+        self._printed.append((line, message))
+
+    def handle_key_press(self, columns: int, rows: int) -> None:
+        """Report the user's input, and the messages on a terminal of this size."""
+        seen = []
+        free_rows = rows - 1  # The prompt takes one.
+        while self._printed:
+            text, message = self._printed.pop()
+            widths = map(display_width, text.split("\n"))
+            free_rows -= sum(max(1, ceil(width / columns)) for width in widths)
+            if free_rows >= 0 and message and message.conversation == self.current.id:
+                seen.append(message.n)
+        if seen or self.is_current:
+            self._input_reporter.report(self.current.id, seen)
 
     def set_responding(self, is_responding: bool) -> None:
         """Record whether the node responds, and say so if that has changed."""
@@ -170,7 +190,7 @@ class PlainSession(ChatSession):
             return
         if message.updated is not None and not self.is_muted(message.updated):
             text += _describe_target(message, message.updated)
-        self.show(text)
+        self.show(text, message)
 
     def _perform(self, result: schema.InputResult) -> None:
         self._show_all(map(notice, result.lines))

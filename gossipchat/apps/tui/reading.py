@@ -1,16 +1,60 @@
-"""Tell the node what the full-screen mode has shown, and ask what it has skipped."""
+"""
+Tell the node about input and what is on the screen, and ask what was skipped.
+
+The node decides what counts as read.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import time
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from gossipchat.api import schema
-from gossipchat.apps.tui.requests import PendingRequests
+from gossipchat.apps.tui.outbox import now_ms
+from gossipchat.apps.tui.requests import PendingRequest, PendingRequests, ResultT
 from gossipchat.base.types import batched
 from gossipchat.client.formatting import format_unread_count
 
 NOTHING = schema.UnreadCount(count=0, delayed=0)
+
+
+INPUT_REPORT_INTERVAL = 2.0
+"""Seconds between two reports of continued input in the same conversation."""
+
+
+class LastInput(NamedTuple):
+    """The user's last key press. The default, long ago, stands for none."""
+
+    at_ms: int = 0
+    """The wall-clock time, which also advances while the computer is asleep."""
+    newest: int = 0
+    """The highest arrival number that was known at that time."""
+
+    @property
+    def age_ms(self) -> int:
+        """The time since the key press, which is large if the clock was set back."""
+        return abs(now_ms() - self.at_ms)
+
+
+class InputReporter:
+    """Tell the node in which conversation the user is giving input."""
+
+    def __init__(self, requests: PendingRequests) -> None:
+        self._requests = requests
+        self._room = ""
+        self._reported_at = 0.0
+
+    def report(self, room: str, seen: Sequence[int] = ()) -> None:
+        """Report input, and the arrival numbers of any messages that it confirms."""
+        now = time.monotonic()
+        is_due = room != self._room or now - self._reported_at >= INPUT_REPORT_INTERVAL
+        if seen or is_due:
+            self._room = room
+            self._reported_at = now
+            # An error message for every key would make the terminal unusable.
+            request = schema.ReadRequest(room=room, seen=tuple(seen))
+            self._requests.submit(PendingRequest(request=request))
 
 
 class Shown(NamedTuple):
@@ -28,17 +72,26 @@ class ReadingProgress:
     A message has been seen once its first and its last row have. They count separately,
     because a long message never fits.
 
+    Args:
+        requests: The session's requests.
+        on_idle: Called when messages stay unread because nobody may be watching.
+
     Attributes:
+        awaits_input: Whether the node has left messages unread until the next input.
         skipped: The unread messages above the screen.
         marked: The IDs of the messages that the user has just marked as unread. They
             stay so although they are on the screen.
     """
 
-    def __init__(self, requests: PendingRequests) -> None:
+    def __init__(self, requests: PendingRequests, on_idle: Callable[[], None]) -> None:
         self._requests = requests
+        self._on_idle = on_idle
+        self.awaits_input = False
         self.skipped = NOTHING
         self.marked: set[str] = set()
         self._seen: dict[str, Shown] = {}
+        self._unconfirmed: list[schema.Message] = []
+        """The messages on the screen that have been seen since the last input."""
         self._first_key: str | None = None
         self._stepping_from = ""
         """Where the user began to step through delayed messages. Counting goes up to
@@ -61,11 +114,13 @@ class ReadingProgress:
             " · Alt-U to show, /read to dismiss"
         )
 
-    def handle_shown(self, shown: Iterable[Shown], read_marker: int = 0) -> None:
+    def handle_shown(
+        self, shown: Iterable[Shown], last_input: LastInput, read_marker: int = 0
+    ) -> None:
         """Report the messages that are now seen, unless a read marker covers them."""
         previous = self._seen
         self._seen = {}
-        by_room: dict[str, list[int]] = {}
+        completed = []
         for message, has_first_row, has_last_row in shown:
             _, had_first, had_last = previous.get(message.id, (message, False, False))
             seen = Shown(message, has_first_row or had_first, has_last_row or had_last)
@@ -73,11 +128,22 @@ class ReadingProgress:
             is_new = seen.has_first_row and seen.has_last_row
             is_new = is_new and not (had_first and had_last)
             may_be_unread = message.n > read_marker or message.thread is not None
-            if is_new and may_be_unread and message.id not in self.marked:
-                by_room.setdefault(message.conversation, []).append(message.n)
-        for room, numbers in by_room.items():
-            for batch in batched(numbers, schema.MAX_SEEN):
-                self._change(schema.ReadRequest(room=room, seen=tuple(batch)))
+            if is_new and may_be_unread:
+                completed.append(message)
+        self._unconfirmed = [
+            each for each in self._unconfirmed + completed if each.id in self._seen
+        ]
+        self._report(
+            completed,
+            idle_ms=last_input.age_ms,
+            newest_at_input=last_input.newest,
+        )
+
+    def handle_input(self) -> None:
+        """Report the messages that have come onto the screen since the last input."""
+        self.awaits_input = False
+        self._report(self._unconfirmed, idle_ms=0, newest_at_input=None)
+        self._unconfirmed = []
 
     def count_skipped(
         self,
@@ -122,11 +188,41 @@ class ReadingProgress:
         self.marked.add(message.id)
         self._change(schema.MarkUnreadRequest(target=message.id))
 
-    def _change(self, request: schema.SingleRequest[schema.Done]) -> None:
+    def _report(
+        self,
+        messages: list[schema.Message],
+        *,
+        idle_ms: int,
+        newest_at_input: int | None,
+    ) -> None:
+        by_room: dict[str, list[int]] = {}
+        for message in messages:
+            if message.id not in self.marked:
+                by_room.setdefault(message.conversation, []).append(message.n)
+        for room, numbers in by_room.items():
+            for batch in batched(numbers, schema.MAX_SEEN):
+                request = schema.ReadRequest(
+                    room=room,
+                    seen=tuple(batch),
+                    idle_ms=idle_ms,
+                    newest_at_input=newest_at_input,
+                )
+                self._change(request, self._handle_result)
+
+    def _handle_result(self, result: schema.ReadResult) -> None:
+        self.awaits_input = self.awaits_input or result.awaits_input
+        if result.is_idle:
+            self._on_idle()
+
+    def _change(
+        self,
+        request: schema.SingleRequest[ResultT],
+        on_result: Callable[[ResultT], object] = lambda result: None,
+    ) -> None:
         self._counted = None
         self._pending_count += 1
         failure_text = "Could not save what you have read"
-        self._requests.call(request, failure_text, on_end=self._finish_request)
+        self._requests.call(request, failure_text, on_result, self._finish_request)
 
     def _finish_request(self) -> None:
         self._pending_count -= 1

@@ -26,6 +26,7 @@ from gossipchat.apps.tui.drafts import Draft, ReplyTarget
 from gossipchat.apps.tui.network import NetworkSummary
 from gossipchat.apps.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.apps.tui.outbox import InputQueue, Outgoing, now_ms
+from gossipchat.apps.tui.reading import InputReporter
 from gossipchat.apps.tui.requests import PendingRequest, PendingRequests, Send
 from gossipchat.apps.tui.transfers import BackgroundTransfers
 from gossipchat.apps.tui.views import PeopleView, PrivateRoomsView
@@ -104,6 +105,7 @@ class ChatSession(ABC):
         self.transfers = BackgroundTransfers()
         self._send = send
         self.requests = PendingRequests(self._send_if_connected, self.show)
+        self._input_reporter = InputReporter(self.requests)
         self.outbox = InputQueue(
             self.requests, self._handle_result, self._handle_refusal
         )

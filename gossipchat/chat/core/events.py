@@ -88,7 +88,6 @@ class PreferencesChanged(Struct, frozen=True):
     person: PersonId
     pages: tuple[ReadPage, ...] | None = None
     """The pages that have been merged on disk, or None if the devices changed."""
-    is_from_other_device: bool = False
 
 
 class ChoicesShared(Struct, frozen=True):
@@ -125,6 +124,13 @@ class RuleChanged(Struct, frozen=True):
 
 class PersonTyping(Struct, frozen=True):
     """A notification that a person is typing in a conversation."""
+
+    person: PersonId
+    conversation: Conversation
+
+
+class RemoteInput(Struct, frozen=True):
+    """A notification that a person is active in a conversation, on another device."""
 
     person: PersonId
     conversation: Conversation
@@ -413,6 +419,13 @@ class AddHostedDevice(Struct, frozen=True):
 
 class LocalTyping(Struct, frozen=True):
     """A request to tell a conversation's participants that a local person is typing."""
+
+    person: PersonId
+    conversation: Conversation
+
+
+class LocalInput(Struct, frozen=True):
+    """A request to tell a local person's other devices where the person is active."""
 
     person: PersonId
     conversation: Conversation
@@ -727,7 +740,12 @@ StoreResponse = (
 """The responses to a ``StoreRequest``."""
 
 _FromUsers = (
-    WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
+    WriteRequest
+    | LocalTyping
+    | LocalInput
+    | SessionsChanged
+    | ReceiptRequest
+    | PeopleEdited
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | NewsExpired | StoreResponse

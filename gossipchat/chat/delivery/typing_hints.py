@@ -5,6 +5,9 @@ A hint is a datagram that goes straight to the nodes of the people who are onlin
 the conversation. It is never stored, retried or forwarded, and there is no message that
 ends it: a client shows the indicator for a few seconds after each hint.
 
+The same datagram tells a person's own devices where the person is giving input, so
+that their notifications can wait. If it is lost, a notification comes early.
+
 Every member can read and forge ordinary datagrams, and relays carry them. A hint is
 therefore padded to a fixed size, signed, and sealed for its recipient.
 """
@@ -16,7 +19,14 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import RefusedError, UsageError
 from gossipchat.base.types import AuthorKey, BoundedDict, RoomName
-from gossipchat.chat.core.events import Effect, LocalTyping, PersonTyping, SendRequest
+from gossipchat.chat.core.events import (
+    Effect,
+    LocalInput,
+    LocalTyping,
+    PersonTyping,
+    RemoteInput,
+    SendRequest,
+)
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.delivery.moderation import Moderation
 from gossipchat.chat.model.bodies import Say
@@ -58,6 +68,8 @@ class _Hint(Struct, frozen=True, kw_only=True, omit_defaults=True):
     person: PersonId
     order_key: int
     """An order key, by which the recipient recognizes a replayed hint."""
+    is_input: bool = False
+    """Whether it reports any input to the person's own devices, instead of typing."""
     public_room: str | None = None
     private_room: bytes | None = None
     """The room's ID, because each node chooses its own name for a private room."""
@@ -86,6 +98,7 @@ class TypingHints:
         self._access = access
         self._cipher = rooms.cipher
         self._last_hint_at = BoundedDict[PersonId, float](MAX_TRACKED)
+        self._last_input_at = BoundedDict[LocalInput, float](MAX_TRACKED)
         self._last_hint_key = BoundedDict[AuthorKey, int](MAX_TRACKED)
 
     def handle_local(self, typing: LocalTyping) -> list[Effect]:
@@ -100,15 +113,21 @@ class TypingHints:
         if len(recipients) > MAX_RECIPIENTS:
             return effects
 
-        encoded = msgpack.encode(self._hint_for(person, conversation))
-        plaintext = (encoded + b"\x80").ljust(PLAINTEXT_BYTES, b"\0")
-        for recipient, public_key in sorted(recipients.items()):
-            context = self._context(self._state.local_key, recipient)
-            signature = self._state.author.signing_key.sign(context + plaintext)
-            box = self._cipher.seal(public_key, context, signature + plaintext)
-            if box is not None:
-                effects.append(SendDatagram(recipient, TypingDatagram(box=box)))
-        return effects
+        return effects + self._send(self._hint_for(person, conversation), recipients)
+
+    def handle_input(self, event: LocalInput) -> list[Effect]:
+        """Tell only the person's own devices that they have given input."""
+        now = self._state.now
+        if now - self._last_input_at.get(event, -inf) < MIN_HINT_INTERVAL:
+            return []
+        self._last_input_at.put(event, now)
+        devices = self._people.devices.encryption_keys_of(event.person)
+        recipients = self._nodes_of(devices)
+        recipients.pop(self._state.local_key, None)
+        if not recipients:
+            return []
+        hint = self._hint_for(event.person, event.conversation)
+        return self._send(replace(hint, is_input=True), recipients)
 
     def handle_datagram(
         self, sender: AuthorKey, datagram: TypingDatagram
@@ -124,12 +143,25 @@ class TypingHints:
         nodes = map(self._people.devices.node_of, self._people.devices.of(hint.person))
         if not is_known or sender not in nodes:
             return []
-        if not self._is_due(hint.person):
+        if not hint.is_input and not self._is_due(hint.person):
             return []
         conversation = self._conversation_of(hint)
         if conversation is None:
             return []
+        if hint.is_input:
+            return [Notify(RemoteInput(hint.person, conversation))]
         return [Notify(PersonTyping(hint.person, conversation))]
+
+    def _send(self, hint: _Hint, recipients: dict[AuthorKey, bytes]) -> list[Effect]:
+        plaintext = (msgpack.encode(hint) + b"\x80").ljust(PLAINTEXT_BYTES, b"\0")
+        effects: list[Effect] = []
+        for recipient, public_key in sorted(recipients.items()):
+            context = self._context(self._state.local_key, recipient)
+            signature = self._state.author.signing_key.sign(context + plaintext)
+            box = self._cipher.seal(public_key, context, signature + plaintext)
+            if box is not None:
+                effects.append(SendDatagram(recipient, TypingDatagram(box=box)))
+        return effects
 
     def _is_due(self, person: PersonId) -> bool:
         """

@@ -403,10 +403,7 @@ class Handovers:
             self._share_own_secrets()
 
         if pages:
-            changed = events.PreferencesChanged(
-                self.person, pages, is_from_other_device=not is_local
-            )
-            result.append(Notify(changed))
+            result.append(Notify(events.PreferencesChanged(self.person, pages)))
         if any(item.kind is ItemKind.COMPLETION for item in new):
             self._needs_scan = True
         return result + self.advance()

@@ -8,15 +8,15 @@ deleted or muted in the meantime therefore causes no notification, and a failed 
 is retried by asking again.
 
 A conversation's first message notifies at once. Those that follow within
-``COMBINE_INTERVAL`` are combined into one notification at the end of that time.
+``COMBINE_INTERVAL`` are combined into one notification at the end of that time. In a
+conversation in which the person is active, each message first waits for ``INPUT_WAIT``.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
-from math import inf
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -45,12 +45,9 @@ MAX_BACKFILL_WAIT = 60.0
 """Maximum seconds to wait for a backfill to end. New messages wait too, and one of them
 may be urgent."""
 
-READING_TIMEOUT = 60.0
-"""Seconds after reading a message for which a person counts as reading."""
-
-MAX_READING_WAIT = 300.0
-"""Maximum seconds to wait for the person to stop reading elsewhere. A window that was
-left open in a busy room never stops."""
+INPUT_WAIT = 30.0
+"""Seconds that a message waits if the person was active in its conversation when it
+arrived. Their next input marks it as read, so a phone stays quiet during a chat."""
 
 MIN_RETRY_DELAY = 5.0
 MAX_RETRY_DELAY = 120.0
@@ -102,14 +99,12 @@ class MessageArrived(Struct, frozen=True, kw_only=True):
     level: NotifyLevel
 
 
-class ReadElsewhere(Struct, frozen=True):
-    """The person has read something in another client, or on another device."""
-
-
 class Tick(Struct, frozen=True, kw_only=True):
     """The delay of ``StartTick`` has passed."""
 
     is_backfilling: bool
+    attended: Set[Conversation] = frozenset()
+    """The conversations in which the person has recently given input."""
 
 
 class UnreadFound(Struct, frozen=True, kw_only=True):
@@ -127,9 +122,7 @@ class Failed(Struct, frozen=True):
     """A ``FindUnread`` or a ``SendNotification`` has failed."""
 
 
-Event = (
-    Resumed | MessageArrived | ReadElsewhere | Tick | UnreadFound | Delivered | Failed
-)
+Event = Resumed | MessageArrived | Tick | UnreadFound | Delivered | Failed
 
 
 # --- Effects --------------------------------------------------------------------------
@@ -147,6 +140,8 @@ class FindUnread(Struct, frozen=True, kw_only=True):
     first: Mapping[Conversation | None, int]
     """Where to start in each conversation. The key None stands for all of them."""
     last: int
+    earlier_last: Mapping[Conversation | None, int] = {}
+    """Where to stop instead, in the conversations whose later messages still wait."""
 
     @property
     def conversations(self) -> tuple[Conversation, ...] | None:
@@ -160,12 +155,21 @@ class FindUnread(Struct, frozen=True, kw_only=True):
         for conversation, n in self.first.items():
             shown = None if conversation is None else shown_as(conversation)
             first[shown] = min(n, first.get(shown, n))
-        return FindUnread(first=first, last=self.last)
+        earlier_last: dict[Conversation | None, int] = {
+            shown_as(conversation): n
+            for conversation, n in self.earlier_last.items()
+            if conversation is not None
+        }
+        return FindUnread(first=first, last=self.last, earlier_last=earlier_last)
 
     def first_in(self, conversation: Conversation) -> int:
         """Return the arrival number at which to start in a conversation."""
         starts = (self.first[key] for key in (conversation, None) if key in self.first)
         return min(starts, default=min(self.first.values()))
+
+    def last_in(self, conversation: Conversation | None) -> int:
+        """Return the arrival number at which to stop in a conversation."""
+        return self.earlier_last.get(conversation, self.last)
 
 
 class SendNotification(Struct, frozen=True):
@@ -187,6 +191,8 @@ class _Arrivals:
 
     first: int
     last: int
+    is_attended: bool = False
+    """Whether the person has been active in the conversation since the last of them."""
 
 
 class Notifier:
@@ -217,7 +223,10 @@ class Notifier:
         self._lookup = FindUnread(first={}, last=0)
         """The latest lookup."""
         self._waiting_since = 0.0
-        self._read_at = -inf
+        self._recent_ticks: deque[tuple[float, int]] = deque()
+        """The time of each tick within ``INPUT_WAIT``, and the newest arrival then."""
+        self._overdue = 0
+        """The arrival number up to which messages have waited for ``INPUT_WAIT``."""
         self._retry_delay = MIN_RETRY_DELAY
         self._in_delivery: list[Conversation] = []
         """The conversations that the latest notification is about."""
@@ -232,11 +241,8 @@ class Notifier:
                 return self._mark_changed(None, (self.handled or 0) + 1, now)
             case MessageArrived():
                 return self._handle_message(event, now)
-            case ReadElsewhere():
-                self._read_at = now
-                return []
-            case Tick(is_backfilling=is_backfilling):
-                return self._handle_timer(now, is_backfilling=is_backfilling)
+            case Tick():
+                return self._handle_timer(event, now)
             case UnreadFound():
                 return self._handle_unread(event, now)
             case Delivered():
@@ -280,6 +286,7 @@ class Notifier:
         was_idle = not self._changed
         self._changed.setdefault(conversation, _Arrivals(first=first, last=first))
         self._changed[conversation].last = self._newest
+        self._changed[conversation].is_attended = False
         if not was_idle:
             return []
         self._waiting_since = now
@@ -289,7 +296,8 @@ class Notifier:
         self._ripe = self._newest
         return StartTick(delay)
 
-    def _handle_timer(self, now: float, *, is_backfilling: bool) -> list[Effect]:
+    def _handle_timer(self, tick: Tick, now: float) -> list[Effect]:
+        self._track_input_wait(tick, now)
         waited = now - self._waiting_since
         self._notified_at = {
             conversation: time
@@ -300,24 +308,36 @@ class Notifier:
             conversation: arrivals.first
             for conversation, arrivals in self._changed.items()
             if conversation not in self._notified_at
+            if not arrivals.is_attended or arrivals.first <= self._overdue
         }
-        is_reading = now - self._read_at < READING_TIMEOUT
         if (
             not due
             or waited < TICK
-            or (is_backfilling and waited < MAX_BACKFILL_WAIT)
-            or (is_reading and waited < MAX_READING_WAIT)
+            or (tick.is_backfilling and waited < MAX_BACKFILL_WAIT)
         ):
             return [self._start_timer(TICK)]
-        self._lookup = FindUnread(first=due, last=self._ripe)
+        earlier_last = {
+            conversation: self._overdue
+            for conversation in due
+            if self._changed[conversation].is_attended
+        }
+        self._lookup = FindUnread(first=due, last=self._ripe, earlier_last=earlier_last)
         return [self._lookup]
+
+    def _track_input_wait(self, tick: Tick, now: float) -> None:
+        """Note which conversations wait for input, and which messages have waited."""
+        for conversation in self._changed.keys() & tick.attended:
+            self._changed[conversation].is_attended = True
+        self._recent_ticks.append((now, self._newest))
+        while now - self._recent_ticks[0][0] >= INPUT_WAIT:
+            _, self._overdue = self._recent_ticks.popleft()
 
     def _handle_unread(self, event: UnreadFound, now: float) -> list[Effect]:
         due = [
             (info, message)
             for info, messages in event.conversations
             for message in messages
-            if _deserves_notification(info, message)
+            if deserves_notification(info, is_for_person=message.is_for_person)
         ]
         if not due or event.do_not_disturb:
             return self._finish(now)
@@ -331,7 +351,7 @@ class Notifier:
         self._retry_delay = MIN_RETRY_DELAY
         for conversation in self._lookup.first:
             arrivals = self._changed[conversation]
-            arrivals.first = self._lookup.last + 1
+            arrivals.first = self._lookup.last_in(conversation) + 1
             if arrivals.first > arrivals.last:
                 del self._changed[conversation]
         if not self._changed:
@@ -342,10 +362,11 @@ class Notifier:
         return [SaveProgress(), self._start_timer(TICK)]
 
 
-def _deserves_notification(info: ConversationInfo, message: UnreadMessage) -> bool:
+def deserves_notification(info: ConversationInfo, *, is_for_person: bool) -> bool:
+    """Return whether an unread message notifies. See ``UnreadMessage``."""
     if info.is_muted or info.is_archived or info.notify is NotifyLevel.NONE:
         return False
-    return message.is_for_person or (info.notify is NotifyLevel.ALL and info.is_joined)
+    return is_for_person or (info.notify is NotifyLevel.ALL and info.is_joined)
 
 
 def _describe(

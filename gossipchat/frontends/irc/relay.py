@@ -1,9 +1,10 @@
 """Relay messages to one client, and warn it when messages may be missing."""
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from gossipchat.api import schema
-from gossipchat.base.errors import UsageError
+from gossipchat.base.errors import GossipChatError, UsageError
 from gossipchat.base.status import NodeStatus, StatusWarning, WarningNotices
 from gossipchat.base.types import BoundedDict
 from gossipchat.base.warnings import MEMBERS_DEAD
@@ -27,6 +28,10 @@ MAX_ANNOUNCED_NICKS = 256
 
 MAX_SKIPPED = 1024
 """Number of messages from other rooms that are remembered for ``handle_membership``."""
+
+MAX_UNCONFIRMED = 1024
+"""Number of relayed messages that are remembered for ``report_input``. Earlier ones
+have probably scrolled away, and stay unread."""
 
 MAX_MEMBERSHIP_DELAY_MS = 5 * 60 * 1000
 """How long after a room's messages the entry that adds the person may arrive."""
@@ -74,6 +79,9 @@ class MessageRelay:
         """The rooms of the latest messages that had no channel."""
         self._skipped_counts = BoundedDict[str, int](MAX_SKIPPED)
         """For each room, the number of all such messages, remembered or not."""
+        self._unconfirmed = BoundedDict[int, str](MAX_UNCONFIRMED)
+        """By arrival number, the conversation of each message that has been relayed
+        since the user last wrote there."""
         self._web_url = web_url
         self._announced_nicks = BoundedDict[tuple[str, str], None](MAX_ANNOUNCED_NICKS)
 
@@ -111,6 +119,24 @@ class MessageRelay:
         if change.room in joined and not was_joined and not fetches_history:
             await self._send_skipped(change.room)
 
+    async def report_input(self, room: str) -> None:
+        """
+        Report that the user is writing in a conversation, and so has seen its messages.
+
+        Nothing else tells a gateway that anyone is looking at an IRC client.
+        """
+        if self._is_bot:
+            return
+        person = None if is_channel(room) else self._people.find(room.removeprefix("@"))
+        conversation = person.conversation if person else room.lower()
+        shown = [n for n, each in self._unconfirmed.items() if each == conversation]
+        for n in shown:
+            del self._unconfirmed[n]
+        seen = tuple(shown[-schema.MAX_SEEN :])
+        # A failure leaves messages unread, which must not look like a failure to send.
+        with suppress(GossipChatError):
+            await self._api.request(schema.ReadRequest(room=conversation, seen=seen))
+
     def is_in_history(self, message: schema.Message) -> bool:
         """Return whether a stored message belongs in a page of history."""
         is_hidden = message.redacted or message.is_sender_muted
@@ -130,6 +156,7 @@ class MessageRelay:
         if replies:
             self._warn_of_new_holder(message)
             self._output.send(*replies)
+            self._unconfirmed.put(message.n, message.conversation)
         elif self._is_elsewhere(message) and self.is_in_history(message):
             room = message.conversation
             self._skipped.put(message.id, room)
@@ -153,6 +180,7 @@ class MessageRelay:
             if not self._cursor.was_shown(id):
                 self._warn_of_new_holder(message)
                 self._output.send(*self.render_stored(message))
+                self._unconfirmed.put(message.n, room)
         if omitted:
             self._output.notice(
                 f"{room} has earlier messages that are not shown here. The web UI and"
@@ -242,17 +270,20 @@ class MessageRelay:
         )
         return [reply._replace(command="NOTICE", is_action=False) for reply in replies]
 
+    @property
+    def _is_bot(self) -> bool:
+        own = self._people.get(self._people.own_id)
+        return own is not None and own.kind is PersonKind.BOT
+
     def _highlight(self, message: schema.Message) -> str:
         """Return the client's nick if a message has to be labeled as a mention."""
-        own = self._people.get(self._people.own_id)
-        # A bot would no longer find its commands at the start of the text.
-        is_bot = own is not None and own.kind is PersonKind.BOT
         # Every client draws attention to a PRIVMSG to its user.
         is_private = (
             not is_channel(message.conversation)
             and message.kind is not MessageKind.NOTICE
         )
-        needs_label = message.is_mention and not is_bot and not is_private
+        # A bot would no longer find its commands at the start of the text.
+        needs_label = message.is_mention and not self._is_bot and not is_private
         return self._output.nick if needs_label else ""
 
     def _warn_of_new_holder(self, message: schema.Message) -> None:

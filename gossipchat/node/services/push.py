@@ -256,7 +256,6 @@ class PushSubscriptions:
             handled=handled,
             on_progress=partial(self._save_timer.schedule, SAVE_DELAY),
         )
-        notifications.defer_to_other_clients(recipient, subscription.session)
         subscriber.recipient = recipient
         return recipient
 

@@ -469,6 +469,13 @@ def unread_among(
     return {message.n for message in unread}.intersection(numbers)
 
 
+def unread_with_numbers(
+    reader: Reader, query: UnreadQuery, numbers: Collection[int]
+) -> list[ChatMessage]:
+    """Return the unread messages with these arrival numbers, in their current state."""
+    return list(_still_visible(reader, _select_by_arrival(reader, query, numbers)))
+
+
 def unread_between(
     reader: Reader, query: UnreadQuery, first: int, last: int, *, only_mentions: bool
 ) -> list[ChatMessage]:

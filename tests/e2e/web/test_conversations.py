@@ -515,6 +515,8 @@ def test_conversation_and_its_dialogs_have_no_accessibility_violations(
     colors = " ".join(f"\x03{number:02}c{number}" for number in range(16))
     ben.say(f"{colors}\x03 @ben\n```\n{TRACEBACK}\n```\n> quoted", room)
     ben.request("reply", target=first, text="@anna see https://example.com/draft")
+    ui.wait_for_text("example.com/draft", ".message-text")
+    keys(ui, Keys.SHIFT)  # Only input reads the mention.
     ben.say("unread", "lobby")
     ben.say("psst", "@anna")
     ui.wait_for(lambda: len(badges(ui)) == 2, "both badges")

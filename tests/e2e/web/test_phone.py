@@ -94,8 +94,9 @@ def test_person_whose_laptop_is_off_is_notified_and_replies_as_herself(
             (lost,) = [each["id"] for each in sessions if "Firefox" in each["label"]]
             assert "ok" in tablet.request("revoke_session", session=lost)
             # The tablet shows that the server has had time to notify the phone.
+            # In the conversation that she has just used, its notifications would wait.
             assert "ok" in tablet.subscribe()
             for count in (1, 2):
-                cleo.say("are you still there?", "@anna")
+                cleo.say("@anna are you still there?", "support")
                 lab.wait_for(lambda: len(tablet.notifications) == count)  # noqa: B023
             assert len(channel.messages) == 2

@@ -155,7 +155,11 @@ PROBES: dict[str, list[JsonObject]] = {
     "conversations": FOLLOW,
     "join": [{"room": ROOM}, {"room": "@bob"}, {"room": "hideout"}],
     "part": [{"room": ROOM}],
-    "read": [{"room": ROOM, "n": 1000}, {"room": ROOM, "seen": [1]}],
+    "read": [
+        {"room": ROOM, "n": 1000},
+        {"room": ROOM, "seen": [1]},
+        {"room": ROOM, "seen": [1], "newest_at_input": 0},
+    ],
     "read_all": NO_FIELDS,
     "mark_unread": [{"target": MESSAGE}],
     "unread": [{"room": ROOM}, {"room": "#lobby", "thread": MESSAGE}],

@@ -4,7 +4,7 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.chat.core.events import LocalTyping, PersonTyping
+from gossipchat.chat.core.events import LocalInput, LocalTyping, PersonTyping
 from gossipchat.chat.delivery.typing_hints import DOMAIN, MIN_HINT_INTERVAL
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.gossip.effects import Notify
@@ -160,3 +160,9 @@ def test_typing_indicator_is_dropped_if_the_rooms_members_cannot_be_read_from_di
 
     typing = Notify(PersonTyping(ann.owner, LOBBY_ROOM))
     assert effects == ([] if is_disk_failing else [typing])
+
+
+def test_input_is_not_reported_to_other_people() -> None:
+    ann, _ = acquainted_nodes("ann", "bob")
+
+    assert ann.feed(LocalInput(ann.owner, ANN_AND_BOB)) == []

@@ -107,6 +107,9 @@ INVITE_HINT_DELAY = 3.0
 PREFETCH_SCREENS = 3
 """Distance, in screens, from either end of the loaded rows at which more are loaded."""
 
+FOCUS_EVENTS = ("focus in", "focus out")
+"""What urwid reports, as if they were keys, when the window gains or loses focus."""
+
 NARROW_SCREEN_COLUMNS = 70
 """Width below which the status bar abbreviates its scroll hint."""
 
@@ -525,6 +528,9 @@ class FullScreenApp:
 
     def _handle_key(self, key: str) -> bool:
         """Handle a key press. Return False to pass the key on to the input box."""
+        # A window can get the focus with nobody there, as when another one closes.
+        if key not in FOCUS_EVENTS and not self._is_replaying:
+            self.session.handle_key_press()
         if self.session.awaited is not None:
             self.session.typeahead.append(key)
             if key == "ctrl c":
@@ -554,7 +560,7 @@ class FullScreenApp:
         if key in self._controls.key_actions:
             self._controls.key_actions[key]()
             return True
-        if key in ("focus in", "focus out"):
+        if key in FOCUS_EVENTS:
             self.session.set_focus(has_focus=key == "focus in")
             return True
         return self._handle_editing_key(key) or self._handle_scrolling_key(key)

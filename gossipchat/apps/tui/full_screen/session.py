@@ -13,7 +13,8 @@ from gossipchat.apps.tui.drafts import ReplyTarget
 from gossipchat.apps.tui.full_screen.panel import Panel, PanelRow
 from gossipchat.apps.tui.message_rows import Row, pending_rows
 from gossipchat.apps.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
-from gossipchat.apps.tui.reading import ReadingProgress, Shown
+from gossipchat.apps.tui.outbox import now_ms
+from gossipchat.apps.tui.reading import LastInput, ReadingProgress, Shown
 from gossipchat.apps.tui.render import (
     Tab,
     cluster_status,
@@ -58,6 +59,7 @@ class FullScreenSession(ChatSession):
         panel_columns: The width that is available to a panel. The display sets this.
         has_focus: Whether the terminal window has focus. This stays true on terminals
             that do not report focus changes.
+        last_input: The user's last key press.
         alert: The node's latest notification, if it has yet to be shown.
         clipboard: Text that has yet to be copied to the clipboard.
         bare_view_requested: Whether the user has asked for unformatted text to copy.
@@ -74,6 +76,8 @@ class FullScreenSession(ChatSession):
         self.panel: Panel | None = None
         self.panel_columns = DEFAULT_COLUMNS
         self.has_focus = True
+        self.last_input = LastInput()
+        self._has_unreported_input = False
         self.alert: schema.NotificationInfo | None = None
         self.clipboard = ""
         self.bare_view_requested = False
@@ -84,7 +88,7 @@ class FullScreenSession(ChatSession):
         self.commands: dict[str, schema.CommandInfo] = {}
         self._timelines: dict[tuple[ConversationId, str | None], Timeline] = {}
         """The timelines of the conversations and threads that the user has visited."""
-        self.reading = ReadingProgress(self.requests)
+        self.reading = ReadingProgress(self.requests, self._handle_idle)
         self.on_message: Callable[[schema.Message], None] = lambda message: None
         self.on_result: Callable[[schema.InputResult], None] = lambda result: None
 
@@ -283,8 +287,9 @@ class FullScreenSession(ChatSession):
         """Return the number of unread messages to display for a conversation."""
         # The node takes a moment to count again after it is told what has been seen.
         is_current = self._is_in_view(conversation.id, thread=None)
-        has_skipped = self.reading.skipped.count or self.reading.marked
-        if is_current and self.timeline.is_at_end and not has_skipped:
+        reading = self.reading
+        has_unread = reading.skipped.count or reading.marked or reading.awaits_input
+        if is_current and self.timeline.is_at_end and not has_unread:
             return 0
         return conversation.unread
 
@@ -333,11 +338,29 @@ class FullScreenSession(ChatSession):
             self.timeline.mark_first_unread()
         self.has_focus = has_focus
 
+    def handle_key_press(self) -> None:
+        """Record that the user is at the terminal, before their key takes effect."""
+        listed = (each.newest for each in self.conversations.values())
+        newest = max([self._last_message_number, *listed])
+        self.last_input = LastInput(at_ms=now_ms(), newest=newest)
+        self._has_unreported_input = self.has_focus and self.is_current
+        self.reading.handle_input()
+
+    def _handle_idle(self) -> None:
+        # If nothing has ever been read, there is nothing to divide.
+        if self.current.read > 0:
+            self.timeline.mark_first_unread()
+
     def handle_shown(self, shown: list[Shown]) -> None:
         """Record which of the timeline's messages have just been drawn."""
+        # Only now is it known to which conversation the key has led.
+        if self._has_unreported_input:
+            self._has_unreported_input = False
+            self._input_reporter.report(self.current.id)
         if self.timeline.is_seeking:
             return
-        self.reading.handle_shown(shown if self.has_focus else [], self.current.read)
+        visible = shown if self.has_focus else []
+        self.reading.handle_shown(visible, self.last_input, self.current.read)
         self.reading.count_skipped(self.current, self.thread, shown)
         self.timeline.update_outages(self.network.connected_count)
 
@@ -347,7 +370,7 @@ class FullScreenSession(ChatSession):
         for each in (row.shows for row in rows if row.shows and self.has_focus):
             first = shown.get(each.message.id, each)
             shown[each.message.id] = first._replace(has_last_row=each.has_last_row)
-        self.reading.handle_shown(shown.values())
+        self.reading.handle_shown(shown.values(), self.last_input)
 
     def refresh_delivery_status(self) -> None:
         """
@@ -440,7 +463,7 @@ class FullScreenSession(ChatSession):
     ) -> None:
         """Close any panel, and show a conversation or one of its threads."""
         self.panel = None
-        self.reading = ReadingProgress(self.requests)
+        self.reading = ReadingProgress(self.requests, self._handle_idle)
         self.timeline.first_new = None
         self.timeline.has_divider = True
         if self.thread not in (None, thread):

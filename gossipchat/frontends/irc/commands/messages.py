@@ -37,6 +37,8 @@ async def privmsg(client: IrcClient, request: IrcRequest) -> None:
         await _require_in_conversation(client, parent, room)
         reply = schema.ReplyRequest(target=parent, text=_translate(client, text))
         await _send(client, reply)
+    # A NOTICE does not count, because that is how scripts answer automatically.
+    await client.relay.report_input(room)
 
     recipient = None if is_channel(target) else client.people.find(target)
     if recipient and (absence := describe_absence(recipient)):

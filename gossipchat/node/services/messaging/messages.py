@@ -18,6 +18,7 @@ from twisted.internet.task import deferLater
 
 from gossipchat.base.types import AuthorKey, BoundedDict, EntryId, FeedId, PageBound
 from gossipchat.chat.core.events import (
+    LocalInput,
     LocalTyping,
     Receipt,
     ReceiptRequest,
@@ -113,6 +114,10 @@ class MessageService:
     def report_typing(self, person: PersonId, conversation: Conversation) -> None:
         """Tell the others in a conversation that a local person is typing."""
         self._member.driver.feed(LocalTyping(person, conversation))
+
+    def report_input(self, person: PersonId, conversation: Conversation) -> None:
+        """Tell a local person's other devices where the person is active."""
+        self._member.driver.feed(LocalInput(person, conversation))
 
     def send_once(self, request: SendRequest) -> Deferred[EntryId]:
         """

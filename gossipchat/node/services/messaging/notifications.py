@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Set
 from functools import partial
 from typing import NamedTuple
 
@@ -16,13 +16,19 @@ from gossipchat.base.errors import GossipChatError
 from gossipchat.base.types import escape_invisible
 from gossipchat.chat.model import notifier
 from gossipchat.chat.model.bodies import Addition, Invitation
-from gossipchat.chat.model.conversation import NotifyLevel, PrivateRoom, is_direct
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    NotifyLevel,
+    PrivateRoom,
+    is_direct,
+)
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.spans import mentioned_people
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.services.messaging.access import Access
+from gossipchat.node.services.messaging.attention import Attention, is_for_person
 from gossipchat.node.services.messaging.conversations import ConversationList
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.node.services.messaging.reading import Reading
@@ -68,6 +74,7 @@ class PersonNotifications:
         preferences: Preferences,
         conversations: ConversationList,
         reading: Reading,
+        attention: Attention,
         do_not_disturb: DoNotDisturb,
         watch_messages: Callable[[Callable[[ChatMessage], None]], Unsubscribe],
     ) -> None:
@@ -78,6 +85,7 @@ class PersonNotifications:
         self._preferences = preferences
         self._conversations = conversations
         self._reading = reading
+        self._attention = attention
         self._do_not_disturb = do_not_disturb
         self._watch_messages = watch_messages
         self._announcements: Watchers[_Announcement] = Watchers()
@@ -105,6 +113,7 @@ class PersonNotifications:
         deliver: Callable[[NotificationInfo], object],
         *,
         shows_private_text: bool,
+        client: Hashable = None,
         handled: int | None = None,
         on_progress: Callable[[], object] = lambda: None,
     ) -> Recipient:
@@ -115,6 +124,7 @@ class PersonNotifications:
             deliver: Delivers a notification. It may return a Deferred. If it fails with
                 a ``GossipChatError``, it is retried while the messages are unread.
             shows_private_text: See ``Notifier``.
+            client: See ``Attention.attended``.
             handled: See ``Notifier``.
             on_progress: Called when ``Notifier.handled`` is worth saving.
         """
@@ -126,6 +136,7 @@ class PersonNotifications:
             ),
             self._reactor,
             messages=self._messages,
+            attended=partial(self._attention.attended, client),
             find_unread=self._find_unread,
             deliver=deliver,
             on_progress=on_progress,
@@ -147,15 +158,6 @@ class PersonNotifications:
             recipient.announce(self._unheard.pop())
         return recipient
 
-    def defer_to_other_clients(self, recipient: Recipient, session: str) -> None:
-        """Make a recipient wait while the person reads outside the given session."""
-
-        def handle_reading(reader: str | None) -> None:
-            if reader != session:
-                recipient.feed(notifier.ReadElsewhere())
-
-        recipient.subscriptions.append(self._preferences.readers.add(handle_reading))
-
     @deferred
     async def _find_unread(self, request: notifier.FindUnread) -> notifier.UnreadFound:
         # The duplicates of a group may have been merged since the messages arrived.
@@ -176,6 +178,7 @@ class PersonNotifications:
         self, info: ConversationInfo, request: notifier.FindUnread
     ) -> list[notifier.UnreadMessage]:
         first = request.first_in(info.conversation)
+        last = request.last_in(info.conversation)
         # An edit changes a conversation without changing its newest message.
         has_changed = info.conversation in request.first or info.newest >= first
         if not has_changed or not (info.unread or info.unread_threads):
@@ -183,12 +186,12 @@ class PersonNotifications:
         devices = self._access.devices
 
         def find(reader: Reader, query: UnreadQuery) -> list[ChatMessage]:
-            edited = mentioned_by_edits(reader, query, first, request.last)
+            edited = mentioned_by_edits(reader, query, first, last)
             return edited + unread_between(
                 reader,
                 replace(query, devices=devices),
                 first,
-                request.last,
+                last,
                 only_mentions=info.notify is not NotifyLevel.ALL,
             )
 
@@ -207,7 +210,8 @@ class PersonNotifications:
         if not is_waiting or not isinstance(info.conversation, PrivateRoom):
             return []
         first = request.first_in(info.conversation)
-        find = partial(invitations_between, first=first, last=request.last)
+        last = request.last_in(info.conversation)
+        find = partial(invitations_between, first=first, last=last)
         invitations = await self._reading.query(info.conversation, find)
         return list(map(self._describe, invitations))
 
@@ -223,8 +227,6 @@ class PersonNotifications:
                 is_for_person=True,
                 is_personal=True,
             )
-        # A reply in a thread counts as unread only if the person follows the thread.
-        is_followed = message.thread is not None
         is_named = self._access.person in mentioned_people(message.formatting or ())
         excerpt = message.as_parent().excerpt_text(
             lambda person: self._people.get(person).nick
@@ -234,7 +236,7 @@ class PersonNotifications:
             position=message.position,
             nick=sender.nick,
             excerpt=f"(Delayed) {excerpt}" if message.waited_ms else excerpt,
-            is_for_person=is_followed or self._access.is_mention(message),
+            is_for_person=is_for_person(self._access, message),
             is_personal=is_named or is_direct(message.conversation),
         )
 
@@ -254,6 +256,7 @@ class Recipient:
         reactor: IReactorTime,
         *,
         messages: MessageService,
+        attended: Callable[[], Set[Conversation]],
         find_unread: Callable[[notifier.FindUnread], Deferred[notifier.UnreadFound]],
         deliver: Callable[[NotificationInfo], object],
         on_progress: Callable[[], object],
@@ -262,6 +265,7 @@ class Recipient:
         self.subscriptions: list[Callable[[], object]] = []
         self._reactor = reactor
         self._messages = messages
+        self._attended = attended
         self._find_unread = find_unread
         self._deliver = deliver
         self._on_progress = on_progress
@@ -315,7 +319,9 @@ class Recipient:
 
     def _handle_timer(self) -> None:
         is_backfilling = self._messages.last_backfill_at > self._last_backfill_at
-        self.feed(notifier.Tick(is_backfilling=is_backfilling))
+        self.feed(
+            notifier.Tick(is_backfilling=is_backfilling, attended=self._attended())
+        )
 
     def _handle_delivered(self, _: object) -> None:
         self.feed(notifier.Delivered())

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.services.attachments.file_service import FileService
 from gossipchat.node.services.messaging.access import Access
+from gossipchat.node.services.messaging.attention import Attention
 from gossipchat.node.services.messaging.checked_source import CheckedSource
 from gossipchat.node.services.messaging.conversation_names import ConversationNames
 from gossipchat.node.services.messaging.conversations import ConversationList
@@ -69,6 +70,7 @@ class PersonView:
         sidebar: Opens and closes conversations, which joins and leaves public rooms.
         mutes: The muted people and conversations.
         reading: What the person has read.
+        attention: Decides whether the person has read what a client shows.
         threads: Looks up threads.
         partitions: What the other side of a partition wrote.
         do_not_disturb: When the person must not be notified.
@@ -95,6 +97,13 @@ class PersonView:
             access, self.names, preferences, rooms, messages
         )
         self.reading = Reading(access, preferences, messages, self.conversations)
+        self.attention = Attention(
+            reactor,
+            access=access,
+            messages=messages,
+            conversations=self.conversations,
+            reading=self.reading,
+        )
         self.threads = PersonThreads(access, messages, self.conversations)
         self.streams = PersonStreams(access, source, rooms, preferences)
         self.history = PersonHistory(
@@ -150,6 +159,7 @@ class PersonView:
             preferences=preferences,
             conversations=self.conversations,
             reading=self.reading,
+            attention=self.attention,
             do_not_disturb=self.do_not_disturb,
             watch_messages=self.streams.watch_messages,
         )

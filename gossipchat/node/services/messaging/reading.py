@@ -1,8 +1,8 @@
 """
 What one local person has read, and what they still have to read.
 
-A message is read once a client reports that it was on the screen, or once the person
-dismisses it. Nothing else counts: not sending a message, and not reading a later one.
+A message is read once it has been on a screen that the person was using (see
+``attention``), or once they dismiss it. Reading a later message does not count.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ from gossipchat.store.reading.unread import (
     marked_messages,
     marked_references,
     unread_among,
+    unread_with_numbers,
     with_bookmark,
 )
 
@@ -91,10 +92,6 @@ class Reading:
         self._preferences = preferences
         self._messages = messages
         self._conversations = conversations
-
-    def report_activity(self, session: str | None) -> None:
-        """Record that the person is reading in a browser's session, or elsewhere."""
-        self._preferences.readers.notify(session)
 
     @deferred
     async def mark_seen(
@@ -201,6 +198,20 @@ class Reading:
                 lambda reader, query: unread_among(reader, query, numbers),
                 level,
             )
+        return unread
+
+    @deferred
+    async def unread_with_numbers(
+        self, conversation: Conversation, numbers: Collection[int]
+    ) -> list[ChatMessage]:
+        """Return a conversation's unread messages that have these arrival numbers."""
+        if not numbers:
+            return []
+        find = partial(unread_with_numbers, numbers=numbers)
+        unread: list[ChatMessage] = []
+        for room in self._rooms_of(conversation, within=None):
+            for level in Level:
+                unread += await self.query(room, find, level)
         return unread
 
     async def query(

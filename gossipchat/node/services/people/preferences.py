@@ -14,7 +14,6 @@ from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.chat.core.shared_items import HeldItem
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.node.async_utils import Watchers
 from gossipchat.node.datadir.state_files import StateFiles
 from gossipchat.node.services.people.choices import (
     MUTED,
@@ -39,14 +38,11 @@ class Preferences:
 
     Attributes:
         on_read: Called after the person has read or followed something on this device.
-        readers: Notified whenever the person reads, with the ID of their browser's
-            session, or with None for any other client or device.
     """
 
     def __init__(self, person: PersonId, choices: Choices) -> None:
         self.choices = choices
         self.on_read: Callable[[], None] = lambda: None
-        self.readers: Watchers[str | None] = Watchers()
         self._person = person
 
     @property

@@ -123,8 +123,6 @@ class SharedPreferences:
             self._follow_devices()
             self._on_applied(None)
         else:
-            if event.is_from_other_device:
-                self._preferences.readers.notify(None)
             for subject in dict.fromkeys(page.subject for page in event.pages):
                 target = self._subjects.target_of(subject)
                 if isinstance(target, Conversation):

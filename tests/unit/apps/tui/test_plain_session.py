@@ -31,6 +31,22 @@ def chat() -> SessionDriver:
 # --- Starting and receiving messages --------------------------------------------------
 
 
+def test_key_press_reads_only_this_rooms_messages_that_are_still_on_the_screen(
+    chat: SessionDriver,
+) -> None:
+    for text in ("scrolled away", "two rows " * 10, "@alice last"):
+        chat.receive("lobby", text)
+    chat.receive("@alice", "elsewhere")
+
+    def unread() -> dict[str, int]:
+        chat.refresh()
+        return {each.name: each.unread for each in chat.session.conversations.values()}
+
+    assert unread() == {"#lobby": 3, "@bob": 1}
+    chat.session.handle_key_press(columns=80, rows=5)
+    assert unread() == {"#lobby": 1, "@bob": 1}
+
+
 def test_new_session_joins_the_lobby_and_shows_its_backlog() -> None:
     texts = [f"line {number}" for number in range(BACKLOG_SIZE + 1)]
 

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from gossipchat.apps.tui.outbox import now_ms
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
@@ -15,6 +16,7 @@ from gossipchat.store.messages.rows import Level
 from gossipchat.store.reading.unread import MAX_COUNT
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices
+from tests.multinode.phones import Phone
 from tests.unit.apps.tui.screen_driver import ScreenDriver
 
 LOBBY = PublicRoom(RoomName("#lobby"))
@@ -136,6 +138,70 @@ def test_correction_is_labeled_when_catching_up_and_among_the_pins(
     assert "(edited) <bert> do NOT fail over" in "".join(ui.body)
 
 
+def test_mention_stays_unread_until_a_key_is_pressed_while_it_is_visible() -> None:
+    ui = ScreenDriver()
+    ui.press("right")
+
+    ui.node.receive_message("lobby", "bob", "chatter")
+    ui.node.receive_message("lobby", "bob", "@alice look")
+    settle(ui)
+    ui.press("focus out")
+    ui.press("focus in")
+    settle(ui)
+    assert ui.body[-1] == "<bob> @alice look"
+    assert ui.status_bar.startswith("1 #lobby 1!")
+
+    ui.press("right")
+    settle(ui)
+    assert ui.session.current.unread == 0
+
+
+def test_terminal_reads_nothing_before_its_first_key_press() -> None:
+    ui = ScreenDriver()
+
+    ui.node.receive_message("lobby", "bob", "chatter")
+    settle(ui)
+
+    assert ui.body[-1] == "<bob> chatter"
+    assert ui.session.current.unread == 1
+
+
+def test_opening_a_room_reads_the_mention_that_it_shows() -> None:
+    ui = ScreenDriver()
+    ui.node.receive_message("ops", "bob", "@alice look")
+    settle(ui)
+
+    ui.press("meta a")
+    settle(ui)
+
+    assert (ui.session.current.name, ui.session.current.unread) == ("#ops", 0)
+
+
+def test_idle_terminal_reads_nothing_and_marks_where_the_new_messages_begin() -> None:
+    ui = ScreenDriver()
+    ui.press("right")
+    ui.node.receive_message("lobby", "bob", "before")
+    settle(ui)
+    ui.session.last_input = ui.session.last_input._replace(at_ms=now_ms() - 60_000)
+
+    ui.node.receive_message("lobby", "bob", "after")
+    settle(ui)
+
+    assert ui.session.current.unread == 1
+    assert "New messages" in ui.body[-2]
+
+
+def test_key_press_makes_the_push_of_a_later_mention_wait() -> None:
+    ui = ScreenDriver()
+    phone = Phone(ui.node)
+    ui.press("right")
+
+    ui.node.receive_message("lobby", "bob", "@alice look")
+
+    assert phone.after(20) == []
+    assert phone.after(20) == [("bob in #lobby", "@alice look")]
+
+
 def test_message_that_is_marked_as_unread_stays_so_until_the_next_visit(
     team: Devices,
 ) -> None:
@@ -174,6 +240,8 @@ def test_people_who_each_started_the_same_group_end_up_in_one_with_their_drafts(
         assert {"<anna> anna", "<bert> bert"} <= set(ui.body)
         assert ui.session.draft.text == "draft"
         assert sum(each.is_group for each in ui.session.conversations.values()) == 1
+        ui.press("right")
+        settle(ui)
         assert ui.session.current.unread == 0
 
 

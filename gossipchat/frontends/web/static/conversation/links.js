@@ -3,6 +3,7 @@
 import { connectionState, onConnect, request } from "../api/client.js";
 import { onWorkerMessage } from "../state/worker.js";
 import { copyText, showError, showToast } from "../ui/toast.js";
+import { recordInput } from "./input.js";
 import { showMessage } from "./messages.js";
 import { MESSAGE_LINK_PREFIX } from "./spans.js";
 
@@ -36,10 +37,17 @@ function openPendingMessage() {
 
 /** @param {string} link */
 function openLink(link) {
-  return request("message", { target: link }).then(showMessage, (error) => {
+  return request("message", { target: link }).then(showSelected, (error) => {
     if (error.kind !== "refused") throw error;
     showToast("That message hasn’t arrived here yet, or you don’t have access to it.");
   });
+}
+
+/** @param {Message} message */
+function showSelected(message) {
+  // Selecting a notification is input too, although the page gets no event for it.
+  recordInput(message.n);
+  return showMessage(message);
 }
 
 onConnect(openPendingMessage);

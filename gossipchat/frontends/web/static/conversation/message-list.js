@@ -20,7 +20,7 @@ import { MessageItem, PendingFileMessage, PendingMessage } from "./message.js";
 import { firstUnread, jumpToLatest, openTimeline, scrollRequest, timelineOf } from "./messages.js";
 import { OutageDivider, useOutages } from "./outages.js";
 import { outbox } from "./outbox.js";
-import { markedIds, useSeenMessages, whenReported } from "./reading.js";
+import { awaitsInput, isIdle, markedIds, useSeenMessages, whenReported } from "./reading.js";
 import { buildRows, continuesGroup } from "./rows.js";
 import { Scroller } from "./scroller.js";
 import { progressIn } from "./unread-bar.js";
@@ -53,7 +53,7 @@ export function MessageList({ conversation, thread }) {
       firstKeyInView.value = timeline.messages.length > 0 ? key : "";
     },
   });
-  const firstNewId = useFirstNewId(conversation, thread, seen.isLooking);
+  const firstNewId = useFirstNewId(conversation, thread, seen.isLooking && !isIdle.value);
   useReadingStatus(
     timelineKey(conversation.id, thread),
     seen.isLooking && timeline.hasNewest && isAtEnd && skipped.value.count === 0,
@@ -212,7 +212,7 @@ function useFirstNewId(conversation, thread, isLooking) {
  * @param {boolean} isLookingAtEnd
  */
 function useReadingStatus(id, isLookingAtEnd) {
-  const isReading = isLookingAtEnd && markedIds.value.length === 0;
+  const isReading = isLookingAtEnd && markedIds.value.length === 0 && !awaitsInput.value;
   useLayoutEffect(() => {
     if (!isReading) return undefined;
     readingKeys.value = [...readingKeys.value, id];

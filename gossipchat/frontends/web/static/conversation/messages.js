@@ -73,6 +73,9 @@ export async function followMessages() {
   if (timelines.size > 0) reloadTimelines();
 }
 
+/** Return the arrival number of the last message that was received. */
+export const newestArrival = () => lastArrival ?? 0;
+
 /**
  * Call a function with each item of the `tail` stream.
  *

@@ -1,17 +1,29 @@
-/** Tell the node what the user has seen or dismissed. The node decides what is unread. */
+/** Tell the node about input, and what was shown or dismissed. The node decides what is read. */
 
 import { connectionState, request } from "../api/client.js";
 import { conversations } from "../state/conversations.js";
-import { isWindowActive } from "../state/navigation.js";
+import { currentConversation, isConversationVisible, isWindowActive } from "../state/navigation.js";
 import { openDialogs } from "../ui/dialog.js";
 import { showBackgroundError, showError, showToast } from "../ui/toast.js";
 import { signal, useLayoutEffect, useMemo, useRef } from "../vendor/preact.js";
+import { describeLastInput, onInput } from "./input.js";
 import { SeenTracker } from "./seen.js";
 
-/** @import { ConversationInfo, Message } from "../api/schema.js" */
+/** @import { ConversationInfo, Message, ReadResult } from "../api/schema.js" */
 
 /** The node accepts this many messages in one report. */
 const MAX_SEEN = 200;
+
+/** The time between two reports of continued input in the same conversation. */
+const INPUT_REPORT_INTERVAL_MS = 2000;
+
+/** Whether the node has left messages on the screen unread until the next input. */
+export const awaitsInput = signal(true);
+
+/** Whether it has done so because nobody may be watching. */
+export const isIdle = signal(true);
+
+let lastInputReport = { room: "", at: 0 };
 
 /** The messages that were marked as unread here. They stay so although they are in view. */
 export const markedIds = signal(/** @type {string[]} */ ([]));
@@ -22,15 +34,15 @@ export const readRevision = signal(0);
 /** @type {Promise<unknown>} */
 let changes = Promise.resolve();
 
-/** @type {Set<SeenTracker>} */
-const trackers = new Set();
+/** @type {Map<SeenTracker, (ids: string[]) => Message[]>} Each list, and how to find its messages. */
+const trackers = new Map();
 
 /** Resolve once the node knows everything that has been reported. */
 export const whenReported = () => changes;
 
 /** Report what is in view now, before the user leaves it. */
 export function flushSeen() {
-  for (const tracker of trackers) tracker.flush();
+  for (const tracker of trackers.keys()) tracker.flush();
   return changes;
 }
 
@@ -47,10 +59,12 @@ export function flushSeen() {
 export function useSeenMessages(listRef, options) {
   const latest = useRef(options);
   latest.current = options;
+  /** @param {string[]} ids */
+  const findAll = (ids) => ids.flatMap((id) => latest.current.find(id) ?? []);
   const tracker = useMemo(
     () =>
       new SeenTracker(
-        (ids) => reportSeen(ids.flatMap((id) => latest.current.find(id) ?? [])),
+        (ids) => reportSeen(findAll(ids), describeLastInput()),
         (id) => latest.current.onFirst?.(id),
       ),
     [],
@@ -61,7 +75,7 @@ export function useSeenMessages(listRef, options) {
   useLayoutEffect(() => {
     const list = /** @type {HTMLElement} */ (listRef.current);
     tracker.element = list;
-    trackers.add(tracker);
+    trackers.set(tracker, findAll);
     const observer = new ResizeObserver(() => tracker.update());
     for (const element of [list, ...list.children]) observer.observe(element);
     return () => {
@@ -104,8 +118,31 @@ export function markAllRead() {
   change(() => request("read_all").then(confirm), showError);
 }
 
-/** @param {Message[]} messages */
-function reportSeen(messages) {
+onInput(() => {
+  awaitsInput.value = false;
+  isIdle.value = false;
+  for (const [tracker, findAll] of trackers) reportSeen(findAll(tracker.takeRecent()));
+  // The input may be about to open another conversation.
+  setTimeout(reportInput);
+});
+
+/** Tell the node in which conversation the user is active, so that its notifications wait. */
+function reportInput() {
+  const room = currentConversation.peek()?.id;
+  const isLooking = [...trackers.keys()].some((tracker) => tracker.isLooking);
+  if (!room || !isLooking || !isConversationVisible.peek()) return;
+  const at = performance.now();
+  if (room === lastInputReport.room && at - lastInputReport.at < INPUT_REPORT_INTERVAL_MS) return;
+  lastInputReport = { room, at };
+  // If this fails, a notification comes early, which is not worth an error message.
+  request("read", { room }).catch(() => {});
+}
+
+/**
+ * @param {Message[]} messages
+ * @param {{idle_ms?: number, newest_at_input?: number}} [lastInput] The default is now.
+ */
+function reportSeen(messages, lastInput = {}) {
   /** @type {Map<string, number[]>} */
   const byRoom = new Map();
   for (const { id, n, conversation, thread } of messages) {
@@ -116,9 +153,16 @@ function reportSeen(messages) {
   for (const [room, numbers] of byRoom) {
     while (numbers.length > 0) {
       const seen = numbers.splice(0, MAX_SEEN);
-      change(() => request("read", { room, seen }), showBackgroundError);
+      const report = () => request("read", { room, seen, ...lastInput }).then(handleReadResult);
+      change(report, showBackgroundError);
     }
   }
+}
+
+/** @param {ReadResult} result */
+function handleReadResult(result) {
+  if (result.awaits_input) awaitsInput.value = true;
+  if (result.is_idle) isIdle.value = true;
 }
 
 /**

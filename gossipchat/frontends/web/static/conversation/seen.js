@@ -19,6 +19,8 @@ export class SeenTracker {
   #inView = new Map();
   /** @type {Map<string, {top: boolean, bottom: boolean}>} The edges that have been seen. */
   #seen = new Map();
+  /** @type {string[]} The rows in view that have been seen since the last `takeRecent`. */
+  #recent = [];
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   #timer;
   #onSeen;
@@ -40,6 +42,16 @@ export class SeenTracker {
     this.#isLooking = isLooking;
     this.#inView.clear();
     this.#seen.clear();
+    this.#recent = [];
+  }
+
+  get isLooking() {
+    return this.#isLooking;
+  }
+
+  /** Return the rows that have been seen since the last call, and are still in view. */
+  takeRecent() {
+    return this.#recent.splice(0);
   }
 
   /** Call this whenever the rows may have moved. */
@@ -86,6 +98,7 @@ export class SeenTracker {
       if (top && bottom && !(known?.top && known.bottom)) completed.push(id);
     }
     this.#seen = seen;
+    this.#recent = [...this.#recent.filter((id) => seen.has(id)), ...completed];
     if (completed.length > 0) this.#onSeen(completed);
   }
 }
