@@ -270,6 +270,7 @@ class Chat:
             events.AcceptLoss: lambda _: [*self.receipts.copies.accept_loss()],
             events.SharePreferences: self.linked.set_preferences,
             events.LocalTyping: self._typing.handle_local,
+            events.LocalInput: self._typing.handle_input,
             # From the node
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,
@@ -295,6 +296,7 @@ class Chat:
             effects.BatchesArrived: self._handle_batches,
             effects.HistoryFound: self.news.handle_history,
             effects.ExpiredElsewhere: self.news.handle_expired_elsewhere,
+            effects.FloorLearned: self.news.handle_floor_learned,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
             effects.ValidEntriesChanged: self._discarding.handle_report,

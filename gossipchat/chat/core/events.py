@@ -88,7 +88,6 @@ class PreferencesChanged(Struct, frozen=True):
     person: PersonId
     pages: tuple[ReadPage, ...] | None = None
     """The pages that have been merged on disk, or None if the devices changed."""
-    is_from_other_device: bool = False
 
 
 class ChoicesShared(Struct, frozen=True):
@@ -125,6 +124,13 @@ class RuleChanged(Struct, frozen=True):
 
 class PersonTyping(Struct, frozen=True):
     """A notification that a person is typing in a conversation."""
+
+    person: PersonId
+    conversation: Conversation
+
+
+class RemoteInput(Struct, frozen=True):
+    """A notification that a person is active in a conversation, on another device."""
 
     person: PersonId
     conversation: Conversation
@@ -418,6 +424,13 @@ class LocalTyping(Struct, frozen=True):
     conversation: Conversation
 
 
+class LocalInput(Struct, frozen=True):
+    """A request to tell a local person's other devices where the person is active."""
+
+    person: PersonId
+    conversation: Conversation
+
+
 class BroadcastRequest(Struct, frozen=True, kw_only=True):
     """A request to send a ``Broadcast``. It completes with the ID, once on disk."""
 
@@ -546,6 +559,8 @@ class NewsReleased(Struct, frozen=True, kw_only=True):
 
     news: News = News()
     waiting: tuple[WaitingFeed, ...] = ()
+    missed: tuple[effects.ExpiredEntries, ...] = ()
+    """The part of ``ReleaseNews.expired`` that has caused a notice."""
     has_more: bool = False
     failed: bool = False
 
@@ -725,7 +740,12 @@ StoreResponse = (
 """The responses to a ``StoreRequest``."""
 
 _FromUsers = (
-    WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
+    WriteRequest
+    | LocalTyping
+    | LocalInput
+    | SessionsChanged
+    | ReceiptRequest
+    | PeopleEdited
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | NewsExpired | StoreResponse
@@ -742,6 +762,7 @@ Event = (
     | effects.ValidEntriesChanged
     | effects.HistoryFound
     | effects.ExpiredElsewhere
+    | effects.FloorLearned
     | _FromNode
     | _FromStore
     | _FromPeers
@@ -981,6 +1002,8 @@ class ReleaseNews(Struct, frozen=True, kw_only=True):
     """For some feeds, the sequence number up to which to stop waiting."""
     expired: tuple[effects.ExpiredEntries, ...] = ()
     """What retention has deleted on every neighbor, so that it will not arrive."""
+    learned_floors: tuple[effects.ExpiredEntries, ...] = ()
+    """The floors to save for replication. They have no effect on the streams."""
     wall_ms: int = 0
     history_ends_at: int | None = None
     """The current order key, if the node has fetched all the history that it can."""

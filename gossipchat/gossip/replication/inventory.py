@@ -41,8 +41,9 @@ MAX_REFUSED_AUTHORS = 256
 """Maximum number of authors for which a refusal is remembered and reported."""
 
 MAX_EMPTIED_FEEDS = 256
-"""Number of completely expired feeds that a new neighbor is told of. A node that has
-missed an older one has almost certainly missed one of these too."""
+"""Number of completely expired feeds, and also of learned floors, that a new neighbor
+is told of. A node that has missed an older one has almost certainly missed one of these
+too."""
 
 FEED_BYTES = 1024
 """Approximate memory for a feed in the index, including its digest."""
@@ -185,6 +186,18 @@ class Inventory:
         if self.restricted is not None and self.is_restricted(feed_id.author):
             return self.restricted.offered(feed_id)
         return self[feed_id].ranges
+
+    def sendable_of_any_branch(self, signed: FeedId) -> Ranges:
+        """
+        Return the sequence numbers that this node can send from any branch of a feed.
+
+        Nodes can disagree on the IDs of branches, so delivery checks treat them as one
+        feed. A branch that is stuck is thus noticed only once it is the longest.
+        """
+        ranges = NO_RANGES
+        for feed in self.feeds_of(signed):
+            ranges = ranges.union(self.sendable(feed.id))
+        return ranges
 
     def describe(self, feed_id: FeedId, ranges: Ranges) -> Iterator[FeedRanges]:
         """Build the items of a ``Have`` frame that advertise some ranges of a feed."""

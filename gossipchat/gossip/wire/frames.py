@@ -298,10 +298,9 @@ class Want(_FeedList, frozen=True, tag=2):
 class Lack(_FeedList, frozen=True, tag=4):
     """
     A response to ``Want`` that lists the requested entries the sender cannot supply.
-    """
 
-    is_stuck: bool = False
-    """Whether the sender is itself waiting for entries that a neighbor offers."""
+    An item without ranges is unsolicited, and passes on another member's floor.
+    """
 
 
 class Batches(ArrayMessage, frozen=True, tag=3):
