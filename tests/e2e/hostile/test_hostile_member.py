@@ -10,7 +10,7 @@ import socket
 import threading
 from collections import Counter
 from collections.abc import Callable, Container, Iterator, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import contextmanager, suppress
 from math import ceil
 from pathlib import Path
 from typing import NamedTuple
@@ -25,6 +25,7 @@ from gossipchat.gossip.wire.keyring import format_key
 from gossipchat.node.datadir.data_dir import read_encryption_key
 from testbed.lab import Follower, Lab, NodeProcess
 from testbed.lab.irc import WITH_IRC, irc_port, new_password
+from testbed.lab.versions import use_version
 from tests.e2e.faults.attackers import in_background
 from tests.e2e.hostile.entries import (
     FLOODS,
@@ -35,6 +36,11 @@ from tests.e2e.hostile.entries import (
     Target,
 )
 from tests.e2e.hostile.member import HostileMember
+from tests.e2e.hostile.small_limits import (
+    SMALL_SETTINGS,
+    SMALL_TABLES,
+    build_small_version,
+)
 
 pytestmark = pytest.mark.cold_start
 
@@ -47,6 +53,13 @@ LAST_MESSAGE = "after the attack"
 
 MB = 1_000_000
 MEMORY_LIMIT = 200 * MB
+
+PROLONGED_MEMORY_LIMIT = 300 * MB
+"""The prolonged flood fills about 145 MB of tables, and a flooded node needs up to
+135 MB besides its tables."""
+
+PROLONGED_VOLUME = 200_000
+"""Bytes of each kind of entry that each attacker sends in the prolonged flood."""
 
 PRIVATE_ROOM = "&family"
 ARCHIVED_ROOM = "#ops"
@@ -92,8 +105,39 @@ def test_node_withstands_every_kind_of_entry_and_frame_from_50_identities(
 def test_node_withstands_a_prolonged_flood_of_every_kind(
     lab: Lab, seed: int, is_interleaved: bool
 ) -> None:
-    flood = every_kind(volume_per_kind=200_000)
-    run_attack(lab, flood, seed=seed, is_interleaved=is_interleaved)
+    watchdog = run_attack(
+        lab,
+        every_kind(PROLONGED_VOLUME),
+        seed=seed,
+        is_interleaved=is_interleaved,
+        memory_limit=PROLONGED_MEMORY_LIMIT,
+    )
+
+    assert watchdog.overfull_tables == {}
+
+
+@pytest.mark.soak
+def test_memory_levels_off_once_a_prolonged_flood_has_filled_small_tables(
+    lab: Lab, tmp_path: Path
+) -> None:
+    """With the usual limits, the growth of the tables would hide a leak."""
+    use_version(lab, "anna", build_small_version(tmp_path))
+    team = HonestTeam(lab, settings=SMALL_SETTINGS)
+    anna = team.anna
+    tables = anna.status()["memory"]
+    assert sum(tables[name]["limit"] for name in SMALL_TABLES) < 20 * MB
+    watchdog = Watchdog(anna)
+    hostile = team.hostile_member(FULL_SCALE, seed=2)
+    flood = every_kind(PROLONGED_VOLUME)
+    batches = schedule(hostile.attackers, flood, is_interleaved=True)
+
+    with under_attack(team, hostile, watchdog):
+        memory = send_flood(team, hostile, batches)
+
+    growth = memory[-1] - memory[len(memory) * 3 // 4 - 1]
+    lab.record_timing("MB that the last quarter of the flood added", growth / MB)
+    assert growth < 10 * MB
+    assert watchdog.overfull_tables == {}
 
 
 @pytest.mark.soak
@@ -163,37 +207,22 @@ def run_attack(
     is_interleaved: bool = True,
     only_batches: bool = False,
     fills_storage: bool = True,
-) -> None:
-    """Attack Anna's node while the honest users chat, then check and restart it."""
+    memory_limit: int = MEMORY_LIMIT,
+) -> "Watchdog":
+    """
+    Attack Anna's node while the honest users chat, then check and restart it.
+
+    Returns:
+        The watchdog, which has read the node's status throughout.
+    """
     team = HonestTeam(lab)
     anna = team.anna
     watchdog = Watchdog(anna)
-    hostile = HostileMember(
-        anna,
-        team.target(),
-        cluster_key=CLUSTER_KEY,
-        identities=scale.identities,
-        seed=seed,
-    )
+    hostile = team.hostile_member(scale, seed)
     batches = schedule(hostile.attackers, flood, is_interleaved=is_interleaved)
     lab.record_timing("MB of batches sent", sum(map(len, batches)) / MB)
-    tail = anna.follow("tail", SHARED_ROOM, "--since", "0")
-    irc = IrcListener(anna)
-    with ExitStack() as stack:
-        stack.enter_context(in_background(irc.run))
-        stack.enter_context(hostile)
-        stack.enter_context(in_background(hostile.ack_pings))
-        stack.enter_context(in_background(watchdog.run))
-        hostile.join()
-
-        per_link = ceil(len(batches) / scale.identities)
-        for number, attacker in enumerate(hostile.attackers):
-            start = number * per_link
-            hostile.send_batches(attacker, batches[start : start + per_link])
-            if not only_batches:
-                hostile.send_every_other_message(attacker)
-            if number % 10 == 0:
-                team.chat(f"during the attack, round {number}")
+    with under_attack(team, hostile, watchdog) as (tail, irc):
+        send_flood(team, hostile, batches, only_batches=only_batches)
 
         team.chat(LAST_MESSAGE)
         team.check_history()
@@ -203,7 +232,7 @@ def run_attack(
             check_flood_was_stored(anna, scale.max_bytes)
         read_everything(anna)
         for node in (anna, team.ben):
-            check_memory(node, "during the attack")
+            check_memory(node, "during the attack", memory_limit)
 
     assert anna.stop() == 0
     anna.restart()
@@ -211,7 +240,7 @@ def run_attack(
         team.chat("after the restart")
         team.check_history()
         read_everything(anna)
-    check_memory(anna, "after the restart")
+    check_memory(anna, "after the restart", memory_limit)
 
     if fills_storage:
         assert anna.stop() == 0
@@ -219,7 +248,51 @@ def run_attack(
         anna.restart()
         lab.wait_for(lambda: anna.status()["counts"].get("store.deleted.size"))
         read_everything(anna)
-        check_memory(anna, "while it deletes the flood")
+        check_memory(anna, "while it deletes the flood", memory_limit)
+    return watchdog
+
+
+@contextmanager
+def under_attack(
+    team: "HonestTeam", hostile: HostileMember, watchdog: "Watchdog"
+) -> Iterator[tuple[Follower, "IrcListener"]]:
+    """Attach two clients to Anna's node, yield them, and keep the attackers alive."""
+    tail = team.anna.follow("tail", SHARED_ROOM, "--since", "0")
+    irc = IrcListener(team.anna)
+    with (
+        in_background(irc.run),
+        hostile,
+        in_background(hostile.ack_pings),
+        in_background(watchdog.run),
+    ):
+        hostile.join()
+        yield tail, irc
+
+
+def send_flood(
+    team: "HonestTeam",
+    hostile: HostileMember,
+    batches: Sequence[bytes],
+    *,
+    only_batches: bool = False,
+) -> list[int]:
+    """
+    Send an equal share of the batches over each attacker's link, while the team chats.
+
+    Returns:
+        The resident memory of Anna's node after each share, in bytes.
+    """
+    memory = []
+    per_link = ceil(len(batches) / len(hostile.attackers))
+    for number, attacker in enumerate(hostile.attackers):
+        start = number * per_link
+        hostile.send_batches(attacker, batches[start : start + per_link])
+        if not only_batches:
+            hostile.send_every_other_message(attacker)
+        if number % 10 == 0:
+            team.chat(f"during the attack, round {number}")
+        memory.append(team.anna.memory())
+    return memory
 
 
 def check_flood_was_stored(node: NodeProcess, min_bytes: int) -> None:
@@ -228,10 +301,10 @@ def check_flood_was_stored(node: NodeProcess, min_bytes: int) -> None:
     node.lab.wait_for(lambda: node.status()["store"]["bytes"] > min_bytes)
 
 
-def check_memory(node: NodeProcess, when: str) -> None:
+def check_memory(node: NodeProcess, when: str, limit: int) -> None:
     peak = node.peak_memory()
     node.lab.record_timing(f"peak MB of {node.name}'s node {when}", peak / MB)
-    assert peak < MEMORY_LIMIT
+    assert peak < limit
 
 
 def read_everything(node: NodeProcess) -> None:
@@ -248,8 +321,9 @@ def read_everything(node: NodeProcess) -> None:
 class HonestTeam:
     """Two honest users, with a record of everything that they have written."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, settings: str = "") -> None:
         self._lab = lab
+        self._extra_settings = settings
         lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
         config = lab.config_option("")
         self._annas_settings = Path(config[1])
@@ -283,11 +357,22 @@ class HonestTeam:
         settings = (
             f"store.max_bytes = {max_bytes}\n"
             f"store.trim_interval = {trim_interval}\n"
-            "chat.say_rate = 0"
+            "chat.say_rate = 0\n"
+            f"{self._extra_settings}"
         )
         self._annas_settings.write_text(settings, encoding="utf-8")
 
-    def target(self) -> Target:
+    def hostile_member(self, scale: Scale, seed: int) -> HostileMember:
+        """Return the attackers of Anna's node."""
+        return HostileMember(
+            self.anna,
+            self._target(),
+            cluster_key=CLUSTER_KEY,
+            identities=scale.identities,
+            seed=seed,
+        )
+
+    def _target(self) -> Target:
         """Return what an attacker can learn about Anna's node."""
         ids = [EntryId.parse(id) for id in self._sent[SHARED_ROOM]]
         key = ids[0].author
@@ -430,10 +515,14 @@ class Watchdog:
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
+        self.overfull_tables: dict[str, object] = {}
+        """The usage of each table that was ever seen above its limit, by name."""
 
     def run(self, stop: threading.Event) -> None:
         """Poll until ``stop`` is set. This raises if the node does not answer."""
         with self._node.connect() as client:
             # A status goes through every member, so frequent polls would slow the node.
             while not stop.wait(1):
-                assert client.request("status")["id"]
+                for name, usage in client.request("status")["memory"].items():
+                    if usage["bytes"] > usage["limit"]:
+                        self.overfull_tables[name] = usage
