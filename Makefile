@@ -7,7 +7,6 @@ WORKERS ?= $(shell expr $(CPUS) + 1)
 # Some tests need privileges to partition networks and to mount small file systems.
 PYTEST = tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
 	--no-fold-skipped
-MAIN_SUITE := (daily or not (processes or full))
 
 .PHONY: install run test test-full lint generate docs install-bench bench clean
 
@@ -20,14 +19,14 @@ run: .venv/installed
 	@exec $(BIN)/gossipchat node --log-format plain $(ARGS)
 
 # Run the main test suite. For example: make test PYTEST_ARGS="-k serf"
-test: .venv/compiled optional-web-tools
-	@$(PYTEST) --hypothesis-profile=brief -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
+test: .venv/compiled
+	@$(PYTEST) -m main_suite $(PYTEST_ARGS)
 
 # Run the slower tests, and the property tests with more examples. At any time, most of the
 # workers are waiting for real processes.
 test-full: WORKERS = $(shell expr 2 \* $(CPUS))
 test-full: .venv/fully-tested optional-web-tools
-	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not $(MAIN_SUITE))" \
+	@$(PYTEST) -m "not (soak or exclusive or imitation) and (hypothesis or not main_suite)" \
 		$(PYTEST_ARGS)
 
 # Check style, types and layers. This needs Node.js 18 or newer and npm.

@@ -88,6 +88,24 @@ setup(
         # Only a server gets a certificate. acme brings in requests and its
         # dependencies.
         "server": ["acme>=5.12"],
+        # What `pytest` and `trial tests` need. tools/requirements has the pins.
+        "test": [
+            "gossipchat[serf,server]",
+            "confusable-homoglyphs",
+            "hypothesis",
+            "pytest",
+            "pytest-twisted",
+            "pytest-xdist",
+            "PyYAML",
+            "selenium",
+            "slack_sdk",
+            "websocket-client",
+            # Only the slower tests run these.
+            "Django",
+            "Flask",
+            "gunicorn",
+            "uvicorn",
+        ],
     },
     entry_points={"console_scripts": ["gossipchat=gossipchat.apps.cli.main:main"]},
     classifiers=[

@@ -1,5 +1,5 @@
 """
-Configuration shared by all tests: timeouts, a clean reactor and compact output.
+Configuration shared by all tests: selection, timeouts, a clean reactor and output.
 
 pytest-twisted runs every test in the reactor's greenlet. Unlike trial, it has no
 timeout and does not check for leaked sockets or timers, so this module adds both.
@@ -11,14 +11,17 @@ import gc
 import inspect
 import os
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any, cast
 
+import _pytest.unittest
 import pytest
 from hypothesis import settings
 from twisted.internet import defer, reactor
 from twisted.logger import ILogObserver, LogEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests import selection
 from tests.surroundings import reset_environment, reset_signals
 
 ASYNC_TEST_TIMEOUT = 120.0
@@ -56,11 +59,39 @@ settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 gc.set_threshold(GC_THRESHOLD)
 
+# pytest would parse Twisted's metadata again for every test, which takes 14 s in all.
+if lookup := getattr(_pytest.unittest, "_get_twisted_version", None):
+    _pytest.unittest._get_twisted_version = functools.cache(lookup)
+
 
 @pytest.hookimpl(trylast=True)
-def pytest_configure() -> None:
-    """Reset the environment once pytest has chosen its colors, before workers start."""
+def pytest_configure(config: pytest.Config) -> None:
+    """Reset the environment, and choose the tests and examples that run by default."""
+    # This must follow pytest's choice of colors, and precede the start of the workers.
     reset_environment()
+    options = config.option
+    options.markexpr = options.markexpr or selection.default_markers(config)
+    if options.markexpr == selection.MAIN_SUITE and not options.hypothesis_profile:
+        settings.load_profile("brief")
+
+
+def pytest_report_header(config: pytest.Config) -> str:
+    """Say which tests run, because the command line may not show it."""
+    return f"selected markers: {config.option.markexpr}"
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Do not import modules in which the main suite would select nothing."""
+    is_main_suite = config.option.markexpr == selection.MAIN_SUITE
+    if is_main_suite and collection_path.match("test_*.py"):
+        return selection.has_only_slow_tests(collection_path) or None
+    return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the tests of the main suite, so that ``-m`` can select or exclude them."""
+    if selection.is_in_main_suite(item):
+        item.add_marker(selection.MAIN_SUITE)
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -169,10 +200,22 @@ def pytest_report_teststatus(
     return "passed", "" if passed % TESTS_PER_DOT else ".", "PASSED"
 
 
-def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """With -v, print the measurements that tests recorded, such as waiting times."""
-    if config.get_verbosity() <= 0:
-        return
+def pytest_terminal_summary(
+    terminalreporter: Any, exitstatus: int, config: pytest.Config
+) -> None:
+    """Explain a run without tests. With -v, print the tests' measurements."""
+    if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+        terminalreporter.line(
+            f"No test was selected with -m {config.option.markexpr!r}. To run slower"
+            " tests, pass -m 'not soak' or -m soak.",
+            yellow=True,
+        )
+    if config.get_verbosity() > 0:
+        print_measurements(terminalreporter)
+
+
+def print_measurements(terminalreporter: Any) -> None:
+    """Print the measurements that tests recorded, such as waiting times."""
     lines: list[str] = []
     for reports in terminalreporter.stats.values():
         for report in reports:

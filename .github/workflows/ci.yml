@@ -48,7 +48,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      - run: python -m pip install -c tools/requirements/test.txt build
+      - run: python -m pip install -c tools/requirements/full.txt build
       - run: python -m build
       - uses: actions/upload-artifact@v4
         with:

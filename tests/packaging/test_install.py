@@ -1,7 +1,7 @@
 """
 Install gossipchat into an empty virtual environment in each of the supported ways.
 
-The tests run offline. Dependencies come from the wheels that ``make test`` downloads.
+The tests run offline. Dependencies come from the wheels that ``make test-full`` keeps.
 """
 
 import email
@@ -44,7 +44,7 @@ class Sandbox:
 
     def __init__(self, home: Path) -> None:
         if not WHEEL_DIR.is_dir():
-            pytest.skip(f"{WHEEL_DIR} does not exist; run `make test` to create it")
+            pytest.skip(f"{WHEEL_DIR} does not exist; run `make test-full`")
         self.home = home
         self.source_dir = home / "source"
         self.venv_dir = home / "venv"
