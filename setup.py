@@ -109,7 +109,7 @@ setup(
     },
     entry_points={"console_scripts": ["gossipchat=gossipchat.apps.cli.main:main"]},
     classifiers=[
-        "Development Status :: 5 - Production/Stable",
+        "Development Status :: 4 - Beta",
         "Framework :: Twisted",
         "Operating System :: MacOS",
         "Operating System :: Microsoft :: Windows",
