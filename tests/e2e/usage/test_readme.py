@@ -1,4 +1,4 @@
-"""Run the README's examples as a reader would paste it."""
+"""Run the README's examples as a reader would paste them."""
 
 import re
 import sys
@@ -6,7 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat import Cluster
 from testbed.lab import Lab
+from testbed.lab.lab_process import Program
 
 pytestmark = pytest.mark.processes
 
@@ -40,15 +42,35 @@ def test_three_nodes_keep_chatting_after_their_seed_is_killed(lab: Lab) -> None:
     paste(stop)
 
 
-def test_python_example_owns_its_job_and_receives_its_broadcast(lab: Lab) -> None:
+def python_examples(seed: str) -> list[str]:
+    text = README.read_text("utf-8").replace("127.0.0.1:7946", seed)
+    return re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+
+
+def test_python_example_owns_its_job_and_leaves_its_value_behind(lab: Lab) -> None:
     """The node must get no job, whatever the names that are hashed."""
     node = lab.start("anna")
-    (example,) = re.findall(
-        r"```python\n(.*?)```", README.read_text("utf-8"), re.DOTALL
-    )
-    program = example.replace("127.0.0.1:7946", node.address)
-    program += "print(all(cluster.owns(str(job), WORKER) for job in range(100)))"
+    program, _ = python_examples(node.address)
+    program += "print(all(cluster.owns(str(job), WORKER) for job in range(100)))\n"
+    # Leaving waits only briefly, which may not be enough on an overloaded host.
+    program += "store.flush()"
 
     result = lab.run(sys.executable, "-c", program)
 
-    assert (result.stdout, result.stderr) == ("the report is ready\nTrue\n", "")
+    assert (result.stdout, result.stderr) == ("b'ready'\nTrue\n", "")
+    with Cluster(seeds=[node.address]) as newcomer:
+        assert newcomer.kv().result().items() == [("report", b"ready")]
+
+
+def test_tac_file_joins_reports_members_and_leaves(lab: Lab) -> None:
+    node = lab.start("anna")
+    _, tac = python_examples(node.address)
+    (lab.home / "shop.tac").write_text(tac, encoding="utf-8")
+    shop = Program(lab, "shop", ("twistd", "-ny", "shop.tac"))
+
+    shop.launch()
+    lab.wait_for(lambda: shop.log_lines("anna joined$"))
+    lab.wait_for_member([node], "shop")
+
+    shop.stop()
+    lab.wait_for_member([node], "shop", status="left")
