@@ -53,6 +53,11 @@ class Table:
         """Return a key's row, or None if it has none."""
         return self._rows.get(key)
 
+    def value(self, key: str) -> bytes | None:
+        """Return a key's value, unless it has expired. ``live`` may lag behind that."""
+        row = self._rows.get(key)
+        return row.value if row and row.expires_ms > self._wall_ms else None
+
     def fingerprints(self, bucket: int) -> Mapping[str, int]:
         """Return the fingerprint of each row in a bucket, by key."""
         return self._buckets[bucket]

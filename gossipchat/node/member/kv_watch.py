@@ -51,6 +51,7 @@ class KeyWatch:
         reactor: IReactorTime,
     ) -> None:
         self._live = table.live
+        self._value_of = table.value
         self._changes = changes
         self._prefix = prefix
         self._readers: Watchers[KeyChange] = Watchers()
@@ -77,7 +78,8 @@ class KeyWatch:
         """Pass on a few changes as soon as there are any. Call this on the reactor."""
         if not self._has_started:
             self._has_started = True
-            current = sorted(key for key in self._live if key.startswith(self._prefix))
+            keys = (key for key in self._live if key.startswith(self._prefix))
+            current = sorted(key for key in keys if self._value_of(key) is not None)
             self._pending = OrderedDict.fromkeys([*current, *self._pending])
         self._is_wanted = True
         self._schedule()
@@ -104,12 +106,12 @@ class KeyWatch:
         page: list[KeyChange] = []
         while self._pending and len(page) < PAGE_SIZE:
             key, _ = self._pending.popitem(last=False)
-            row = self._live.get(key)
-            if row is None:
+            value = self._value_of(key)
+            if value is None:
                 self._present.discard(key)
             else:
                 self._present.add(key)
-            page.append(KeyChange(key=key, value=None if row is None else row.value))
+            page.append(KeyChange(key=key, value=value))
         if page:
             self._is_wanted = False
         for change in page:

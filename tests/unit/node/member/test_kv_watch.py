@@ -2,7 +2,7 @@
 
 from twisted.internet.task import Clock
 
-from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.kv.table import MAX_EXPIRIES_PER_STEP, Table
 from gossipchat.node.async_utils import Watchers
 from gossipchat.node.member.kv_watch import (
     MAX_PASSING_KEYS,
@@ -85,3 +85,11 @@ def test_reader_gets_nothing_after_unsubscribing() -> None:
     reader.unsubscribe()
 
     assert not reader.read_page()
+
+
+def test_reader_gets_no_expired_value_that_the_table_has_yet_to_hide() -> None:
+    reader = Reader(*map(str, range(MAX_EXPIRIES_PER_STEP + 1)))
+
+    reader.table.expire(10)
+
+    assert reader.read_page() == []
