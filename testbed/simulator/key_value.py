@@ -79,6 +79,10 @@ class SimulatedStore:
 
     # --- What a program does ----------------------------------------------------------
 
+    def open(self) -> None:
+        """Ask for the store, as ``Cluster.kv`` does."""
+        self._node.handle(events.OpenRequest())
+
     @property
     def is_loaded(self) -> bool:
         """Whether ``Cluster.kv`` would return."""

@@ -104,6 +104,16 @@ class ReadingAndWritingTests(KeyValueTestCase):
 
         self.assertTrue(turns)
 
+    async def test_key_may_be_of_a_subclass_of_str(self) -> None:
+        class Markup(str):
+            __slots__ = ()
+
+        _, store = await self.open_store("alice")
+
+        await store.put(Markup("key"), b"value")
+
+        self.assertEqual(store.items(), [("key", b"value")])
+
     async def test_bad_input_is_explained_and_changes_nothing(self) -> None:
         member, typed = await self.open_store(
             "alice", overrides={"kv": {"max_bytes": 1000}}
@@ -144,6 +154,16 @@ class WaitingTests(KeyValueTestCase):
         await store.put("b", b"2")
 
         self.assertEqual((await opening).get("b"), b"2")
+
+    @pytest.mark.full
+    async def test_member_without_seeds_loads_the_store_after_it_joins(self) -> None:
+        alice, store = await self.open_store("alice")
+        await store.put("key", b"value")
+        bob = await self.start_member("bob")
+
+        await bob.join(str(alice.address))
+
+        self.assertEqual((await bob.kv()).get("key"), b"value")
 
     async def test_wait_ends_when_the_member_stops(self) -> None:
         member, _ = await self.open_store("alice")

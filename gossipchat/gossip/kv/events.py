@@ -45,6 +45,10 @@ class WriteRequest(Struct, frozen=True, kw_only=True):
     """Seconds after which the value expires."""
 
 
+class OpenRequest(Struct, frozen=True):
+    """A program is waiting for the store to be loaded."""
+
+
 class KeyValueFrameReceived(Struct, frozen=True):
     """A neighbor has sent one of the store's frames."""
 
@@ -59,7 +63,7 @@ class SaveFinished(Struct, frozen=True):
     """A message for the user, if nothing could be saved."""
 
 
-DriverEvent = WriteRequest | SaveFinished
+DriverEvent = OpenRequest | WriteRequest | SaveFinished
 """The events that come from the driver, and concern only the store."""
 
 Event = (

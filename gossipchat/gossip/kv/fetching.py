@@ -40,10 +40,15 @@ def summarize(table: Table, *, is_fetching: bool, wall_ms: int) -> Summary:
 
 def note_summary(neighbor: KvNeighbor, summary: Summary) -> None:
     """Plan to request the buckets in which a neighbor has rows."""
-    neighbor.summary = summary
+    previous, neighbor.summary = neighbor.summary, summary
+    known: dict[int, int] = {}
+    if previous is not None and previous.is_fetching != summary.is_fetching:
+        # Wrong clocks keep buckets different. If we fetched those again, two members
+        # that start together would keep each other fetching forever.
+        known = dict(enumerate(_unpack(previous.hashes)))
     # A bucket that is already waiting keeps its place, so every one gets its turn.
     for bucket, bucket_hash in enumerate(_unpack(summary.hashes)):
-        if bucket_hash:
+        if bucket_hash and bucket_hash != known.get(bucket):
             neighbor.unfetched[bucket] = bucket_hash
 
 

@@ -73,11 +73,14 @@ class Loading:
     Attributes:
         state: How far it has come.
         obstacle: What it is waiting for, or None once it is loaded.
+        is_wanted: Whether a program has asked for the store. Until then, being alone
+            does not count as loaded, because the member may yet join a cluster.
     """
 
     def __init__(self, cluster: ClusterView) -> None:
         self.state = LoadState.FETCHING
         self.obstacle: Obstacle | None = Obstacle(ObstacleKind.CONNECTING)
+        self.is_wanted = False
         self._cluster = cluster
         self._interrupted: dict[AuthorKey, float] = {}
         """When each link was lost over which rows were still to come."""
@@ -147,4 +150,6 @@ class Loading:
             fetching.append(neighbor.peer)
         if fetching:
             return Obstacle(ObstacleKind.NEIGHBORS_FETCHING, tuple(fetching))
-        return None if self._cluster.is_alone else Obstacle(ObstacleKind.ISOLATED)
+        if self.is_wanted and self._cluster.is_alone:
+            return None
+        return Obstacle(ObstacleKind.ISOLATED)

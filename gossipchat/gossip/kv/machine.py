@@ -94,8 +94,6 @@ class KeyValue:
         self._stuck_check = StuckCheck(self.table)
         self._neighbors: dict[AuthorKey, KvNeighbor] = {}
         self._receipts_being_saved: list[tuple[KvNeighbor, RowsReceipt]] = []
-        self._summary_due_at = inf
-        """When to announce the rows that we have fetched, if fetching goes on."""
         self._was_storing = True
         self._is_in_use = bool(saved.rows)
         """Whether this run has ever seen a row. Until then, it needs no timer."""
@@ -200,14 +198,14 @@ class KeyValue:
         match event:
             case events.KeyValueFrameReceived(peer, frame) if peer in self._neighbors:
                 return self._receive_frame(self._neighbors[peer], frame, moment)
+            case events.OpenRequest():
+                self.loading.is_wanted = True
             case events.WriteRequest():
                 return self._write(event, moment)
             case events.SaveFinished(error):
                 return self._finish_save(error, moment)
             case DatagramMessage(sender, LatestWrite() as write):
-                if self._stuck_check.receive(sender, write, moment.now):
-                    # This repairs the copy if any neighbor has the row after all.
-                    fetching.fetch_again(self._neighbors.values())
+                self._receive_report(sender, write, moment.now)
             case shared.LinkMade(peer):
                 self.loading.link_made(peer)
                 self._neighbors[peer] = KvNeighbor(
@@ -220,6 +218,13 @@ class KeyValue:
             case shared.TimerFired(due_at) if due_at == self._timer_due_at:
                 return self._handle_timer(moment.now)
         return []
+
+    def _receive_report(
+        self, sender: AuthorKey, write: LatestWrite, now: float
+    ) -> None:
+        if self._stuck_check.receive(sender, write, now):
+            # This repairs the copy if any neighbor has the row after all.
+            fetching.fetch_again(self._neighbors.values())
 
     def _handle_timer(self, now: float) -> list[Effect]:
         self._timer_due_at = inf
@@ -305,6 +310,9 @@ class KeyValue:
                 # It may be able to store what it could not before.
                 sender.needs_own_writes = True
                 return []
+            case RowsRequest() if sender.outbox.requested_count:
+                # A request takes a few bytes to send, and milliseconds to look up.
+                return [shared.CloseLink(sender.peer, "overloaded")]
             case RowsRequest():
                 sender.outbox.answer(fetching.keys_to_send(self.table, frame))
                 return self._limit_requested_rows()
@@ -343,8 +351,7 @@ class KeyValue:
                 self._push(row.key)
             elif is_requested:
                 # The others usually have it, so they are only invited to compare.
-                due_at = moment.now + SUMMARY_INTERVAL
-                self._summary_due_at = min(self._summary_due_at, due_at)
+                self._announce_by(moment.now + SUMMARY_INTERVAL, exclude=sender)
             else:
                 self._push(row.key, exclude=sender)
         if runs:
@@ -392,8 +399,10 @@ class KeyValue:
         is_finished = not any(each.has_more for each in neighbors)
         if is_finished:
             self._discards.fetching_finished()
-        if now >= self._summary_due_at or (is_finished and self._summary_due_at < inf):
-            self._announce()
+        for neighbor in neighbors:
+            due_at = neighbor.summary_due_at
+            if now >= due_at or (is_finished and due_at < inf):
+                neighbor.needs_summary = True
         if self._is_storing and not self._was_storing:
             # A summary makes each neighbor repeat the writes that we did not confirm.
             self._announce()
@@ -401,9 +410,13 @@ class KeyValue:
         return effects
 
     def _announce(self) -> None:
-        self._summary_due_at = inf
         for neighbor in self._neighbors.values():
             neighbor.needs_summary = True
+
+    def _announce_by(self, due_at: float, *, exclude: KvNeighbor) -> None:
+        for neighbor in self._neighbors.values():
+            if neighbor is not exclude and due_at < neighbor.summary_due_at:
+                neighbor.summary_due_at = due_at
 
     def _update_loading(self, now: float) -> list[Effect]:
         before = self.loading.state
@@ -428,6 +441,7 @@ class KeyValue:
         outbox = neighbor.outbox
         if neighbor.needs_summary or (outbox.has_overflowed and outbox.is_idle):
             neighbor.needs_summary = False
+            neighbor.summary_due_at = inf
             neighbor.needs_own_writes |= outbox.has_overflowed
             outbox.has_overflowed = False
             yield fetching.summarize(
@@ -435,12 +449,21 @@ class KeyValue:
                 is_fetching=self.loading.state is LoadState.FETCHING,
                 wall_ms=clamp_wall_ms(moment.wall_ms),
             )
-        if neighbor.needs_own_writes and outbox.is_idle:
-            # Only a row that we send is acknowledged, even if the neighbor has it.
-            neighbor.needs_own_writes = len(self._unconfirmed) > MAX_QUEUED_CHANGES
-            for key in islice(self._unconfirmed, MAX_QUEUED_CHANGES):
-                outbox.push(key)
         yield from outbox.take_frames(moment.now)
+        if neighbor.needs_own_writes and not outbox.has_changes:
+            self._push_own_writes(neighbor)
+            yield from outbox.take_frames(moment.now)
+
+    def _push_own_writes(self, neighbor: KvNeighbor) -> None:
+        # Only a row that we send is acknowledged, even if the neighbor has it.
+        on_the_way = neighbor.outbox.unacked_rows()
+        due = (
+            key for key in self._unconfirmed if self.table.get(key) not in on_the_way
+        )
+        keys = list(islice(due, MAX_QUEUED_CHANGES))
+        neighbor.needs_own_writes = len(keys) == MAX_QUEUED_CHANGES
+        for key in keys:
+            neighbor.outbox.push(key)
 
     def _save(self, moment: Moment) -> list[Effect]:
         """Start saving, or acknowledge the rows that need no saving or can get none."""
@@ -479,7 +502,8 @@ class KeyValue:
     def _schedule_timer(self, moment: Moment) -> list[Effect]:
         """Start a timer, unless one is due soon enough, or none is needed."""
         delays = []
-        if self.loading.state is not LoadState.LOADED:
+        is_loading = self.loading.state is not LoadState.LOADED
+        if is_loading and (self.loading.is_wanted or self._neighbors):
             # Seeds and dials end without telling us. They matter most at the start.
             delays.append((moment.now - self._started_at) / 10)
         if self._is_in_use:

@@ -1,5 +1,6 @@
 """What the store knows about one link. A new link to the same peer starts afresh."""
 
+from math import inf
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -41,6 +42,8 @@ class KvNeighbor(Struct, kw_only=True, eq=False):
 
     # What we have, and it may lack.
     needs_summary: bool = True
+    summary_due_at: float = inf
+    """When to announce the rows that others have sent us, if fetching goes on."""
     needs_own_writes: bool = True
     """Whether to send it our writes that no neighbor has confirmed."""
 

@@ -75,9 +75,18 @@ class RowOutbox:
         return not self._changes and not self._unacked
 
     @property
+    def has_changes(self) -> bool:
+        """Whether changes are waiting for room in the window."""
+        return bool(self._changes)
+
+    @property
     def requested_count(self) -> int:
         """The number of requested rows that have yet to be sent."""
         return len(self._requested or ())
+
+    def unacked_rows(self) -> set[Row]:
+        """Return the rows that have been sent, and not acknowledged yet."""
+        return {row for each in self._unacked for row in each.frame.rows}
 
     def push(self, key: str) -> None:
         """Queue a key that has changed."""
@@ -87,7 +96,7 @@ class RowOutbox:
             self.has_overflowed = True
 
     def answer(self, keys: Iterable[str]) -> None:
-        """Queue the answer to a request, in place of any earlier one."""
+        """Queue the answer to a request."""
         self._requested = list(keys)
 
     def take_frames(self, now: float) -> Iterator[Rows]:

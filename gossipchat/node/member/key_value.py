@@ -136,6 +136,8 @@ class KeyValueService:
         """
         for key in require:
             check_key(key)
+        if not stale:
+            self._member.driver.feed(events.OpenRequest())
 
         def is_loaded() -> bool:
             return stale or self.machine.loading.obstacle is None
@@ -200,7 +202,10 @@ class KeyValueService:
         if self._member.is_leaving:
             raise RefusedError("the key was not written because this member is leaving")
         request = events.WriteRequest(
-            request_id=object(), key=key, value=value, ttl=ttl
+            request_id=object(),
+            key=key.encode().decode(),  # msgspec cannot encode a subclass of str.
+            value=value,
+            ttl=ttl,
         )
         await self._member.driver.request(request)
 

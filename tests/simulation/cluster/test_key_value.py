@@ -12,7 +12,7 @@ from gossipchat.gossip.wire.frames import KeyValueFrame
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.key_value import SimulatedStore, StoreDisk
 from testbed.simulator.key_value_scenario import run_key_value_scenario
-from testbed.simulator.network import Bottleneck
+from testbed.simulator.network import Bottleneck, NetworkConditions
 from testbed.simulator.sites import Site
 from tests.simulation.builders import DEAD, SUSPECT, members_reported_as, seeds
 
@@ -274,6 +274,23 @@ def test_flush_waits_until_a_neighbor_can_save_but_reads_there_do_not() -> None:
     assert "key" in stores["n1"].disk.rows
 
 
+def test_flush_ends_after_a_full_disk_although_the_link_is_never_idle() -> None:
+    stores = Stores(2)
+    stores.cluster.network.conditions = NetworkConditions(latency=0.05)
+    writer = stores["n0"]
+    stores["n1"].write_error = "the disk is full"
+    writer.write("key", b"value")
+    first_write = writer.machine.last_write
+    stores.run(1)
+
+    stores["n1"].write_error = None
+    for _ in range(100):
+        writer.write("heartbeat", b"")
+        stores.run(0.05)
+
+    assert writer.machine.is_flushed(first_write)
+
+
 def test_flush_covers_the_writes_of_an_earlier_run() -> None:
     stores = Stores(2)
     stores.isolate("n1")
@@ -380,7 +397,7 @@ def test_member_that_restarts_alone_is_not_loaded_until_another_returns() -> Non
     stores = Stores(2)
     stores.cluster.crash("n1")
     stores.cluster.crash("n0")
-    stores.start("n0", seeds=[])
+    stores.start("n0", seeds=[]).open()
     stores.run(60)
     assert not stores["n0"].is_loaded
 
@@ -389,11 +406,27 @@ def test_member_that_restarts_alone_is_not_loaded_until_another_returns() -> Non
     stores.wait(lambda: stores["n0"].is_loaded and stores["n1"].is_loaded)
 
 
+def test_members_with_different_clocks_load_after_restarting_together() -> None:
+    stores = Stores(2)
+    stores.cluster.nodes["n1"].clock_offset_ms = 5 * HOUR_MS
+    for number in range(600):
+        stores["n0"].write(f"n0/{number}", b"", ttl=3600)
+        stores["n1"].write(f"n1/{number}", b"", ttl=3600)
+    stores.run(5)
+    stores.cluster.crash("n0")
+    stores.cluster.crash("n1")
+
+    members = [stores.start("n0", seeds=[]), stores.start("n1")]
+
+    stores.wait(lambda: all(each.is_loaded for each in members), seconds=2)
+
+
 def test_newcomer_whose_seed_is_down_is_not_loaded() -> None:
     stores = Stores(1)
     stores.cluster.crash("n0")
 
     newcomer = stores.start("new")
+    newcomer.open()
     stores.run(30)
 
     assert not newcomer.is_loaded
@@ -405,7 +438,7 @@ def test_member_whose_others_have_left_is_loaded_alone() -> None:
     stores.run(2)
     stores.cluster.crash("n0")
 
-    stores.start("n0", seeds=[])
+    stores.start("n0", seeds=[]).open()
 
     stores.wait(lambda: stores["n0"].is_loaded, seconds=1)
 

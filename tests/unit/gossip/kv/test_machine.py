@@ -18,6 +18,7 @@ from gossipchat.gossip.kv import fetching
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
 from gossipchat.gossip.kv.loading import LoadState
+from gossipchat.gossip.kv.machine import SUMMARY_INTERVAL
 from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT
 from gossipchat.gossip.kv.table import Table, bucket_of
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
@@ -261,6 +262,29 @@ def test_link_is_closed_if_invented_keys_make_requests_hold_too_much() -> None:
     for peer in peers:
         assert not member.all_of(CloseLink)
         member.receive(peer, request)
+
+    assert member.all_of(CloseLink)
+
+
+def test_fetched_rows_are_not_announced_to_the_neighbor_that_sent_them() -> None:
+    member = Member(ALICE, BOB)
+    member.receive(ALICE, summary_of(row(), row("other")))
+    member.receive(ALICE, Rows(serial=1, rows=(row(),), kind=RowsKind.REQUESTED))
+
+    pass_time(member, SUMMARY_INTERVAL)
+
+    assert member.sent(BOB, Summary)
+    assert not member.sent(ALICE, Summary)
+
+
+def test_link_is_closed_if_a_request_does_not_wait_for_the_previous_answer() -> None:
+    rows = tuple(row(str(number), bytes(5000)) for number in range(40))
+    member = Member(ALICE, saved=SavedRows(rows=rows))
+    request = RowsRequest(tuple(BucketRequest(index, b"") for index in range(32)))
+    member.receive(ALICE, request)
+    assert not member.all_of(CloseLink)
+
+    member.receive(ALICE, request)
 
     assert member.all_of(CloseLink)
 
