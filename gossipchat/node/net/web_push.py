@@ -73,6 +73,7 @@ _BAD_SIGNATURE = (401, 403)
 _GONE = (404, 410)
 _TRY_LATER = (408, 429)
 _ACCEPTED = re.compile(rb"HTTP/1\.[01] 2\d\d")
+_CONTENT_TYPE = re.compile(rb"(?<=[\r\n])content-type:", re.IGNORECASE)
 
 
 class PushError(RefusedError):
@@ -312,6 +313,9 @@ def _encode_request(endpoint: str, headers: dict[str, str], body: bytes) -> byte
 
 
 def _parse_response(data: bytes) -> _Response:
+    # Given a content type, ``HTTPResponse`` runs the parser for email's MIME parts,
+    # which can take seconds or raise ``TypeError``.
+    data = _CONTENT_TYPE.sub(b"Ignored-Type:", data)
     # h11 would hold the GIL for seconds on a header that consists of spaces.
     response = HTTPResponse(_Received(data))  # type: ignore[arg-type]
     try:
