@@ -76,12 +76,7 @@ class ForgingPeer:
 
     def update_keys(self, times: int) -> bytes:
         """Return KeyUpdate records to send after an honest handshake."""
-        secret = self._secrets[self._role + b"_TRAFFIC_SECRET_0"]
-        records = []
-        for _ in range(times):
-            records.append(seal(secret, 0, message(KEY_UPDATE, b"\1")))
-            secret = _expand_label(secret, b"traffic upd", len(secret))
-        return b"".join(records)
+        return key_updates(self._secrets[self._role + b"_TRAFFIC_SECRET_0"], times)
 
     def _keep_secret(self, connection: SSL.Connection, line: bytes) -> None:
         label, _, secret = line.split()
@@ -205,6 +200,16 @@ def costly_certificate() -> bytes:
         _integer(1), field, equation, _der(4, point), _integer(7), _integer(1)
     )
     return _certificate(_sequence(_oid("2a8648ce3d0201"), curve), point)
+
+
+def key_updates(secret: bytes, times: int, number: int = 0) -> bytes:
+    """Return KeyUpdate records, given the sequence number of the first."""
+    records = []
+    for _ in range(times):
+        records.append(seal(secret, number, message(KEY_UPDATE, b"\1")))
+        secret = _expand_label(secret, b"traffic upd", len(secret))
+        number = 0
+    return b"".join(records)
 
 
 def first_record(records: bytes) -> bytes:

@@ -167,8 +167,8 @@ def tls_records(reads: Iterable[bytes]) -> bytes:
     """Send the start of a TLS connection to each kind of screen."""
     screens = [
         FrontendScreen(),
-        LinkScreen(is_dialer=False, is_handshaking=lambda: True),
-        LinkScreen(is_dialer=True, is_handshaking=lambda: True),
+        LinkScreen(is_dialer=False, is_stranger=lambda: True),
+        LinkScreen(is_dialer=True, is_stranger=lambda: True),
     ]
     unadmitted = {screen: bytearray() for screen in screens}
     for data in reads:
@@ -186,7 +186,7 @@ def tls_records(reads: Iterable[bytes]) -> bytes:
 def tls_messages(reads: Iterable[bytes]) -> bytes:
     """Send a link's encrypted handshake messages, with each read in its own record."""
     secret = bytes(48)
-    screen = LinkScreen(is_dialer=True, is_handshaking=lambda: True)
+    screen = LinkScreen(is_dialer=True, is_stranger=lambda: True)
     screen.learn_secret(b"SERVER_HANDSHAKE_TRAFFIC_SECRET 00 " + secret.hex().encode())
     admitted = bytearray()
     with suppress(DecodeError):

@@ -233,6 +233,7 @@ class LinkClient(RawClient):
     is_handshake_complete = False
     version = LINK_VERSION
     wants_acks = False
+    is_transfer = False
 
     def __init__(
         self,
@@ -283,6 +284,7 @@ class LinkClient(RawClient):
                 version=self.version,
                 mac=mac,
                 name=NodeName("mallory"),
+                is_transfer=self.is_transfer,
                 wants_acks=self.wants_acks,
             )
             self.send(self.hello)

@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from gossipchat.chat.files.events import TransferOpened
 from gossipchat.gossip.replication.events import (
     FrameReceived,
     LinkEnded,
@@ -12,8 +13,11 @@ from gossipchat.gossip.replication.events import (
     SeedReached,
 )
 from gossipchat.gossip.wire.frames import Batches, Close
-from gossipchat.node.net.connections import team_key
+from gossipchat.node.net.connections import STRANGER_READ_BYTES, team_key
 from gossipchat.node.net.links.link import MAX_UNTRUSTED_BYTES
+from gossipchat.node.net.tls_screen import MAX_LINK_RECORDS
+from gossipchat.node.net.transfers import READ_BYTES, TransferManager
+from testbed.costly_tls import key_updates
 from tests.integration.harness import (
     KEY,
     OTHER_KEY,
@@ -26,6 +30,24 @@ TEAM = b"a" * 32
 OTHER_TEAM = b"b" * 32
 
 LARGE_FRAME = Batches((bytes(MAX_UNTRUSTED_BYTES // 3),))
+
+
+class TransferClient(LinkClient):
+    is_transfer = True
+
+
+class KeyUpdatingClient(LinkClient):
+    def getContext(self) -> Any:
+        def keep_secret(connection: object, line: bytes) -> None:
+            if line.startswith(b"CLIENT_TRAFFIC_SECRET_0"):
+                self.secret = bytes.fromhex(line.split()[-1].decode())
+
+        self.tls_context.set_keylog_callback(keep_secret)
+        return self.tls_context
+
+    def update_keys(self, times: int) -> None:
+        """Send KeyUpdate records, which must directly follow the hello frame."""
+        self.transport.transport.write(key_updates(self.secret, times, number=1))
 
 
 class TeamLinkTests(TransportTestCase):
@@ -111,3 +133,31 @@ class TeamLinkTests(TransportTestCase):
 
         ended = server.wait_for(LinkEnded, 2)
         assert [end.link for end in ended] == [oldest, greedy_link]
+
+    @pytest.mark.promise("removal")
+    def test_peer_may_send_many_frames_but_few_key_updates_until_it_is_admitted(
+        self,
+    ) -> None:
+        server = self.start_in(TEAM)
+        honest, _ = self.connect_client(server)
+        removed = KeyUpdatingClient(server, cluster_key=team_key(TEAM, b"link"))
+        removed_link = server.wait_for(LinkOpened, 2)[-1].link
+
+        removed.update_keys(MAX_LINK_RECORDS)
+        for _ in range(2 * MAX_LINK_RECORDS):
+            honest.send(Batches((b"batch",)))
+
+        server.wait_for_frames(2 * MAX_LINK_RECORDS)
+        assert [end.link for end in server.wait_for(LinkEnded)] == [removed_link]
+
+    @pytest.mark.promise("removal")
+    def test_transfer_connection_gets_large_reads_only_once_it_is_trusted(self) -> None:
+        server = self.start_in(TEAM)
+        transfers = TransferManager(server, server.links)
+        TransferClient(server, cluster_key=team_key(TEAM, b"link"))
+        number = server.wait_for(TransferOpened)[0].connection
+        tcp = transfers.open[number].transport.transport
+
+        assert tcp.bufferSize == STRANGER_READ_BYTES
+        transfers.trust(number)
+        assert tcp.bufferSize == READ_BYTES

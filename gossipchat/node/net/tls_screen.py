@@ -34,8 +34,8 @@ MAX_EXTENSIONS = 64
 """Maximum number of extensions in a ClientHello. Browsers send about 20."""
 
 MAX_LINK_RECORDS = 32
-"""Maximum number of records that a link's peer may send up to its hello frame. An
-honest one sends at most a dozen."""
+"""Maximum number of records that a link's peer may send until it is trusted, apart from
+the data that follows its hello frame. An honest one sends at most a dozen."""
 
 LINK_CIPHER_SUITE = b"TLS_AES_256_GCM_SHA384"
 """The only suite that ``LinkScreen`` can decrypt."""
@@ -174,19 +174,19 @@ class FrontendScreen(Screen):
 
 class LinkScreen(Screen):
     """
-    Screens a link's peer until it has sent a valid hello frame.
+    Screens a link's peer until it is known to be a member.
 
     TLS 1.3 encrypts certificates, so this decrypts a copy of each record up to the
     Finished message. Later records, such as key updates, are only counted.
 
     Args:
         is_dialer: Whether this node opened the connection.
-        is_handshaking: Returns whether the hello frame is still missing.
+        is_stranger: Returns whether the peer is still untrusted.
     """
 
-    def __init__(self, *, is_dialer: bool, is_handshaking: Callable[[], bool]) -> None:
+    def __init__(self, *, is_dialer: bool, is_stranger: Callable[[], bool]) -> None:
         super().__init__()
-        self._is_handshaking = is_handshaking
+        self._is_stranger = is_stranger
         self._hello = _Message.SERVER_HELLO if is_dialer else _Message.CLIENT_HELLO
         self._peer_role = b"SERVER" if is_dialer else b"CLIENT"
         self._secret: bytes | None = None
@@ -199,19 +199,33 @@ class LinkScreen(Screen):
         if label == self._peer_role + b"_HANDSHAKE_TRAFFIC_SECRET":
             self._secret = bytes.fromhex(secret.decode())
 
+    def discount_record(self) -> None:
+        """Stop counting one record, because it has turned out to contain data."""
+        self._records -= 1
+
     def admit(self, data: bytes) -> Iterator[bytes]:
-        """Yield one record at a time, since OpenSSL derives the key from the hello."""
-        if not self._is_handshaking() and not self._unread:
+        """Yield a stranger's input in checked pieces, and a member's as it is."""
+        if not self._is_stranger() and not self._unread:
             yield data
             return
         self._unread += data
-        while self._is_handshaking() and (record := self._take_record()):
-            self._check_record(record)
-            yield record
-        if not self._is_handshaking() and self._unread:
+        while self._is_stranger() and (piece := self._take_piece()):
+            yield piece
+        if not self._is_stranger() and self._unread:
             rest = bytes(self._unread)
             self._unread.clear()
             yield rest
+
+    def _take_piece(self) -> bytes:
+        """Remove and check the records that OpenSSL can be given together."""
+        records = []
+        while record := self._take_record():
+            self._check_record(record)
+            records.append(record)
+            # The next check needs what OpenSSL finds: the key, or which were data.
+            if self._phase is not _Phase.FINISHED or self._records == MAX_LINK_RECORDS:
+                break
+        return b"".join(records)
 
     def _check_record(self, record: bytes) -> None:
         self._records += 1

@@ -45,13 +45,18 @@ class TransferManager(LinkManager):
         self._withheld_acks: dict[int, SegmentAck] = {}
 
     def add(self, link: Link) -> None:
-        """Start reading from a connection, and tune its socket for throughput."""
+        """Start reading from a connection."""
         super().add(link)
-        tcp = link.transport.transport
-        tcp.bufferSize = READ_BYTES
-        # Unlike a link, this connection has no urgent frames that could be delayed, so
-        # the kernel may buffer a whole window.
-        limit_unsent_bytes(tcp.getHandle(), 0)
+        # In a team, a removed device gets this far, and must keep its small reads.
+        if link.is_trusted:
+            _tune_for_throughput(link)
+
+    def trust(self, number: int) -> None:
+        """Lift the limits on a verified team member's connection."""
+        super().trust(number)
+        link = self.open.get(number)
+        if link is not None:
+            _tune_for_throughput(link)
 
     def write(self, number: int, frame: Frame) -> None:
         """Write a frame to a connection, unless the connection has ended."""
@@ -93,3 +98,13 @@ class TransferManager(LinkManager):
                 self.net.emit(files.TransferEnded(number))
             case events.DialFailed(peer):
                 self.net.emit(files.TransferDialFailed(peer))
+
+
+def _tune_for_throughput(link: Link) -> None:
+    if link.closed.called:
+        return
+    tcp = link.transport.transport
+    tcp.bufferSize = READ_BYTES
+    # Unlike a link, this connection has no urgent frames that could be delayed, so the
+    # kernel may buffer a whole window.
+    limit_unsent_bytes(tcp.getHandle(), 0)

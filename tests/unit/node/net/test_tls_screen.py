@@ -91,7 +91,7 @@ def output_of(tls: SSL.Connection) -> bytes:
 
 
 def link_screen(*, is_dialer: bool) -> LinkScreen:
-    return LinkScreen(is_dialer=is_dialer, is_handshaking=lambda: True)
+    return LinkScreen(is_dialer=is_dialer, is_stranger=lambda: True)
 
 
 def link_end(*, is_dialer: bool) -> Screened:
@@ -161,22 +161,22 @@ def test_link_passes_a_plain_certificate_but_not_in_tiny_records(
         list(node.screen.admit(peer.encrypt(plain, record_bytes=1)))
 
 
-@pytest.mark.parametrize("has_sent_hello_frame", [False, True])
-def test_link_limits_key_updates_until_the_hello_frame(
-    has_sent_hello_frame: bool,
+@pytest.mark.parametrize("is_member", [False, True])
+def test_link_limits_key_updates_until_the_peer_is_trusted(
+    is_member: bool,
 ) -> None:
-    def is_handshaking() -> bool:
-        return not has_sent_hello_frame or node.tls.get_peer_finished() is None
+    def is_stranger() -> bool:
+        return not is_member or node.tls.get_peer_finished() is None
 
     context = SharedTlsContext(Ed25519PrivateKey.generate()).getContext()
-    screen = LinkScreen(is_dialer=False, is_handshaking=is_handshaking)
+    screen = LinkScreen(is_dialer=False, is_stranger=is_stranger)
     node = Screened(context, screen, is_client=False)
     peer = ForgingPeer(is_server=False)
     flight = peer.respond(node.respond(peer.respond()))
     peer.tls.sendall(b"hello")
     flight += peer.respond() + peer.update_keys(100)
 
-    if has_sent_hello_frame:
+    if is_member:
         node.respond(flight)
         assert node.tls.recv(100) == b"hello"
     else:
