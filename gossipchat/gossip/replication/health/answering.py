@@ -49,7 +49,7 @@ class Answering(Enum):
     The time stands still, and nobody warns."""
 
 
-class Answerer:
+class AnsweringSide:
     """
     Wait for the entries that one member has asked about, and that are not on our disk.
 

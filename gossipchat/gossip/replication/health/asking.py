@@ -60,7 +60,7 @@ class _Subject(Struct, frozen=True, kw_only=True):
     digest: bytes = b""
 
 
-class Asker:
+class AskingSide:
     """
     Ask one member whether it has our entries.
 

@@ -17,8 +17,8 @@ from gossipchat.gossip.replication.events import (
     LinkFault,
     RelayingChanged,
 )
-from gossipchat.gossip.replication.health.answering import Answerer
-from gossipchat.gossip.replication.health.asking import Asker, Asking
+from gossipchat.gossip.replication.health.answering import AnsweringSide
+from gossipchat.gossip.replication.health.asking import Asking, AskingSide
 from gossipchat.gossip.replication.health.timing import (
     CHECK_INTERVAL,
     REPAIR_DELAY,
@@ -65,8 +65,8 @@ class _Contact(Struct, kw_only=True):
     """Both sides of our checks with one live member."""
 
     member: MemberIdentified
-    asker: Asker
-    answerer: Answerer
+    asker: AskingSide
+    answerer: AnsweringSide
     session: int | None = None
     """Identifies the member's process."""
     last_turn: int = -CHECKS_PER_ROUND
@@ -201,8 +201,8 @@ class DeliveryHealth:
         else:
             self._contacts[member.key] = _Contact(
                 member=member,
-                asker=Asker(self._inventory, self._serials),
-                answerer=Answerer(self._state),
+                asker=AskingSide(self._inventory, self._serials),
+                answerer=AnsweringSide(self._state),
             )
 
     def link_opened(self, peer: AuthorKey) -> None:
