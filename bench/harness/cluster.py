@@ -11,7 +11,9 @@ from typing import NamedTuple, Self
 
 from bench.harness.connections import (
     Connection,
+    KeyChanged,
     MessageDelivered,
+    NodeConnection,
     SendCompleted,
     StatusReported,
     SuspicionRaised,
@@ -110,6 +112,8 @@ class ProcessCluster:
         self.changes: list[StatusChange] = []
         self.deliveries: list[Delivery] = []
         self.send_results: list[SendResult] = []
+        self.stores: dict[str, dict[str, str]] = {}
+        """Each member's copy of the key-value store, after ``watch_keys``."""
         self.startup_time = 0.0
         """Seconds from the start of the first member until the cluster converged."""
         self._network_config = network
@@ -176,6 +180,13 @@ class ProcessCluster:
         Make a member send a message, which is identified by its number in the results.
         """
         self._connections[sender.name].send_message(number, text)
+
+    def watch_keys(self) -> None:
+        """Keep ``stores`` up to date from now on. The system must have a store."""
+        for name, connection in self._connections.items():
+            assert isinstance(connection, NodeConnection)
+            self.stores[name] = {}
+            connection.watch_keys()
 
     def watch(self, seconds: float, until: Callable[[], bool] | None = None) -> bool:
         """
@@ -352,6 +363,10 @@ class ProcessCluster:
                     self.deliveries.append(Delivery(now, name, text))
                 case SendCompleted(number, error):
                     self.send_results.append(SendResult(now, number, error))
+                case KeyChanged(key, None):
+                    self.stores[name].pop(key, None)
+                case KeyChanged(key, str(value)):
+                    self.stores[name][key] = value
 
     def _record_status(self, change: StatusChange) -> None:
         view = self.views[change.observer]

@@ -22,6 +22,7 @@ REQUEST_TIMEOUT = 120.0
 
 MEMBERS_REQUEST_ID = 1
 TAIL_REQUEST_ID = 2
+WATCH_REQUEST_ID = 3
 FIRST_SEND_REQUEST_ID = 1000
 """The request that sends message number n has this ID plus n."""
 
@@ -60,7 +61,14 @@ class SendCompleted(NamedTuple):
     error: str | None
 
 
-Event = StatusReported | SuspicionRaised | MessageDelivered | SendCompleted
+class KeyChanged(NamedTuple):
+    """A key in the member's key-value store has a new value, or None if it has none."""
+
+    key: str
+    value: str | None
+
+
+Event = StatusReported | SuspicionRaised | MessageDelivered | SendCompleted | KeyChanged
 
 
 class Connection(Protocol):
@@ -106,6 +114,10 @@ class NodeConnection:
     def send_message(self, number: int, text: str) -> None:
         """Make the node send a message to the lobby."""
         self._request(FIRST_SEND_REQUEST_ID + number, do="say", room="lobby", text=text)
+
+    def watch_keys(self) -> None:
+        """Report the contents of the key-value store, and then its changes."""
+        self._request(WATCH_REQUEST_ID, do="kv_watch")
 
     def read(self) -> list[Event] | None:
         """Return the events that have arrived, or None if the node disconnected."""
@@ -228,6 +240,15 @@ def node_status(data_dir: Path) -> dict[str, Any]:
     return status
 
 
+def write_key(data_dir: Path, key: str, value: str | None) -> None:
+    """Set a key in a gossipchat node's store, or delete it if the value is None."""
+    if value is None:
+        request_from_node(data_dir, do="kv_delete", key=key)
+    else:
+        encoded = b64encode(value.encode()).decode()
+        request_from_node(data_dir, do="kv_put", key=key, value=encoded)
+
+
 def request_from_node(data_dir: Path, **fields: object) -> list[dict[str, Any]]:
     """
     Send one request to a gossipchat node over a new connection.
@@ -302,6 +323,10 @@ def _node_events(response: dict[str, Any]) -> Iterator[Event]:
     match response:
         case {"id": request_id, "item": member} if request_id == MEMBERS_REQUEST_ID:
             yield StatusReported(member["name"], member["status"])
+        case {"id": request_id, "item": change} if request_id == WATCH_REQUEST_ID:
+            encoded = change.get("value")
+            value = None if encoded is None else b64decode(encoded).decode()
+            yield KeyChanged(change["key"], value)
         case {"item": {"ltime": _, "payload": payload}}:
             yield MessageDelivered(b64decode(payload).decode())
         case {"item": message}:

@@ -56,6 +56,13 @@ class System:
         """Whether members fetch the messages that they missed during a partition."""
         return self != KINSHIP
 
+    @property
+    def has_store(self) -> bool:
+        """Whether the members' API has the key-value store."""
+        if self.checkout is None or self.access is Access.TEAM:
+            return False
+        return (self.checkout / "gossipchat/api/requests/key_value.py").exists()
+
     def executable(self, name: str) -> str:
         """Return the path of a command in this gossipchat version's environment."""
         assert self.bin_dir is not None, f"{self.name} is not a version of gossipchat"
