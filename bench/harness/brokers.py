@@ -10,9 +10,11 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from bench.harness.library_member import PAYLOAD, Send
+
+T = TypeVar("T")
 
 HOST = "127.0.0.1"
 
@@ -51,10 +53,47 @@ def spawn(stack: ExitStack, *command: object) -> "subprocess.Popen[str]":
     return process
 
 
+def start_nats_servers(home: Path, stack: ExitStack) -> dict[int, int]:
+    """Start a JetStream cluster, and return each server's process ID by client port."""
+    ports = free_ports(2 * SERVERS)
+    routes = [f"nats://{HOST}:{port}" for port in ports[SERVERS:]]
+    pids = {}
+    for port, route in zip(ports[:SERVERS], routes, strict=True):
+        pids[port] = spawn(
+            stack,
+            *("nats-server", "--addr", HOST, "--port", port, "--name", f"n{port}"),
+            *("--jetstream", "--store_dir", home / str(port)),
+            *("--log", home / f"{port}.log", "--cluster_name", "bench"),
+            *("--cluster", route, "--routes", ",".join(routes)),
+        ).pid
+    return pids
+
+
+def free_ports(count: int) -> list[int]:
+    """Return distinct ports that were free a moment ago."""
+    with ExitStack() as stack:
+        sockets = [
+            stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)
+        ]
+        return [each.getsockname()[1] for each in sockets]
+
+
+def retry(attempt: Callable[[], T], error: type[Exception]) -> T:
+    """Call a function until the servers are ready for it, and return its result."""
+    deadline = time.monotonic() + STARTUP_TIMEOUT
+    while True:
+        try:
+            return attempt()
+        except (OSError, error):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.2)
+
+
 def _start_redis(home: Path, stack: ExitStack) -> Connect:
     import redis
 
-    primary, *replicas = _free_ports(SERVERS)
+    primary, *replicas = free_ports(SERVERS)
     for port in (primary, *replicas):
         directory = home / str(port)
         directory.mkdir()
@@ -77,27 +116,18 @@ def _start_redis(home: Path, stack: ExitStack) -> Connect:
         with redis.Redis(HOST, primary, protocol=2) as client:
             yield partial(client.xadd, "stream", {"payload": PAYLOAD})
 
-    _retry(check_replicas, redis.RedisError)
+    retry(check_replicas, redis.RedisError)
     return connect
 
 
 def _start_nats(home: Path, stack: ExitStack) -> Connect:
     import nats
 
-    ports = _free_ports(2 * SERVERS)
-    routes = [f"nats://{HOST}:{port}" for port in ports[SERVERS:]]
-    for port, route in zip(ports[:SERVERS], routes, strict=True):
-        spawn(
-            stack,
-            *("nats-server", "--addr", HOST, "--port", port, "--name", f"n{port}"),
-            *("--jetstream", "--store_dir", home / str(port)),
-            *("--log", home / f"{port}.log", "--cluster_name", "bench"),
-            *("--cluster", route, "--routes", ",".join(routes)),
-        )
-    url = f"nats://{HOST}:{ports[0]}"
+    port = next(iter(start_nats_servers(home, stack)))
+    url = f"nats://{HOST}:{port}"
 
     async def create_stream() -> None:
-        socket.create_connection((HOST, ports[0])).close()
+        socket.create_connection((HOST, port)).close()
         async with await nats.connect(url) as connection:
             await connection.jetstream().add_stream(
                 name="stream", subjects=["stream"], num_replicas=SERVERS
@@ -111,28 +141,8 @@ def _start_nats(home: Path, stack: ExitStack) -> Connect:
             yield lambda: runner.get_loop().run_until_complete(publish())
             runner.run(connection.close())
 
-    _retry(lambda: asyncio.run(create_stream()), nats.errors.Error)
+    retry(lambda: asyncio.run(create_stream()), nats.errors.Error)
     return connect
-
-
-def _free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        sockets = [
-            stack.enter_context(socket.create_server((HOST, 0))) for _ in range(count)
-        ]
-        return [each.getsockname()[1] for each in sockets]
-
-
-def _retry(attempt: Callable[[], None], error: type[Exception]) -> None:
-    """Call a function until the servers are ready for it."""
-    deadline = time.monotonic() + STARTUP_TIMEOUT
-    while True:
-        try:
-            return attempt()
-        except (OSError, error):
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.2)
 
 
 BROKERS = (
