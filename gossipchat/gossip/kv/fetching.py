@@ -40,7 +40,8 @@ def summarize(table: Table, *, is_fetching: bool, wall_ms: int) -> Summary:
 
 def note_summary(neighbor: KvNeighbor, summary: Summary) -> None:
     """Plan to request the buckets in which a neighbor has rows."""
-    previous, neighbor.summary = neighbor.summary, summary
+    previous = neighbor.summary
+    neighbor.summary = summary
     known: dict[int, int] = {}
     if previous is not None and previous.is_fetching != summary.is_fetching:
         # Wrong clocks keep buckets different. If we fetched those again, two members

@@ -291,10 +291,14 @@ class KeyValue:
         effects += [shared.RequestCompleted(each, None) for each in writes.requests]
         return effects
 
-    def _push(self, key: str, *, exclude: KvNeighbor | None = None) -> None:
+    def _push(self, key: str) -> None:
         for neighbor in self._neighbors.values():
-            if neighbor is not exclude:
-                neighbor.outbox.push(key)
+            neighbor.outbox.push(key)
+
+    def _forward(self, key: str, sender: KvNeighbor) -> None:
+        for neighbor in self._neighbors.values():
+            if neighbor is not sender:
+                neighbor.outbox.push(key, is_forwarded=True)
 
     # --- Frames -----------------------------------------------------------------------
 
@@ -353,7 +357,7 @@ class KeyValue:
                 # The others usually have it, so they are only invited to compare.
                 self._announce_by(moment.now + SUMMARY_INTERVAL, exclude=sender)
             else:
-                self._push(row.key, exclude=sender)
+                self._forward(row.key, sender)
         if runs:
             self._stuck_check.note_arrival(None if is_requested else runs, moment.now)
         return [Count("kv.rows_received", len(frame.rows))] if frame.rows else []
@@ -510,6 +514,8 @@ class KeyValue:
             purge_until_ms = self._discards.purge_until_ms
             delays.append((self.table.next_expiry_ms - moment.wall_ms) / 1000)
             delays.append((self.table.next_horizon_ms - purge_until_ms) / 1000)
+            for neighbor in self._neighbors.values():
+                delays.append(neighbor.outbox.held_until - moment.now)
         if not delays:
             return []
         delay = max(MIN_TIMER_DELAY, min(*delays, MAX_TIMER_DELAY))

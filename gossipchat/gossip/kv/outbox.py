@@ -38,6 +38,10 @@ FRAMES_PER_WINDOW = 8
 TARGET_DELAY = 0.1
 """Seconds by which our rows may lengthen the round trip."""
 
+FORWARDING_INTERVAL = 0.01
+"""Seconds after a frame for which the rows that we only forward are collected. A frame
+costs far more than a row, and most neighbors get these rows on another path too."""
+
 ENCODING_OVERHEAD = 40
 """Approximate bytes that a row takes in a frame, apart from its key and value."""
 
@@ -66,6 +70,8 @@ class RowOutbox:
         self._unacked: deque[_Sent] = deque()
         self._unacked_bytes = 0
         self._last_frame = Rows(serial=0, rows=(), kind=RowsKind.CHANGED)
+        self._last_sent_at = -inf
+        self._has_urgent_changes = False
         self._window = MIN_WINDOW
         self._shortest_round_trip = inf
 
@@ -88,8 +94,16 @@ class RowOutbox:
         """Return the rows that have been sent, and not acknowledged yet."""
         return {row for each in self._unacked for row in each.frame.rows}
 
-    def push(self, key: str) -> None:
+    @property
+    def held_until(self) -> float:
+        """When to call ``take_frames`` for rows that are being collected, if any."""
+        if self._changes and self._unacked_bytes < self._window:
+            return self._last_sent_at + FORWARDING_INTERVAL
+        return inf
+
+    def push(self, key: str, *, is_forwarded: bool = False) -> None:
         """Queue a key that has changed."""
+        self._has_urgent_changes |= not is_forwarded
         if key in self._changes or len(self._changes) < MAX_QUEUED_CHANGES:
             self._changes[key] = None
         else:
@@ -101,6 +115,9 @@ class RowOutbox:
 
     def take_frames(self, now: float) -> Iterator[Rows]:
         """Yield the frames that fit in the window."""
+        is_urgent = self._has_urgent_changes or self._requested is not None
+        if not is_urgent and now < self.held_until:
+            return
         while self._changes or self._requested is not None:
             if self._unacked_bytes >= self._window:
                 return
@@ -109,7 +126,9 @@ class RowOutbox:
             self._last_frame = frame
             self._unacked.append(_Sent(frame=frame, size=size, at=now))
             self._unacked_bytes += size
+            self._last_sent_at = now
             yield frame
+        self._has_urgent_changes = False
 
     def handle_ack(self, ack: RowsAck, now: float) -> list[Row]:
         """Adjust the window, and return the rows that an ack covers."""

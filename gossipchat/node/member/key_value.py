@@ -439,8 +439,8 @@ class KeyValueService:
         yield warnings.NOT_DELIVERING.problem(
             "Pings still get through, so a firewall or a VPN is probably in the way.",
             summary=(
-                f"Writes to the key-value store by {self._names(stuck)} are not getting"
-                " through"
+                "Changes to the key-value store are not getting through from"
+                f" {self._names(stuck)}"
             ),
             subject=WARNING_SUBJECT,
             members=tuple(filter(None, map(self._member.peer.name_of, stuck))),

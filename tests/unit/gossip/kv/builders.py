@@ -1,10 +1,17 @@
 """Rows and state machines for the tests of the key-value store."""
 
+from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.gossip.effects import LinkMade, Moment, SendOverLinks, Started
+from gossipchat.gossip.effects import (
+    LinkMade,
+    Moment,
+    SendOverLinks,
+    Started,
+    StartTimer,
+)
 from gossipchat.gossip.kv import events
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.machine import KeyValue
@@ -56,6 +63,7 @@ class Member:
         saved: events.SavedRows | None = None,
     ) -> None:
         self.now = 0.0
+        self.timer_key: Hashable = None
         self.cluster = FakeCluster()
         self.machine = KeyValue(
             config or KvConfig(), 1, saved or events.SavedRows(), self.cluster
@@ -68,7 +76,10 @@ class Member:
 
     def handle(self, event: events.Event) -> None:
         moment = Moment(self.now, START_MS + round(self.now * 1000))
-        self.effects += self.machine.handle(event, moment)
+        for effect in self.machine.handle(event, moment):
+            self.effects.append(effect)
+            if isinstance(effect, StartTimer):
+                self.timer_key = effect.key
 
     def receive(self, peer: AuthorKey, frame: KeyValueFrame) -> None:
         self.handle(events.KeyValueFrameReceived(peer, frame))

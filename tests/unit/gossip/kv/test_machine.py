@@ -12,6 +12,7 @@ from gossipchat.gossip.effects import (
     LinkMade,
     RequestCompleted,
     RequestRejected,
+    StartTimer,
     TimerFired,
 )
 from gossipchat.gossip.kv import fetching
@@ -20,6 +21,7 @@ from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
 from gossipchat.gossip.kv.loading import LoadState
 from gossipchat.gossip.kv.machine import SUMMARY_INTERVAL
 from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT
+from gossipchat.gossip.kv.outbox import FORWARDING_INTERVAL
 from gossipchat.gossip.kv.table import Table, bucket_of
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.gossip.wire.frames import (
@@ -48,7 +50,7 @@ def ack(serial: int, *, is_stored: bool = True) -> RowsAck:
 
 def pass_time(member: Member, seconds: float) -> None:
     member.now += seconds
-    member.handle(TimerFired(None))
+    member.handle(TimerFired(member.timer_key))
 
 
 def is_flushed(member: Member) -> bool:
@@ -159,6 +161,23 @@ def test_new_row_is_forwarded_once_and_acknowledged_after_it_is_saved() -> None:
     member.finish_save()
 
     assert member.sent(ALICE, RowsAck) == member.sent(BOB, RowsAck) == [ack(1)]
+
+
+def test_forwarded_rows_share_a_frame_but_own_writes_do_not_wait() -> None:
+    member = Member(ALICE, BOB)
+    pass_time(member, 60)
+    for key in "abc":
+        member.receive_rows(ALICE, row(key))
+    timer = member.all_of(StartTimer)[-1]
+    assert timer.delay == pytest.approx(FORWARDING_INTERVAL)
+
+    pass_time(member, timer.delay)
+    member.write("own", b"")
+    member.finish_save()
+    member.finish_save()
+
+    frames = [[each.key for each in frame.rows] for frame in member.sent(BOB, Rows)]
+    assert frames == [["a"], ["b", "c"], ["own"]]
 
 
 def test_fetched_row_is_announced_to_the_other_neighbors_and_not_pushed() -> None:
