@@ -132,7 +132,7 @@ class MessageRelay:
         shown = [n for n, each in self._unconfirmed.items() if each == conversation]
         for n in shown:
             del self._unconfirmed[n]
-        seen = tuple(shown[-schema.MAX_SEEN :])
+        seen = tuple(sorted(shown)[-schema.MAX_SEEN :])
         # A failure leaves messages unread, which must not look like a failure to send.
         with suppress(GossipChatError):
             await self._api.request(schema.ReadRequest(room=conversation, seen=seen))
@@ -142,9 +142,12 @@ class MessageRelay:
         is_hidden = message.redacted or message.is_sender_muted
         return message.kind in WRITTEN_KINDS and not is_hidden
 
-    def render_stored(self, message: schema.Message) -> list[Reply]:
-        """Render a message for a page of history."""
-        return self._render_text(message, is_old=True)
+    def send_stored(self, message: schema.Message, batch: str | None = None) -> None:
+        """Send a message of a page of history, optionally as part of a batch."""
+        tags = {"batch": batch} if batch else {}
+        for reply in self._render_text(message, is_old=True):
+            self._output.send(reply._replace(tags={**reply.tags, **tags}))
+        self._unconfirmed.put(message.n, message.conversation)
 
     async def _relay(self, message: schema.Message) -> None:
         if message.is_expiry_notice:
@@ -179,8 +182,7 @@ class MessageRelay:
             omitted -= 1
             if not self._cursor.was_shown(id):
                 self._warn_of_new_holder(message)
-                self._output.send(*self.render_stored(message))
-                self._unconfirmed.put(message.n, room)
+                self.send_stored(message)
         if omitted:
             self._output.notice(
                 f"{room} has earlier messages that are not shown here. The web UI and"

@@ -55,7 +55,7 @@ async def chathistory(client: IrcClient, request: IrcRequest) -> None:
         _send_batch_line(client, f"+{BATCH_ID}", "chathistory", target)
         for message in messages:
             await client.output.pace()
-            client.output.send(*map(_in_batch, client.relay.render_stored(message)))
+            client.relay.send_stored(message, BATCH_ID)
         _send_batch_line(client, f"-{BATCH_ID}")
 
 
@@ -69,7 +69,7 @@ async def send_backlog(client: IrcClient, room: str) -> None:
         client.output.notice(text, room)
     for message in messages:
         await client.output.pace()
-        client.output.send(*client.relay.render_stored(message))
+        client.relay.send_stored(message)
         client.cursor.mark_shown(message.id)
 
 

@@ -44,6 +44,17 @@ def test_writing_does_not_read_what_the_client_was_never_sent(server: Server) ->
     assert unread_rooms(server) == {"#lobby"}
 
 
+def test_writing_reads_the_history_that_the_client_has_fetched(server: Server) -> None:
+    server.receive_remote("bert", "@alice the disk is full")
+    client = server.sign_in("alice", "draft/chathistory")
+
+    client.send("CHATHISTORY LATEST #lobby * 10")
+    assert unread_rooms(server) == {"#lobby"}
+
+    client.send("PRIVMSG #lobby :on it")
+    assert unread_rooms(server) == set()
+
+
 @pytest.mark.parametrize("line", ["PRIVMSG #lobby :hi", "PRIVMSG *status :#lobby read"])
 def test_push_waits_after_input(server: Server, line: str) -> None:
     phone = Phone(server.node)
