@@ -18,6 +18,9 @@ const INPUT_EVENTS = [
   "wheel",
 ];
 
+/** How long the page may take to show what an input has asked for. */
+const MAX_RESPONSE_TIME_MS = 5000;
+
 /** Opening the page is not input, because browsers also restore and reload pages by themselves. */
 let lastInput = { at: 0, newest: 0 };
 
@@ -33,10 +36,10 @@ const listeners = new Set();
  */
 export const onInput = (listener) => listeners.add(listener);
 
-/** @param {number} [newest] The highest arrival number that the input can lead to. */
-export function recordInput(newest = newestKnown()) {
+/** @param {number} [selected] The arrival number of a message that the input has selected. */
+export function recordInput(selected = 0) {
   // Unlike `performance.now()`, this clock always advances while the device is asleep.
-  lastInput = { at: Date.now(), newest };
+  lastInput = { at: Date.now(), newest: Math.max(selected, newestKnown()) };
   for (const listener of listeners) listener();
 }
 
@@ -45,6 +48,9 @@ export function describeLastInput() {
   // The clock may have been set back.
   return { idle_ms: Math.abs(Date.now() - lastInput.at), newest_at_input: lastInput.newest };
 }
+
+/** Return whether a change on the page can be the result of input. */
+export const followsInput = () => describeLastInput().idle_ms <= MAX_RESPONSE_TIME_MS;
 
 function newestKnown() {
   return Math.max(newestArrival(), ...conversations.values().map(({ newest }) => newest));

@@ -29,25 +29,29 @@ function openPendingMessage() {
   const id = pendingMessage;
   pendingMessage = null;
   if (!id) return;
-  openLink(id).catch((error) => {
+  openLink(id, showNotified).catch((error) => {
     if (error.kind === "lost") pendingMessage ??= id;
     else showError(error);
   });
 }
 
-/** @param {string} link */
-function openLink(link) {
-  return request("message", { target: link }).then(showSelected, (error) => {
+/**
+ * @param {string} link
+ * @param {(message: Message) => Promise<void>} show
+ */
+function openLink(link, show) {
+  return request("message", { target: link }).then(show, (error) => {
     if (error.kind !== "refused") throw error;
     showToast("That message hasn’t arrived here yet, or you don’t have access to it.");
   });
 }
 
 /** @param {Message} message */
-function showSelected(message) {
-  // Selecting a notification is input too, although the page gets no event for it.
-  recordInput(message.n);
-  return showMessage(message);
+async function showNotified(message) {
+  await showMessage(message);
+  // Selecting a notification is input too, although the page gets no event for it. It must not
+  // read the conversation in which the page was left, so it counts once that has been replaced.
+  setTimeout(() => recordInput(message.n));
 }
 
 onConnect(openPendingMessage);
@@ -56,5 +60,5 @@ onWorkerMessage(({ message }) => message && openNotifiedMessage(message));
 // Links are handled here, so that rendering text does not depend on the timelines.
 addEventListener("click", ({ target }) => {
   const link = target instanceof Element ? target.closest("button.message-link") : null;
-  if (link instanceof HTMLButtonElement) openLink(link.value).catch(showError);
+  if (link instanceof HTMLButtonElement) openLink(link.value, showMessage).catch(showError);
 });

@@ -16,6 +16,7 @@ import { Icon, LOGO_URL } from "../ui/icons.js";
 import { MenuItem } from "../ui/menu.js";
 import { errorText, showError, showToast } from "../ui/toast.js";
 import { computed, effect, html, signal } from "../vendor/preact.js";
+import { followsInput } from "./input.js";
 import { openNotifiedMessage } from "./links.js";
 import { onMessage } from "./messages.js";
 
@@ -188,5 +189,6 @@ effect(() => {
 
 effect(() => {
   const keys = readingKeys.value;
-  if (keys.length > 0) closeNotifications(({ data }) => keys.includes(data));
+  // A list also comes into view with nobody there, as when the window gets the focus back.
+  if (keys.length > 0 && followsInput()) closeNotifications(({ data }) => keys.includes(data));
 });

@@ -3,6 +3,7 @@
 import { connectionState, greeting, refusal } from "../api/client.js";
 import { DropTarget } from "../conversation/files/sending.js";
 import { offerComposer } from "../conversation/focus.js";
+import { recordInput } from "../conversation/input.js";
 import { NetworkPanel, openPeople } from "../lazy.js";
 import { isCurrent } from "../network/state.js";
 import {
@@ -113,3 +114,9 @@ function updateTitle() {
   const name = safeName(currentConversation.value?.name ?? "");
   document.title = `${mentions > 0 ? `(${mentions}) ` : ""}${name} · gossipchat`;
 }
+
+// A phone's back gesture is input, although the page gets no other event for it.
+addEventListener("popstate", () => {
+  recordInput();
+  showConversationList();
+});

@@ -147,5 +147,3 @@ function showScreen(screen) {
   currentScreen.value = screen;
   if (isPhone.value) closeNetworkPanel();
 }
-
-addEventListener("popstate", showConversationList);
