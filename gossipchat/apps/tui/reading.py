@@ -23,7 +23,7 @@ INPUT_REPORT_INTERVAL = 2.0
 """Seconds between two reports of continued input in the same conversation."""
 
 
-class LastInput(NamedTuple):
+class LastKeyPress(NamedTuple):
     """The user's last key press. The default, long ago, stands for none."""
 
     at_ms: int = 0
@@ -115,7 +115,7 @@ class ReadingProgress:
         )
 
     def handle_shown(
-        self, shown: Iterable[Shown], last_input: LastInput, read_marker: int = 0
+        self, shown: Iterable[Shown], last_input: LastKeyPress, read_marker: int = 0
     ) -> None:
         """Report the messages that are now seen, unless a read marker covers them."""
         previous = self._seen

@@ -14,7 +14,7 @@ from gossipchat.apps.tui.full_screen.panel import Panel, PanelRow
 from gossipchat.apps.tui.message_rows import Row, pending_rows
 from gossipchat.apps.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
 from gossipchat.apps.tui.outbox import now_ms
-from gossipchat.apps.tui.reading import LastInput, ReadingProgress, Shown
+from gossipchat.apps.tui.reading import LastKeyPress, ReadingProgress, Shown
 from gossipchat.apps.tui.render import (
     Tab,
     cluster_status,
@@ -76,7 +76,7 @@ class FullScreenSession(ChatSession):
         self.panel: Panel | None = None
         self.panel_columns = DEFAULT_COLUMNS
         self.has_focus = True
-        self.last_input = LastInput()
+        self.last_input = LastKeyPress()
         self._has_unreported_input = False
         self.alert: schema.NotificationInfo | None = None
         self.clipboard = ""
@@ -342,7 +342,7 @@ class FullScreenSession(ChatSession):
         """Record that the user is at the terminal, before their key takes effect."""
         listed = (each.newest for each in self.conversations.values())
         newest = max([self._last_message_number, *listed])
-        self.last_input = LastInput(at_ms=now_ms(), newest=newest)
+        self.last_input = LastKeyPress(at_ms=now_ms(), newest=newest)
         self._has_unreported_input = self.has_focus and self.is_current
         self.reading.handle_input()
 
