@@ -27,10 +27,11 @@ from testbed.team_builder import TeamBuilder
 
 READS = """
     accounts commands conversations count_unread events export file files history info
-    invites members mentions message monitor node_options notifications outages
-    partition_messages partitions people pins private_rooms push reachability receipt
-    receipts room room_members rooms rtt search servers sessions status tail team thread
-    threads unread version watch_files watch_status watch_typing webhooks
+    invites kv_get kv_list kv_watch members mentions message monitor node_options
+    notifications outages partition_messages partitions people pins private_rooms push
+    reachability receipt receipts room room_members rooms rtt search servers sessions
+    status tail team thread threads unread version watch_files watch_status watch_typing
+    webhooks
 """.split()  # noqa: SIM905
 
 KEEP_NOTHING = """
@@ -647,6 +648,21 @@ def _approve_computer(s: Scene) -> Step:
 
 def _is_in_team(node: NodeProcess) -> bool:
     return bool(node.status().get("team"))
+
+
+@writes("kv_put", node="putter")
+def _kv_put(s: Scene) -> Step:
+    node = start_alone(s.lab, "putter")
+    put = partial(node.request, "kv_put", key="key", value="")
+    return Step(put, lambda: node.stream("kv_list"))
+
+
+@writes("kv_delete", node="deleter")
+def _kv_delete(s: Scene) -> Step:
+    node = start_alone(s.lab, "deleter")
+    node.request("kv_put", key="key", value="")
+    delete = partial(node.request, "kv_delete", key="key")
+    return Step(delete, lambda: not node.stream("kv_list"))
 
 
 @writes("create_team", node="founder")

@@ -320,6 +320,7 @@ def test_read_position_is_shared_between_clients_of_the_same_user() -> None:
 
     node.receive_message("lobby", "bob", "three")
     ui.refresh()
+    ui.press("x")
     ui.refresh()
     assert ui.session.current.read == node.stored_messages[-1].n
 
