@@ -56,14 +56,14 @@ MAX_INCARNATION = 2**32 - 1
 CHECKSUM_PROTOCOL = 5
 """First version of the memberlist protocol that supports packet checksums."""
 
-MEMBER_BYTES = 2600
+MEMBER_BYTES = 2900
 """Approximate memory that all state machines together use for one member."""
 
 TAG_BYTES = 200
 """Approximate memory for each of a member's decoded tags."""
 
 MIN_LIST_BYTES = 32 * MIB
-LIST_BYTES_PER_MEMBER = 3300
+LIST_BYTES_PER_MEMBER = 3600
 """The member list's memory limit is this value times ``max_members``, but at least
 ``MIN_LIST_BYTES``."""
 

@@ -30,6 +30,8 @@ that has stopped asking may have fallen asleep, or deleted the entries."""
 
 _Entries = dict[FeedId, Ranges]
 
+_NO_QUESTION = DeliveryQuestion(session=0, serial=0, digest=b"")
+
 
 class Answering(Enum):
     """The state of our wait for a member's entries."""
@@ -63,10 +65,22 @@ class AnsweringSide:
             and a wait only keeps its time for the member's follow-up.
     """
 
+    # There is one for every member, and the member list's memory limit counts on that.
+    __slots__ = (
+        "_checked_at",
+        "_inventory",
+        "_question_age",
+        "_replication",
+        "_seconds",
+        "awaited",
+        "question",
+        "state",
+    )
+
     def __init__(self, replication: ReplicationState) -> None:
         """Start without a wait."""
         self.state = Answering.IDLE
-        self.question = DeliveryQuestion(session=0, serial=0, digest=b"")
+        self.question = _NO_QUESTION
         self.awaited: _Entries = {}
         self._replication = replication
         self._inventory = replication.inventory

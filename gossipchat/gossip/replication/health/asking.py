@@ -60,6 +60,9 @@ class _Subject(Struct, frozen=True, kw_only=True):
     digest: bytes = b""
 
 
+_NO_SUBJECT = _Subject()
+
+
 class AskingSide:
     """
     Ask one member whether it has our entries.
@@ -71,6 +74,20 @@ class AskingSide:
         is_indirect: Whether the question needs other paths besides the direct one.
     """
 
+    # There is one for every member, and the member list's memory limit counts on that.
+    __slots__ = (
+        "_confirmed",
+        "_first_serial",
+        "_inventory",
+        "_serial",
+        "_serials",
+        "_subject",
+        "answer",
+        "is_indirect",
+        "silent_seconds",
+        "state",
+    )
+
     def __init__(self, inventory: Inventory, serials: Iterator[int]) -> None:
         """Start with nothing confirmed. ``serials`` numbers all of our questions."""
         self.state = Asking.IDLE
@@ -79,7 +96,7 @@ class AskingSide:
         self.is_indirect = False
         self._inventory = inventory
         self._confirmed = NO_RANGES
-        self._subject = _Subject()
+        self._subject = _NO_SUBJECT
         self._serials = serials
         self._serial = 0
         self._first_serial = 0
