@@ -227,7 +227,11 @@ class ChatNode:
         self.member.resources.add_job(self.revocations.run)
         self.file_service.start()
         self.webhooks.start()
-        self.warning_notifications.start()
+        crashes = self.interruptions.own_crashes
+        if self.member.key in self.servers.names():
+            crashes.start(wall_ms())
+        is_flapping = crashes.flapping_since() is not None
+        self.warning_notifications.start(may_crash_soon=is_flapping)
         self.outages.start()
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:

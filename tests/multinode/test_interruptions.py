@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 from msgspec.structs import replace
+from twisted.internet.defer import Deferred
 
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import (
@@ -22,6 +23,7 @@ from gossipchat.gossip.membership.identity import RUN_TAG
 from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
+from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
 from tests.multinode.phones import Phone
@@ -495,6 +497,60 @@ def test_slow_crash_loop_notifies_once_if_three_crashes_fit_into_five_minutes(
         notified += phone.after(period)
 
     assert notified == expected
+
+
+def restart_monitor(team: InlineTeam, *, at: float, end: str = "kill") -> None:
+    """End that server's run, and start the next at a time in seconds."""
+    server = team["monitor"]
+    if end != "kill":
+        server.member.has_failed = end == "bug"
+        result_of(Deferred.fromCoroutine(server.member.close()))
+    server.restart()
+    report(server, Status.ALIVE, *team.nodes.values())
+    server.interruptions.own_crashes.start(round(1000 * at))
+    server.member.warnings.start()
+    server.warning_notifications.start(may_crash_soon=True)
+
+
+def test_server_that_keeps_crashing_warns_and_notifies_its_own_phones_once(
+    team: InlineTeam,
+) -> None:
+    monitor = team["monitor"]
+    notified = {}
+
+    for run, at in enumerate([0, 10, 20, 30, 50, 70, 72, 74]):
+        restart_monitor(team, at=at)
+        assert shown(monitor) == ([("server_unreachable", ["#ops"])] if run > 2 else [])
+        if notifications := Phone(monitor).after(1):
+            notified[at] = notifications
+
+    assert notified == {70: [FLAPPING]}
+    assert Phone(monitor).after(58) == []
+    assert shown(monitor) == [("server_unreachable", ["#ops"])]
+    monitor.clock.advance(1)
+    assert shown(monitor) == []
+
+
+@pytest.mark.parametrize(
+    ("starts", "end", "is_warned"),
+    [
+        pytest.param([0, 10, 20, 30], "stop", False, id="clean stops"),
+        pytest.param([0, 10, 20, 30], "bug", True, id="internal errors"),
+        pytest.param([0, 10, 170, 330], "kill", False, id="rare crashes"),
+        pytest.param([0, 900, 910, 20], "kill", False, id="clock set back"),
+        pytest.param([0, 10, 20, 305, 330], "kill", True, id="not yet steady"),
+        pytest.param([0, 10, 20, 30, 325], "kill", False, id="steady in between"),
+    ],
+)
+def test_server_warns_of_itself_only_after_three_crashes_in_five_minutes(
+    team: InlineTeam, starts: list[int], end: str, is_warned: bool
+) -> None:
+    monitor = team["monitor"]
+
+    for at in starts:
+        restart_monitor(team, at=at, end=end)
+
+    assert shown(monitor) == ([("server_unreachable", ["#ops"])] if is_warned else [])
 
 
 @pytest.mark.parametrize("others", ["unprobed", "suspected", "first to answer"])

@@ -459,6 +459,19 @@ NOTIFIED_FILE = DataFile(
     if_damaged=IfDamaged.REBUILD,
 )
 
+CRASHES_FILE = DataFile(
+    name="crashes.json",
+    contents=(
+        "On a server, the times of its latest restarts after a crash, in Unix"
+        ' milliseconds: `{"restarts_ms", "since_ms"}`. Each start writes it, and a'
+        " clean stop deletes it."
+    ),
+    is_secret=False,
+    is_backed_up=False,
+    belongs_to_identity=True,
+    if_damaged=IfDamaged.REBUILD,
+)
+
 IRC_POSITIONS_FILE = DataFile(
     name="irc.json",
     contents=(

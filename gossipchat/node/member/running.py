@@ -105,6 +105,7 @@ class RunningMember:
             It also fires if the member is a seed, and the other seeds are down.
         left: Fires when the leave has been announced, or the member has stopped.
         is_leaving: Whether ``leave`` has been called.
+        has_failed: Whether ``fail`` has been called.
         has_only_copy: Whether it has left with messages that no member had confirmed.
         observers: Called with every event, after it has been logged. This includes each
             ``Change``, ``UserEvent`` and query.
@@ -134,6 +135,7 @@ class RunningMember:
         self.joined: Signal[None] = Signal()
         self.left: Signal[None] = Signal()
         self.is_leaving = False
+        self.has_failed = False
         self.has_only_copy = False
         self.observers: Watchers[object] = Watchers()
         self.resources = Resources()
@@ -285,6 +287,7 @@ class RunningMember:
 
     def fail(self) -> None:
         """Report that the member can no longer work, because of a bug."""
+        self.has_failed = True
         self._on_crash()
         self.left.fire(None)
 

@@ -1,7 +1,7 @@
 """
 Find out when alerts, notifications or people cannot get through.
 
-Whatever has failed cannot report that itself, so every node works it out on its own:
+Whatever is down cannot report that itself, so every node works it out on its own:
 from its member list, and from what the missing node had announced about its webhooks.
 Nodes do not coordinate, which is why this also works on each side of a partition.
 
@@ -31,6 +31,7 @@ from gossipchat.node.member.running import RunningMember
 from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.net.addresses import is_local_address, source_address_for
 from gossipchat.node.services.messaging.person_view import PersonView
+from gossipchat.node.services.own_crashes import OwnCrashes
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.push import PushSubscriptions
 from gossipchat.node.services.team.servers import Servers
@@ -63,6 +64,7 @@ class Interruptions:
 
     Attributes:
         unstable: Counts the failures of servers and of computers with webhooks.
+        own_crashes: Counts this node's crashes, if it is a server.
     """
 
     def __init__(
@@ -83,6 +85,7 @@ class Interruptions:
         self._reconnected_at = float("-inf")
         """When a server last returned or, without one, the first of any members."""
         self.unstable = UnstableMembers(member, is_vital=self._is_vital)
+        self.own_crashes = OwnCrashes(member)
         member.watch_members(self._handle_member)
         member.resources.add_job(self._keep_listing_alert_hosts)
 
@@ -181,6 +184,9 @@ class Interruptions:
             for key, since in self.unstable.flapping().items()
             if self._is_expected(key) and self._is_vital(key)
         }
+        own_since = self.own_crashes.flapping_since()
+        if own_since is not None and self._member.key in self._servers.names():
+            flapping[self._member.key] = own_since
         yield from self._describe_flapping(flapping, members)
         groups = [
             {key: each for key, each in group.items() if key not in flapping}

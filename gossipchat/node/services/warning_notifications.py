@@ -86,10 +86,10 @@ class WarningNotifications:
         self._timer = CoalescedCall(member.reactor, self._check)
         self._warnings.changes.add(lambda _: self._check_soon())
 
-    def start(self) -> None:
-        """Start watching the warnings."""
+    def start(self, *, may_crash_soon: bool = False) -> None:
+        """Start watching the warnings, at once if this run may be too short to wait."""
         self._is_running = True
-        self._check_soon()
+        self._timer.schedule(0 if may_crash_soon else CHECK_INTERVAL)
 
     def stop(self) -> None:
         """Stop watching the warnings."""

@@ -36,9 +36,11 @@ from gossipchat.team.joining.join_messages import (
     ServerResponse,
 )
 from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS
 from testbed.lab.disks import fill, small_disk
 from testbed.lab.invites import found_team
 from testbed.lab.nat import NatLab
+from testbed.lab.push import Phone, PushService
 from testbed.lab.remote_team import deliver, wait_for_message
 from testbed.lab.servers import (
     DOMAIN,
@@ -307,6 +309,38 @@ def test_only_other_member_is_warned_of_a_server_that_restarts_three_times(
         lab.wait_for(lambda: run_seen_by(anna) == run_seen_by(hub), "it is back")
 
     assert "keeps dropping out" in str(anna.status()["warnings"])
+
+
+def test_phone_is_notified_once_by_its_own_server_that_keeps_crashing(lab: Lab) -> None:
+    team = TeamBuilder.of("anna")
+    team.add_server("hub")
+    summary = "The server hub keeps dropping out"
+    with PushService(lab) as service:
+        grace = lab.config_option("chat.server_grace = 0")
+        options = (*WEB_UI_OPTIONS, *grace, *service.trust("hub"))
+        anna, hub = lab.start_team(team, "anna", "hub", options=options)
+        wait_for_server(anna, hub)
+        signed_in = anna.run_in_process("phone", "--on=hub", "--yes")
+        phone = Phone(service, hub, signed_in.stdout.splitlines()[-1])
+        phone.subscribe()
+
+        for _ in range(3):
+            assert summary not in str(hub.status()["warnings"])
+            hub.kill()
+            hub.start()
+        lab.wait_for(lambda: phone.notifications, "the phone is notified")
+        lab.wait_for((hub.data_dir / "notified.json").exists, "that is saved")
+        hub.kill()
+        hub.start()
+
+        assert summary in str(phone.request("status")["ok"]["warnings"])
+        assert "ok" in phone.request("send_test_push")
+        titles = [each["title"] for each in phone.notifications]
+        assert titles == [summary, "gossipchat"]
+
+        assert hub.stop() == 0
+        hub.start()
+        assert summary not in str(hub.status()["warnings"])
 
 
 def test_server_stays_healthy_when_the_last_laptop_has_gone(lab: Lab) -> None:

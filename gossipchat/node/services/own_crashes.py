@@ -1,0 +1,76 @@
+"""
+Let a server find out that it keeps crashing.
+
+Other nodes see that for themselves (``unstable_members.py``), but they cannot tell the
+phones and browsers that use this server. The rule is that of ``FlapDetector``, applied
+across runs. Only crashes count, because setting up a server can take several restarts.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from gossipchat.base.errors import StoreError
+from gossipchat.base.system.data_files import CRASHES_FILE
+from gossipchat.node.member.running import RunningMember
+from gossipchat.node.monitoring.flapping import FLAP_COUNT, FLAP_WINDOW, STEADY_SECONDS
+
+
+class _Crashes(Struct, frozen=True, kw_only=True):
+    """The crashes since the last clean stop. Times are in Unix milliseconds."""
+
+    restarts_ms: tuple[int, ...] = ()
+    """When the latest runs that followed a crash began."""
+    since_ms: int | None = None
+    """The first restart of the series, if they are frequent enough for a warning."""
+
+    def with_restart(self, now_ms: int) -> _Crashes:
+        """Return the record with one more restart."""
+        # A time in the future means that the clock has been set since.
+        recent = [
+            each
+            for each in self.restarts_ms
+            if 0 <= now_ms - each <= 1000 * FLAP_WINDOW
+        ]
+        was_brief = bool(recent) and now_ms - recent[-1] < 1000 * STEADY_SECONDS
+        since_ms = self.since_ms if was_brief else None
+        restarts_ms = (*recent, now_ms)[-FLAP_COUNT:]
+        if since_ms is None and len(restarts_ms) == FLAP_COUNT:
+            since_ms = restarts_ms[0]
+        return _Crashes(restarts_ms=restarts_ms, since_ms=since_ms)
+
+
+class OwnCrashes:
+    """Count this server's crashes, in a file that only a clean stop deletes."""
+
+    def __init__(self, member: RunningMember) -> None:
+        self._member = member
+        self._now = member.reactor.seconds
+        self._since: float | None = None
+        self._steady_at = float("-inf")
+
+    def start(self, now_ms: int) -> None:
+        """Record that a run begins at a time in Unix milliseconds."""
+        saved: _Crashes | None = self._member.files.read(CRASHES_FILE, _Crashes)
+        crashes = _Crashes() if saved is None else saved.with_restart(now_ms)
+        if crashes.since_ms is not None:
+            self._since = self._now() - (now_ms - crashes.since_ms) / 1000
+            self._steady_at = self._now() + STEADY_SECONDS
+        self._save(crashes)
+        self._member.resources.on_close(self._stop)
+
+    def flapping_since(self) -> float | None:
+        """Return when the series began, on the reactor's clock, unless it is over."""
+        return self._since if self._now() < self._steady_at else None
+
+    def _stop(self) -> Deferred[None] | None:
+        # A node that has run into a bug also shuts down in an orderly way.
+        return None if self._member.has_failed else self._save(None)
+
+    def _save(self, crashes: _Crashes | None) -> Deferred[None]:
+        saving = self._member.files.write(CRASHES_FILE, crashes)
+        # A failing disk has a warning of its own.
+        saving.addErrback(Failure.trap, StoreError)
+        return saving
