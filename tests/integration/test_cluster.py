@@ -323,6 +323,31 @@ class MessagingTests(IntegrationTestCase):
         self.assertEqual([each.payload for each in received], [b"later"])
         self.assertTrue((await bob.status()).healthy)
 
+    @pytest.mark.full
+    async def test_reader_that_has_stored_nothing_of_others_is_told_of_an_expiry(
+        self,
+    ) -> None:
+        """Everything had expired when it joined, and it left again at once."""
+        retention = {"store": {"max_age": 0.5, "trim_interval": 0.1}}
+        alice = await self.start_member(
+            "alice", chat=True, data=self.make_directory(), overrides=retention
+        )
+        await alice.broadcast(b"before the join")
+        await wait_for_status(alice, lambda status: not status.entries)
+        data = self.make_directory()
+        bob = await self.start_member("bob", alice, chat=True, data=data)
+        own = bob.broadcasts()
+        await bob.broadcast(b"read")
+        position = (await anext(own)).position
+        await bob.leave()
+        await alice.broadcast(b"expired")
+        await wait_for_status(alice, lambda status: not status.entries)
+
+        bob = await self.start_member("bob", alice, chat=True, data=data)
+
+        with self.raises(PositionError, "may be missing"):
+            await anext(bob.broadcasts(since=position))
+
     async def test_empty_or_oversized_broadcast_is_rejected(self) -> None:
         alice = await self.start_member("alice", chat=True, data=self.make_directory())
 

@@ -96,6 +96,9 @@ class NewsTables:
 
     def release(self, request: events.ReleaseNews) -> events.NewsReleased:
         """Release the next few waiting entries."""
+        if request.learned_floors:
+            # If everything had expired, a floor is all that shows when we joined.
+            self._record_join(request.wall_ms)
         self._queue.save_floors(request.learned_floors)
         missed = self._expire_elsewhere(request)
         notice = self.after_expiry(has_missed=bool(missed), wall_ms=request.wall_ms)
