@@ -94,6 +94,11 @@ def handle_name_claimed(
     """Handle an alive message that gives a known name a different address or key."""
     if claim.node == state.local.name:
         return _handle_claim_to_our_name(state, claim, now)
+    local = state.local
+    if claim.address == local.address and _key_of(state, claim) == local.key:
+        # This is our own claim from before we gave up the name. Checking it again and
+        # again would crowd out the check that lets us reclaim the name.
+        return []
     member = state.members.get(claim.node)
     if member is None and state.devices is not None:
         # In a team, a new member that claims another's address has to prove it.

@@ -289,6 +289,21 @@ def test_node_reclaims_its_preferred_name_once_the_rival_is_forgotten() -> None:
     assert node.membership.name == ME
 
 
+def test_node_reclaims_its_name_although_its_own_old_claim_comes_back() -> None:
+    """Another member has accepted that claim late, after the rival had left."""
+    node = newcomer_with_rival()
+    node.unresponsive.add(NEW_ADDRESS)
+    node.receive(dead(ME, incarnation=3, by=ME))
+    meta = encode_tags({IDENTITY_TAG: identity_tag(b.MY_PRIVATE_KEY, ME, b"")})
+    old_claim = alive(ME, incarnation=4, address=b.MY_ADDRESS, meta=meta)
+
+    for _ in range(100):
+        node.receive(old_claim)
+        node.advance(0.1)
+
+    assert node.membership.name == ME
+
+
 def test_newcomer_without_a_fallback_name_keeps_its_name_despite_a_rival() -> None:
     node = Harness(b.quiet_config(), auto_ack=True).start()
     (opened,) = node.handle(events.JoinClusterRequest(b.address_of(BOB))).of(OpenStream)
