@@ -69,7 +69,7 @@ def test_worker_in_the_how_to_gets_flags_whose_writer_has_exited(lab: Lab) -> No
     seed = lab.start("seed", "--no-chat")
     text = (DOCS / "how-to" / "share-state.md").read_text("utf-8")
     text = re.sub(r"127\.0\.0\.1:794[67]", seed.address, text)
-    writer, module, worker, _ = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    writer, module, worker, *_ = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     (lab.home / "feature_flags.py").write_text(module, encoding="utf-8")
 
     written = lab.run(sys.executable, "-c", writer)
