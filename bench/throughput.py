@@ -10,9 +10,10 @@ The workloads are:
              member has every message, in order, within 2 s of the last send. The
              benchmark stops after two rates that are not sustained.
     loop     On three library members, one or more threads send 200 bytes and wait for
-             each acknowledgment. Then one member asks the owner of a key. The same
-             loops run on Redis Streams (two replicas, every write synced) and on NATS
-             JetStream (three replicas), if they and their Python clients are installed.
+             each acknowledgment. Then one thread keeps many calls in flight, and
+             finally one member asks the owner of a key. The same loops run on Redis
+             Streams (two replicas, every write synced) and on NATS JetStream (three
+             replicas), if they and their Python clients are installed.
              This workload always uses loopback, and has a result file of its own.
 
 In the first three workloads, each message is 64 bytes long and is timed from the
@@ -54,7 +55,7 @@ from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import SERF, System
 from bench.harness.workload import NO_RATE_LIMIT, WorkloadResult, run_workload, warm_up
-from bench.real.broadcast_loop import format_loops, measure_loops
+from bench.real.broadcast_loop import Loop, format_loops, measure_loops
 from testbed.network.config import NetworkConfig
 
 FIXED_RATE_WORKLOADS = ("light", "single", "all")
@@ -195,7 +196,8 @@ def _run_loops(args: Namespace) -> tuple[list[Row], str]:
     if "loop" not in args.workloads:
         return [], ""
     systems = options.selected_systems(args)
-    results = list(measure_loops(systems, args.senders, args.loop_seconds))
+    loops = [*map(Loop, args.senders), Loop(args.in_flight, is_pipelined=True)]
+    results = list(measure_loops(systems, loops, args.loop_seconds))
     rows = [asdict(result) for result in results]
     report = format_loops(results)
     save_results("throughput-loop", {"runs": rows}, report)
@@ -379,6 +381,13 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         type=options.list_of(options.integer()),
         default="1,4,32",
         help="numbers of threads in the 'loop' workload (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--in-flight",
+        type=options.integer(),
+        default=512,
+        help="number of calls that one thread keeps in flight in the 'loop' workload"
+        " (default: %(default)s)",
     )
     parser.add_argument(
         "--loop-seconds",

@@ -12,7 +12,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import NamedTuple, TypeVar
 
-from bench.harness.library_member import PAYLOAD, Send
+from bench.harness.library_member import PAYLOAD, Send, run_tasks, time_calls
 
 T = TypeVar("T")
 
@@ -22,7 +22,15 @@ SERVERS = 3
 
 STARTUP_TIMEOUT = 60.0
 
-Connect = Callable[[], AbstractContextManager[Send]]
+
+class BrokerClient(NamedTuple):
+    """The two ways to send to a running broker."""
+
+    connect: Callable[[], AbstractContextManager[Send]]
+    """Opens a connection for one thread."""
+    pipeline: Callable[[int, float], list[float]]
+    """Keeps a number of calls in flight on one connection for some seconds, and returns
+    each call's duration."""
 
 
 class Broker(NamedTuple):
@@ -31,7 +39,7 @@ class Broker(NamedTuple):
     name: str
     program: str
     client_module: str
-    start: Callable[[Path, ExitStack], Connect]
+    start: Callable[[Path, ExitStack], BrokerClient]
     """Starts the servers in a directory. They run until the stack is closed."""
 
     @property
@@ -90,7 +98,7 @@ def retry(attempt: Callable[[], T], error: type[Exception]) -> T:
             time.sleep(0.2)
 
 
-def _start_redis(home: Path, stack: ExitStack) -> Connect:
+def _start_redis(home: Path, stack: ExitStack) -> BrokerClient:
     import redis
 
     primary, *replicas = free_ports(SERVERS)
@@ -116,11 +124,23 @@ def _start_redis(home: Path, stack: ExitStack) -> Connect:
         with redis.Redis(HOST, primary, protocol=2) as client:
             yield partial(client.xadd, "stream", {"payload": PAYLOAD})
 
+    def pipeline(calls: int, seconds: float) -> list[float]:
+        with redis.Redis(HOST, primary, protocol=2) as client:
+
+            def send_batch() -> None:
+                batch = client.pipeline(transaction=False)
+                for _ in range(calls):
+                    batch.xadd("stream", {"payload": PAYLOAD})
+                batch.execute()
+
+            # Each call lasts as long as its batch.
+            return time_calls(send_batch, seconds) * calls
+
     retry(check_replicas, redis.RedisError)
-    return connect
+    return BrokerClient(connect, pipeline)
 
 
-def _start_nats(home: Path, stack: ExitStack) -> Connect:
+def _start_nats(home: Path, stack: ExitStack) -> BrokerClient:
     import nats
 
     port = next(iter(start_nats_servers(home, stack)))
@@ -141,8 +161,13 @@ def _start_nats(home: Path, stack: ExitStack) -> Connect:
             yield lambda: runner.get_loop().run_until_complete(publish())
             runner.run(connection.close())
 
+    async def pipeline(calls: int, seconds: float) -> list[float]:
+        async with await nats.connect(url) as connection:
+            publish = partial(connection.jetstream().publish, "stream", PAYLOAD)
+            return await run_tasks(publish, calls, seconds)
+
     retry(lambda: asyncio.run(create_stream()), nats.errors.Error)
-    return connect
+    return BrokerClient(connect, lambda *args: asyncio.run(pipeline(*args)))
 
 
 BROKERS = (

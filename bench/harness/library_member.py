@@ -6,15 +6,18 @@ Usage: library_member.py DATA_DIR listen SEED
 
 Each line of output is a JSON value. A listener reports what it has received after each
 loop. The sender first reports its address, and then carries out one command for each
-line of its input: ``loop SENDERS SECONDS`` or ``ask SECONDS``.
+line of its input: ``threads COUNT SECONDS``, ``tasks COUNT SECONDS`` or
+``ask SECONDS``.
 """
 
+import asyncio
 import json
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 
 from gossipchat import Cluster
 
@@ -38,6 +41,22 @@ def run_loops(
     with ThreadPoolExecutor(senders) as pool:
         loops = [pool.submit(loop) for _ in range(senders)]
     return [duration for each in loops for duration in each.result()]
+
+
+async def run_tasks(
+    send: Callable[[], Awaitable[object]], tasks: int, seconds: float
+) -> list[float]:
+    """Send in a loop in each of several tasks, and return each call's duration."""
+    durations = []
+    deadline = time.monotonic() + seconds
+
+    async def loop() -> None:
+        while (started_at := time.monotonic()) < deadline:
+            await send()
+            durations.append(time.monotonic() - started_at)
+
+    await asyncio.gather(*(loop() for _ in range(tasks)))
+    return durations
 
 
 def time_calls(function: Callable[[], object], seconds: float) -> list[float]:
@@ -74,14 +93,15 @@ def _send(data_dir: str) -> None:
             if command == "ask":
                 _report(_ask_owner(cluster, seconds=float(args[0])))
             else:
-                _report(_broadcast(cluster, int(args[0]), seconds=float(args[1])))
+                _report(_broadcast(cluster, command, int(args[0]), float(args[1])))
 
 
-def _broadcast(cluster: Cluster, senders: int, seconds: float) -> list[float]:
-    def send() -> None:
-        cluster.broadcast(PAYLOAD)
-
-    durations = run_loops(lambda: nullcontext(send), senders, seconds)
+def _broadcast(cluster: Cluster, kind: str, count: int, seconds: float) -> list[float]:
+    send = partial(cluster.broadcast, PAYLOAD)
+    if kind == "tasks":
+        durations = asyncio.run(run_tasks(send, count, seconds))
+    else:
+        durations = run_loops(lambda: nullcontext(send), count, seconds)
     cluster.broadcast(b"", topic=END_TOPIC)
     return durations
 

@@ -12,6 +12,7 @@ from typing import Any
 
 from bench.harness import library_member
 from bench.harness.brokers import BROKERS, SERVERS, Broker, spawn
+from bench.harness.library_member import run_loops
 from bench.harness.results import markdown_table
 from bench.harness.stats import percentile
 from bench.harness.systems import System
@@ -43,16 +44,32 @@ class LoopResult:
     listener_cpu_us: float | None = None
 
 
+@dataclass(frozen=True)
+class Loop:
+    """A number of senders, each of which has one call in flight."""
+
+    senders: int
+    is_pipelined: bool = False
+    """Whether they share one thread and one connection, instead of having their own."""
+
+    @property
+    def label(self) -> str:
+        """The name of the workload in the table."""
+        if self.is_pipelined:
+            return f"{self.senders} in flight"
+        return "1 sender" if self.senders == 1 else f"{self.senders} senders"
+
+
 def measure_loops(
-    systems: Sequence[System], concurrency: Sequence[int], seconds: float
+    systems: Sequence[System], loops: Sequence[Loop], seconds: float
 ) -> Iterator[LoopResult]:
     """Measure some versions of gossipchat, and the brokers that are installed."""
     for system in systems:
         if system.is_gossipchat:
-            yield from _measure_library(system, concurrency, seconds)
+            yield from _measure_library(system, loops, seconds)
     for broker in BROKERS:
         if broker.is_installed:
-            yield from _measure_broker(broker, concurrency, seconds)
+            yield from _measure_broker(broker, loops, seconds)
 
 
 def format_loops(results: Sequence[LoopResult]) -> str:
@@ -65,7 +82,7 @@ def format_loops(results: Sequence[LoopResult]) -> str:
 
 
 def _measure_library(
-    system: System, concurrency: Sequence[int], seconds: float
+    system: System, loops: Sequence[Loop], seconds: float
 ) -> Iterator[LoopResult]:
     with TemporaryDirectory() as home, ExitStack() as stack:
         program = (system.executable("python"), library_member.__file__)
@@ -78,15 +95,16 @@ def _measure_library(
         for listener in listeners:
             _read(listener)
         # An empty loop keeps the cost of starting out of the listeners' CPU time.
-        for process in (_command(sender, "loop 1 0"), *listeners):
+        for process in (_command(sender, "threads 1 0"), *listeners):
             _read(process)
 
-        for senders in concurrency:
+        for loop in loops:
             time.sleep(SETTLE_TIME)
-            durations = _read(_command(sender, f"loop {senders} {seconds}"))
+            kind = "tasks" if loop.is_pipelined else "threads"
+            durations = _read(_command(sender, f"{kind} {loop.senders} {seconds}"))
             finished_at = time.monotonic()
             received = [_read(listener) for listener in listeners]
-            result = _summarize(system.name, _label(senders), durations, senders)
+            result = _summarize(system.name, loop.label, durations, loop.senders)
             result.drain_time = time.monotonic() - finished_at
             assert all(each["count"] == len(durations) for each in received), received
             cpu_s = max(each["cpu_s"] for each in received)
@@ -98,14 +116,17 @@ def _measure_library(
 
 
 def _measure_broker(
-    broker: Broker, concurrency: Sequence[int], seconds: float
+    broker: Broker, loops: Sequence[Loop], seconds: float
 ) -> Iterator[LoopResult]:
     with TemporaryDirectory() as home, ExitStack() as stack:
-        connect = broker.start(Path(home), stack)
-        for senders in concurrency:
+        client = broker.start(Path(home), stack)
+        for loop in loops:
             time.sleep(SETTLE_TIME)
-            durations = library_member.run_loops(connect, senders, seconds)
-            yield _summarize(broker.name, _label(senders), durations, senders)
+            if loop.is_pipelined:
+                durations = client.pipeline(loop.senders, seconds)
+            else:
+                durations = run_loops(client.connect, loop.senders, seconds)
+            yield _summarize(broker.name, loop.label, durations, loop.senders)
 
 
 def _command(process: "subprocess.Popen[str]", line: str) -> "subprocess.Popen[str]":
@@ -119,10 +140,6 @@ def _read(process: "subprocess.Popen[str]") -> Any:
     if not line:
         raise RuntimeError("a member has exited; its error is printed above")
     return json.loads(line)
-
-
-def _label(senders: int) -> str:
-    return "1 sender" if senders == 1 else f"{senders} senders"
 
 
 def _summarize(
