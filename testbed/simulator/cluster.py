@@ -844,6 +844,7 @@ class SimulatedNode(Process):
 
     def start(self, *, silent: bool = False) -> None:
         """Start a new process. ``SimulatedCluster.start`` also joins the cluster."""
+        self.disk.reopen()
         team = self._create_team()
         keys = team.keys if team else self.key_file
         if keys:

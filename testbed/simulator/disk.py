@@ -249,6 +249,10 @@ class SimulatedDisk:
         else:
             self._apply_rename(request)
 
+    def reopen(self) -> None:
+        """Forget the deferred renames, which the real store keeps only in memory."""
+        self._deferred_renames.clear()
+
     def reveal(self, request: Reveal) -> Revealed:
         """
         Reveal the withheld messages whose waiting time has ended.

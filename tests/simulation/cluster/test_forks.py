@@ -240,3 +240,39 @@ def test_node_reclaims_its_name_within_two_seconds_after_its_clone_dies(
 
     assert cluster.membership_converged()
     assert owns_its_name(cluster.nodes["n2"])
+
+
+def test_fork_seen_on_a_full_disk_is_stored_after_a_crash() -> None:
+    """The rename that the full disk had refused ends with the process."""
+    cluster = start_cluster(0, size=3)
+    author_node = cluster.nodes["n0"]
+    witness = cluster.nodes["n1"]
+    cluster.say("n0", "trunk")
+    cluster.run(5)
+    snapshot = author_node.disk.snapshot()
+    cluster.say("n0", "left")
+    cluster.run(5)
+    cluster.crash("n0")
+    author_node.disk = snapshot
+    cluster.partition(["n0"], ["n1", "n2"])
+    cluster.start("n0")
+    cluster.run(5)
+    cluster.say("n0", "right")
+    cluster.run(1)
+    witness.disk.is_full = True
+    cluster.heal()
+    assert cluster.run_until(lambda: "n1" in nodes_notified_of(cluster, ForkSeen), 60)
+    cluster.run(1)
+
+    cluster.partition(["n1"], ["n0", "n2"])
+    cluster.crash("n1")
+    witness.disk.is_full = False
+    cluster.start("n1")
+    cluster.say("n1", "first write")
+    cluster.run(5)
+    known_feeds = witness.running_peer.replication.state.inventory.feeds
+    assert all(batch.feed in known_feeds for batch in witness.disk.batches())
+    cluster.heal()
+
+    wait_for_convergence(cluster)
+    assert stored_texts(witness) == ["first write", "left", "right", "trunk"]
