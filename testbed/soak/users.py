@@ -334,11 +334,15 @@ class User:
             return
         nodes = self._team.nodes
         with self._device.session() as client:
+            members = client.stream(schema.MembersRequest())
+            # A receipt has only names, and a reinstalled node reuses its predecessor's.
+            ids = {member.name: member.id for member in members}
             claimed = client.request(schema.ReceiptRequest(target=write.id)).have
         lacking = [
             device.name
             for device in nodes
-            if device.member_name in claimed and _is_known_to_lack(device, write)
+            if device.member_name in claimed
+            and _is_known_to_lack(device, write, ids.get(device.member_name))
         ]
         self._recorder.record(
             ReceiptChecked(
@@ -440,12 +444,19 @@ def _request_for(
     return schema.RedactRequest(target=target.id, token=token)
 
 
-def _is_known_to_lack(device: Device, write: Write) -> bool:
-    """Return whether the device responds, and says that it does not have a message."""
+def _is_known_to_lack(device: Device, write: Write, node_id: str | None) -> bool:
+    """
+    Return whether the device responds, and says that it does not have a message.
+
+    ``node_id`` is the node that the receipt means, if that is known. A device with
+    another ID cannot answer for it.
+    """
     if device.is_down:
         return False
     request = schema.HistoryRequest(room=write.conversation, after=write.id, limit=1)
     with suppress(GossipChatError), device.session() as client:
+        if node_id not in (None, client.request(schema.StatusRequest()).id):
+            return False
         try:
             list(client.stream(request))
         except UsageError as exc:
