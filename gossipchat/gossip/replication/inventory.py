@@ -80,8 +80,8 @@ class Inventory:
         feeds: All feeds, including branches and registers.
         buckets: The hashes from which digests are built.
         changes: The number of each feed's latest change, in ascending order. Branches
-            count as their original feed, and registers are left out.
-        last_change: The highest of those numbers.
+            count as their original feed. Registers and empty feeds are left out.
+        last_change: The number of the latest change.
         emptied: The feeds that have most recently expired completely.
         cache: The batches that are in memory.
         entries: The total number of entries, excluding registers.
@@ -354,7 +354,10 @@ class Inventory:
         if feed.id.epoch not in REGISTERS:
             self.last_change += 1
             self.changes.pop(feed.signed, None)
-            self.changes[feed.signed] = self.last_change
+            # Retention can leave tens of thousands of empty feeds, and delivery checks
+            # would go through them for every silent member.
+            if any(branch.segments for branch in self.feeds_of(feed.signed)):
+                self.changes[feed.signed] = self.last_change
         self.emptied.pop(feed.id, None)
         if feed.floor and not feed.segments:
             self.emptied.put(feed.id, None)

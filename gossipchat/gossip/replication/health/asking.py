@@ -114,7 +114,7 @@ class AskingSide:
 
     def has_unconfirmed_entries(self) -> bool:
         """Return whether we have entries that the member may lack."""
-        return bool(self._list_entries().offers)
+        return any(self._unconfirmed_feeds(self._confirmed))
 
     def start(self) -> None:
         """Open a question about everything that the member has not confirmed."""
@@ -225,17 +225,22 @@ class AskingSide:
         offers = {}
         room = MAX_OFFERED_RANGES
         covered_from = 1
-        for signed, change in reversed(inventory.changes.items()):
-            if change <= skipped.prefix:
-                break
-            if skipped.covers(change):
-                continue
-            ranges = inventory.sendable_of_any_branch(signed)[-MAX_RANGES_PER_OFFER:]
+        for signed, sendable in self._unconfirmed_feeds(skipped):
+            ranges = sendable[-MAX_RANGES_PER_OFFER:]
             room -= len(ranges)
             if room < 0:
-                covered_from = change + 1
+                covered_from = inventory.changes[signed] + 1
                 break
-            if ranges:
-                offers[signed] = Ranges(ranges)
+            offers[signed] = Ranges(ranges)
         changes = span(covered_from, inventory.last_change).minus(skipped)
         return _Subject(changes=changes, offers=offers)
+
+    def _unconfirmed_feeds(self, skipped: Ranges) -> Iterator[tuple[FeedId, Ranges]]:
+        """Yield each feed whose change is not skipped and its entries, latest first."""
+        for signed, change in reversed(self._inventory.changes.items()):
+            if change <= skipped.prefix:
+                return
+            if skipped.covers(change):
+                continue
+            if sendable := self._inventory.sendable_of_any_branch(signed):
+                yield signed, sendable

@@ -469,6 +469,32 @@ def test_question_about_expired_entries_is_renewed_with_the_newer_ones() -> None
     assert warns(node)
 
 
+@pytest.mark.parametrize("has_restarted", [False, True])
+def test_expired_feeds_are_not_among_those_that_every_report_goes_through(
+    has_restarted: bool,
+) -> None:
+    """
+    Retention can leave tens of thousands of empty feeds. Going through them for each
+    silent member would take all of the reactor's time.
+    """
+    node = new_node(BATCHES[0], LATER_BATCH)
+    delete(node, LATER_BATCH)
+    if has_restarted:
+        node = ReplicationHarness(feeds=list(node.core.state.inventory.feeds.values()))
+
+    assert list(node.core.state.inventory.changes) == [BATCHES[0].feed]
+
+
+def test_feed_that_has_expired_is_asked_about_again_once_it_has_a_new_entry() -> None:
+    node = new_node(BATCHES[0])
+    delete(node, BATCHES[0])
+
+    store(node, BATCHES[1])
+    node.advance(2 * CHECK_INTERVAL)
+
+    assert last_question(node).offers == (FeedRanges.of(OFFER.feed, ((2, 2),)),)
+
+
 def test_confirmation_from_before_a_renewal_does_not_cover_the_newer_entries() -> None:
     node = node_that_asks()
     old_serial = last_question(node).serial
