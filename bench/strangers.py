@@ -289,7 +289,8 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--connections",
         type=options.integer(),
-        default=100_000,
+        # Ten megabytes of a small greeting would take tens of thousands of handshakes.
+        default=4 * CONNECTIONS,
         help="most connections for one greeting and port (default: %(default)s)",
     )
     options.add_list(parser, "--setups", SETUPS, "servers to attack")
