@@ -216,6 +216,8 @@ def test_example_bot_survives_a_command_in_an_archived_room_and_an_invalid_posit
     lab.wait_for(lambda: "is archived" in log.read_text(), "the bot skips the command")
 
     anna.request("input", room="#alerts", text="/unarchive")
+    # A node shows a message at once, but applies a change of rules after judging it.
+    lab.wait_for(lambda: not monitor.request("room", room="#alerts")["is_archived"])
     command = anna.say("!disk", "#alerts")
     lab.wait_for(
         lambda: any(
