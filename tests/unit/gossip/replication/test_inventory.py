@@ -326,6 +326,20 @@ def test_batch_that_retention_deleted_from_its_branch_is_dropped_as_a_duplicate(
     assert node.core.entries == 2
 
 
+def test_forked_feed_is_listed_as_changed_until_its_last_branch_has_expired() -> None:
+    """Delivery checks ask only about the feeds in that list."""
+    _trunk, (ours,), (theirs,) = make_fork(0, 1, 1)
+    node = node_with([ours, theirs])
+    node.handle(BatchesPersisted((ours, theirs)))
+    changes = node.core.state.inventory.changes
+
+    node.handle(FloorRaised(branch_id(ours), floor=2, tip=ours.tip, order_key=0))
+    assert list(changes) == [FEED]
+
+    node.handle(FloorRaised(branch_id(theirs), floor=2, tip=theirs.tip, order_key=0))
+    assert list(changes) == []
+
+
 def test_node_starts_a_new_epoch_when_another_process_writes_to_its_feed() -> None:
     """The epoch changes even if the node has not written a conflicting entry yet."""
     writer = author(1)
