@@ -52,6 +52,8 @@ from gossipchat import ChangeKind, Cluster
 cluster = Cluster(seeds=[sys.argv[1]], name="frozen")
 changes = cluster.changes()
 with cluster:
+    cluster.joined()
+    print("joined", flush=True)
     for change in changes:
         if change.kind is ChangeKind.DECLARED_DEAD:
             print(change.member.name, change.member.status.value)
@@ -259,10 +261,11 @@ def test_recipe_keeps_serving_while_its_seeds_are_down_and_workers_are_recycled(
 def test_frozen_program_is_told_that_it_was_declared_dead(lab: Lab) -> None:
     impatient = {"membership": {"pause_limit": 0}}
     options: dict[str, Any] = {"profile": "local", "overrides": impatient}
+    log = lab.home / "frozen.log"
     with (
         Cluster(f"{lab.host}:0", **options) as seed,
         Cluster(f"{lab.host}:0", [str(seed.address)], **options) as witness,
-        (lab.home / "frozen.log").open("wb") as output,
+        log.open("wb") as output,
     ):
         script = PROGRAM_THAT_WAITS_TO_BE_DECLARED_DEAD
         program = lab.spawn("python", "-c", script, str(seed.address), output=output)
@@ -276,9 +279,11 @@ def test_frozen_program_is_told_that_it_was_declared_dead(lab: Lab) -> None:
             return statuses == [status, status]
 
         lab.wait_for(lambda: is_seen_as(Status.ALIVE), "the program joins", TIMEOUT)
+        # The others can list the program before it has read the seed's reply.
+        lab.wait_for(lambda: "joined\n" in log.read_text(), "it has joined", TIMEOUT)
         program.send_signal(signal.SIGSTOP)
         lab.wait_for(lambda: is_seen_as(Status.DEAD), "it is declared dead", TIMEOUT)
         program.send_signal(signal.SIGCONT)
 
         assert program.wait(TIMEOUT) == 0
-    assert (lab.home / "frozen.log").read_text() == "frozen alive\n"
+    assert log.read_text() == "joined\nfrozen alive\n"
