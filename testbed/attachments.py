@@ -9,7 +9,7 @@ from PIL import ExifTags, Image, ImageCms, PngImagePlugin
 
 from gossipchat.base.types import EntryId
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.person_view import PersonView
 
 PIECE_BYTES = 50_000

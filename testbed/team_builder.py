@@ -8,9 +8,9 @@ from gossipchat.base.system.data_files import (
     TEAM_DIRECTORY,
     TEAM_STATE_FILE,
 )
-from gossipchat.node.datadir.data_dir import Identity
+from gossipchat.member.data_dir import Identity
+from gossipchat.member.state_files import write_file
 from gossipchat.node.datadir.hosted_keys import HostedFile
-from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.datadir.team_files import encode_team
 from gossipchat.team.stored import StoredTeam
 from testbed.simulator.encryption import encryption_key_for

@@ -56,8 +56,8 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.routing.events import Route, RouteKind
 from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.gossip.wire.keyring import KeyRing, format_key
-from gossipchat.node.async_utils import Unsubscribe
-from gossipchat.node.member.changes import UserEvent
+from gossipchat.member.async_utils import Unsubscribe
+from gossipchat.member.changes import UserEvent
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.invites import InviteManager

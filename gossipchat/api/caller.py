@@ -13,8 +13,8 @@ from gossipchat.base.errors import RefusedError, as_refusal
 from gossipchat.base.system.platforms import command_for
 from gossipchat.base.types import AuthorKey, EntryId
 from gossipchat.chat.model.conversation import Conversation
+from gossipchat.member.monitoring.warning_list import WarningReader
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.monitoring.warning_list import WarningReader
 from gossipchat.node.services.messaging.outage_history import THIS_DEVICE
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import OnlineSession

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Protocol
 from gossipchat.api.requests.base import Access
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.status import NodeStatus
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.monitoring.warning_list import WarningReader
+from gossipchat.member.monitoring.warning_list import WarningReader
+from gossipchat.member.running import RunningMember
 
 if TYPE_CHECKING:
     from gossipchat.node.services.team.enrollment import Enrollment

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from gossipchat.api.schema import IrcSettingsInfo
 from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
+from gossipchat.member.config.settings import is_loopback
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import is_loopback
 from gossipchat.team.person import Person
 
 MENTION_LABEL = "[mentions {nick}]"

@@ -12,8 +12,8 @@ from gossipchat.api.requests import invites as invite_requests
 from gossipchat.api.requests.base import Request
 from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.running import RunningMember
 
 NO_CHAT = (
     "chat is disabled because this node was started with --no-chat; use another node,"

@@ -21,7 +21,7 @@ from gossipchat.chat.model.message import (
     ExpiryNotice,
     StreamPosition,
 )
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 
 PAGE_SIZE = 128
 """Number of messages that a ``Tail`` reads from the store at a time."""

@@ -13,8 +13,8 @@ from twisted.python.failure import Failure
 from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
 from gossipchat.frontends.preauth_limits import FrontendTLSFactory
-from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
-from gossipchat.node.net.listening import listening_reactor
+from gossipchat.member.frontend_addresses import FrontendAddresses
+from gossipchat.member.net.listening import listening_reactor
 
 log = Logger()
 

@@ -29,9 +29,9 @@ from gossipchat.frontends.http import (
 )
 from gossipchat.frontends.listening import listen_for_frontend
 from gossipchat.frontends.preauth_limits import SlotLimits
-from gossipchat.node.config.settings import is_loopback
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.config.settings import is_loopback
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.running import RunningMember
 
 log = Logger()
 

@@ -16,9 +16,9 @@ from twisted.internet.ssl import CertificateOptions
 from gossipchat.base.system.data_files import DataFile
 from gossipchat.base.warnings import CERTIFICATE, Problem
 from gossipchat.frontends.preauth_limits import APPLICATION_PROTOCOLS
-from gossipchat.node.datadir.state_files import StateFiles
-from gossipchat.node.monitoring.warning_list import WarningList
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.monitoring.warning_list import WarningList
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.state_files import StateFiles
 
 EXPIRY_NOTICE = timedelta(days=14)
 """How long before a certificate expires its node's owner is warned."""

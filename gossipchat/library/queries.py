@@ -13,7 +13,7 @@ from gossipchat.base.stability import Stable
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.core.serf_state import MAX_INCOMING_QUERIES
 from gossipchat.library.subscriptions import CallbackQueue
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 
 log = Logger()
 

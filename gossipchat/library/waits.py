@@ -16,9 +16,9 @@ from gossipchat.gossip.log.ranges import Ranges
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
 from gossipchat.gossip.replication.events import CompareLogs
-from gossipchat.node.async_utils import POLL_INTERVAL
-from gossipchat.node.member.changes import LIVE_STATUSES
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.async_utils import POLL_INTERVAL
+from gossipchat.member.changes import LIVE_STATUSES
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.store.messages.broadcasts import (
     last_readable_position,

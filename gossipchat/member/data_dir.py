@@ -31,8 +31,8 @@ from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.gossip.wire import keyring
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.datadir.state_files import (
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.state_files import (
     StateFiles,
     read_file,
     replace_file,

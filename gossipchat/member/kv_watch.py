@@ -7,7 +7,7 @@ from msgspec import Struct
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.gossip.kv.table import Table
-from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers
+from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers
 
 PAGE_SIZE = 64
 """Number of changes that a reader gets at a time. They take at most 2 MB."""

@@ -9,16 +9,16 @@ from twisted.logger import Logger
 
 from gossipchat.base.errors import AddressUnavailableError, UsageError
 from gossipchat.base.types import Address
-from gossipchat.node.config.settings import ALL_INTERFACES, is_loopback
-from gossipchat.node.member.seeds import AdvertisedAddress
-from gossipchat.node.net.addresses import (
+from gossipchat.member.config.settings import ALL_INTERFACES, is_loopback
+from gossipchat.member.net.addresses import (
     ANY_ADDRESS,
     choose_advertise_address,
     is_ipv6_only,
     is_local_address,
     source_address_for,
 )
-from gossipchat.node.net.transport import Transport
+from gossipchat.member.net.transport import Transport
+from gossipchat.member.seeds import AdvertisedAddress
 
 log = Logger()
 

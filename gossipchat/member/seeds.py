@@ -26,9 +26,9 @@ from gossipchat.base.wording import without_repeated_address
 from gossipchat.gossip.effects import WarningCleared, WarningRaised
 from gossipchat.gossip.membership.events import JoinClusterRequest
 from gossipchat.gossip.wire.memberlist import NO_NAME
-from gossipchat.node.async_utils import Signal
-from gossipchat.node.config.settings import is_loopback
-from gossipchat.node.net.addresses import is_local_address
+from gossipchat.member.async_utils import Signal
+from gossipchat.member.config.settings import is_loopback
+from gossipchat.member.net.addresses import is_local_address
 
 log = Logger("gossipchat")
 

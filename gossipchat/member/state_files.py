@@ -36,7 +36,7 @@ from gossipchat.base.system.platforms import (
     sync_file,
 )
 from gossipchat.base.warnings import DATA_DAMAGED, STATE_UNSAVED, Problem
-from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
 
 log = Logger()
 

@@ -39,6 +39,7 @@ from gossipchat.base.system.data_files import (
     IfDamaged,
     declaration_of,
 )
+from gossipchat.base.system.database_errors import error_code
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
     allow_long_paths,
@@ -49,22 +50,21 @@ from gossipchat.base.system.platforms import (
     sync_directory,
     sync_file,
 )
-from gossipchat.node.datadir.data_dir import lock_data_dir, read_identity
+from gossipchat.member import kv_file
+from gossipchat.member.data_dir import lock_data_dir, read_identity
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.state_files import read_file, refuse_newer_version
 from gossipchat.node.datadir.data_switch import (
     STAGING_DIRECTORY,
     finish_switch,
     is_switch_pending,
     stage_switch,
 )
-from gossipchat.node.datadir.state_files import read_file, refuse_newer_version
 from gossipchat.node.datadir.team_files import read_team
-from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.accounts import read_sessions
 from gossipchat.node.services.webhooks import read_webhooks
 from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.store import kv_file
 from gossipchat.store.engine import database
-from gossipchat.store.engine.errors import error_code
 from gossipchat.store.people import read_people
 
 FORMAT_VERSION = 1

@@ -16,12 +16,12 @@ from twisted.logger import Logger
 from gossipchat.base.errors import DecodeError, RefusedError, StoreError
 from gossipchat.base.types import Address
 from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.config.settings import NodeSettings
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.driver import Driver
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.net.transport import Transport
 from gossipchat.node.datadir import team_files
-from gossipchat.node.member.driver import Driver
-from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.transport import Transport
 from gossipchat.node.team_peer import TeamPeer
 from gossipchat.team.admission.events import BeaconReceived, DialSeed, TrustLink
 from gossipchat.team.roster.events import RosterChanged

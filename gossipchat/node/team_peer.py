@@ -21,7 +21,7 @@ from gossipchat.gossip.replication.events import FrameReceived
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing.machine import Routing
 from gossipchat.gossip.wire.frames import AdmissionFrame, InviteFrame, TeamFrame
-from gossipchat.node.peer import (
+from gossipchat.member.peer import (
     CHAT,
     FILES,
     MEMBERSHIP,

@@ -8,12 +8,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from gossipchat.base.errors import StoreCorruptError, StoreError
+from gossipchat.base.system.database_errors import corruption_error, to_store_error
 from gossipchat.base.system.platforms import path_exists
 from gossipchat.base.types import AuthorKey
 from gossipchat.store import repair, startup
 from gossipchat.store.engine import database
 from gossipchat.store.engine.database import fetch_value, get_mark, set_mark
-from gossipchat.store.engine.errors import corruption_error, to_store_error
 from gossipchat.store.log import local_feed
 from gossipchat.store.messages import search
 from gossipchat.store.startup import StoredState

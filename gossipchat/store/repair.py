@@ -22,6 +22,7 @@ from itertools import count
 from pathlib import Path
 
 from gossipchat.base.errors import DecodeError
+from gossipchat.base.system.database_errors import corruption_error
 from gossipchat.base.system.platforms import move_file, path_exists
 from gossipchat.base.types import AuthorKey, batched
 from gossipchat.chat.core.events import RECORD_KINDS, RoomRecord
@@ -35,7 +36,6 @@ from gossipchat.store.engine.database import (
     prepare,
     set_mark,
 )
-from gossipchat.store.engine.errors import corruption_error
 from gossipchat.store.messages.actions import ACTION_COLUMNS
 from gossipchat.store.messages.erasure import read_deletions, write_deletions
 from gossipchat.store.messages.rows import try_decode_message

@@ -14,7 +14,7 @@ LATER_VERSION = "99.0.0"
 _WITH_NEW_KEYS = "msgpack = later.msgpack_with(later.extend_maps)"
 
 _ADDITIONS = {
-    "node/net/links/handshake.py": "LINK_VERSION += 1",
+    "member/net/links/handshake.py": "LINK_VERSION += 1",
     "gossip/wire/frames.py": "encode_frame = later.extend_frames(encode_frame)",
     "gossip/wire/datagrams.py": (
         "encode_datagram = later.extend_datagrams(encode_datagram)"
@@ -32,7 +32,7 @@ _ADDITIONS = {
     "store/messages/actions.py": _WITH_NEW_KEYS,
     "store/private_rooms/room_keys.py": _WITH_NEW_KEYS,
     "node/datadir/team_files.py": _WITH_NEW_KEYS,
-    "node/datadir/state_files.py": "write_file = later.extend_files(write_file)",
+    "member/state_files.py": "write_file = later.extend_files(write_file)",
     "api/handlers/messages.py": "from gossipchat.chat.model.bodies import Poll",
     "node/services/messaging/sending.py": (
         "from gossipchat.chat.model.bodies import Vote"
@@ -73,7 +73,7 @@ _EDITS = (
     ("chat/model/spans.py", 'tag="strikethrough"', 'tag="spoiler"'),
     ("chat/model/alerts.py", 'BOLD = "bold"', 'BOLD = "loud"'),
     ("gossip/routing/directory.py", '{self.site:x}"', '{self.site:x} later"'),
-    ("node/net/discovery.py", "encrypt(plaintext,", 'encrypt(plaintext + b"later",'),
+    ("member/net/discovery.py", "encrypt(plaintext,", 'encrypt(plaintext + b"later",'),
     (
         "team/roster/statements.py",
         'MAX_EXTENSION_BYTES)] = b""',

@@ -77,7 +77,7 @@ from gossipchat.gossip.wire.keyring import KeyRing, format_key
 from gossipchat.gossip.wire.memberlist import Message
 from gossipchat.gossip.wire.packets import PacketCodec
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from gossipchat.node.peer import Effect, Event, Peer
+from gossipchat.member.peer import Effect, Event, Peer
 from gossipchat.node.team_peer import TeamPeer
 from gossipchat.team.admission.events import DialSeed
 from gossipchat.team.identity.statements import PersistPeople
@@ -122,7 +122,7 @@ HANDSHAKE_DELAYS = 3
 
 ADDRESS_CHECK_DELAY = 2.0
 """Seconds until a node notices that its host has a new address. This is the worst case
-of the periodic check in ``gossipchat.node.member.seeds``."""
+of the periodic check in ``gossipchat.member.seeds``."""
 
 KEY_FILE_LATENCY = 0.02
 """Seconds that an operation on the keyring file takes."""
@@ -622,7 +622,7 @@ class SimulatedNode(Process):
     """
     A gossipchat node together with its host and disk.
 
-    This is the simulator's counterpart to ``gossipchat.node.member.driver``: it passes
+    This is the simulator's counterpart to ``gossipchat.member.driver``: it passes
     events to a ``Peer`` and performs the effects that come back. Each restart creates a
     new ``Peer`` from the contents of the disk. All other attributes survive restarts.
 

@@ -11,8 +11,8 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from gossipchat.node.member.driver import STALL_THRESHOLD
-from gossipchat.node.net.transport import MAX_DATAGRAMS_PER_TURN
+from gossipchat.member.driver import STALL_THRESHOLD
+from gossipchat.member.net.transport import MAX_DATAGRAMS_PER_TURN
 from testbed.simulator.host import UDP_BUFFER_BYTES, Callback, Host, buffer_space
 from testbed.simulator.work import CPU_SECONDS, Work
 

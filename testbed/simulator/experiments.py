@@ -21,7 +21,7 @@ from typing import NamedTuple, TypeVar
 
 from gossipchat.gossip.effects import Notify
 from gossipchat.gossip.membership.events import MemberChanged, Status
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.host import Host, Traffic
 from testbed.simulator.network import Network, NetworkConditions

@@ -22,7 +22,7 @@ from gossipchat.chat.files.format import (
 )
 from gossipchat.chat.files.reference import FileRef
 from gossipchat.gossip.replication import events as replication
-from gossipchat.node.peer import Event
+from gossipchat.member.peer import Event
 from testbed.simulator.links import LinkOwner, SimulatedLinks
 
 

@@ -15,7 +15,7 @@ from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.loading import LoadState
 from gossipchat.gossip.kv.machine import KeyValue
 from gossipchat.gossip.wire.frames import Row
-from gossipchat.node.peer import Event, Peer
+from gossipchat.member.peer import Event, Peer
 
 SAVE_LATENCY = 0.005
 """Seconds that a transaction takes. It is lost if the process ends before that."""
@@ -57,7 +57,7 @@ class StoreDisk:
 
 class SimulatedStore:
     """
-    The counterpart of ``gossipchat.node.member.key_value`` in the simulator.
+    The counterpart of ``gossipchat.member.key_value`` in the simulator.
 
     Attributes:
         machine: The state machine of the latest process.

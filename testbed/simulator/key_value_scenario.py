@@ -15,7 +15,7 @@ from gossipchat.gossip.effects import RequestCompleted
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.wire.frames import Row
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.key_value import StoreDisk
 

@@ -25,11 +25,11 @@ from gossipchat.gossip.replication.events import (
     SeedReached,
 )
 from gossipchat.gossip.wire.frames import Close, Frame, encode_frame, take_frame
-from gossipchat.node.peer import Event
+from gossipchat.member.peer import Event
 from testbed.simulator.network import Connection, Network
 
 LINK_TIMEOUT = 10.0
-"""Seconds after which a stalled link breaks, as in ``gossipchat.node.net.config``."""
+"""Seconds after which a stalled link breaks, as in ``gossipchat.member.net.config``."""
 
 INITIAL_RETRANSMIT_DELAY = 0.2
 """Seconds, in addition to a round trip, until the first retransmission. The delay
@@ -41,7 +41,7 @@ RETRANSMITS_UNTIL_SILENT = 2
 """Number of failed retransmissions after which a link is reported as silent."""
 
 SILENCE_REPORT_INTERVAL = 0.5
-"""Seconds between ``LinkSilent`` events, as in ``gossipchat.node.net.links``."""
+"""Seconds between ``LinkSilent`` events, as in ``gossipchat.member.net.links``."""
 
 BANDWIDTH = 12_500_000.0
 """Default bandwidth of a link in bytes per second (100 Mbit/s)."""
@@ -51,11 +51,11 @@ SEND_BUFFER_BYTES = 128 * 1024
 
 MAX_ROUTED_BACKLOG = 65_536
 """Bytes of routing frames that a full link accepts, as in
-``gossipchat.node.net.links``."""
+``gossipchat.member.net.links``."""
 
 ABORT_REASONS = ("replaced", "silent")
 """Close reasons for which a stalled link is aborted, as in
-``gossipchat.node.net.links``."""
+``gossipchat.member.net.links``."""
 
 _TIME_TOLERANCE = 1e-9
 """Allowance for floating-point error when two times are compared."""
@@ -312,7 +312,7 @@ class SimulatedLinks:
         report_at = inf
         while waited < LINK_TIMEOUT and self._network.loses(*route):
             if retransmits == RETRANSMITS_UNTIL_SILENT:
-                # As in ``gossipchat.node.net.delivery``, only failed retransmissions
+                # As in ``gossipchat.member.net.delivery``, only failed retransmissions
                 # count.
                 report_at = waited + SILENCE_REPORT_INTERVAL / 2
             waited += _retransmit_delay(round_trip, retransmits)

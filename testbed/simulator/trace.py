@@ -26,7 +26,7 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.routing.events import SendIfRoom
 from gossipchat.gossip.wire.memberlist import decode
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 PACKET = "packet"

@@ -19,7 +19,7 @@ from gossipchat.gossip.effects import Notify
 from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.routing.events import SendIfRoom
-from gossipchat.node.peer import Effect, Event
+from gossipchat.member.peer import Effect, Event
 from gossipchat.team.identity.statements import PersistPeople
 
 

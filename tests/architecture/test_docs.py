@@ -26,8 +26,8 @@ from gossipchat.chat.model.entries import (
 from gossipchat.chat.model.presence_types import Profile, SessionState
 from gossipchat.gossip.wire.datagrams import Datagram
 from gossipchat.gossip.wire.frames import Frame, UnknownFrame
-from gossipchat.node.config.settings import NodeSettings
-from gossipchat.store import kv_file
+from gossipchat.member import kv_file
+from gossipchat.member.config.settings import NodeSettings
 from gossipchat.store.engine.database import SCHEMA
 from gossipchat.tap import NodeOptions
 from gossipchat.team.identity.statements import NameStatement, ServerProfile

@@ -72,9 +72,9 @@ def test_only_known_modules_can_make_tls_connections() -> None:
     assert {source.path for source in PACKAGE if uses_tls.search(source.text)} == {
         "gossipchat/frontends/preauth_limits.py",
         "gossipchat/frontends/web/certificates/authority.py",
-        "gossipchat/node/net/links/link.py",
-        "gossipchat/node/net/threaded_tls.py",
-        "gossipchat/node/net/web_push.py",
+        "gossipchat/member/net/links/link.py",
+        "gossipchat/member/net/threaded_tls.py",
+        "gossipchat/node/services/web_push.py",
     }
 
 
@@ -134,7 +134,8 @@ def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> 
 def test_global_reactor_import_is_rejected_only_in_layers_below_the_node() -> None:
     text = "from twisted.internet import reactor"
     assert (
-        len(violations(reactor_violations, module("node/net/transport.py", text))) == 1
+        len(violations(reactor_violations, module("member/net/transport.py", text)))
+        == 1
     )
     assert violations(reactor_violations, module("tap.py", text)) == []
 

@@ -30,9 +30,9 @@ from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.packets import PacketCodec
 from gossipchat.gossip.wire.streams import StreamReader
-from gossipchat.node.net.connections import team_key
-from gossipchat.node.net.discovery import Beacon
-from gossipchat.node.net.links.handshake import hello_mac
+from gossipchat.member.net.connections import team_key
+from gossipchat.member.net.discovery import Beacon
+from gossipchat.member.net.links.handshake import hello_mac
 from gossipchat.team.identity.statements import NameStatement
 from gossipchat.team.joining.join_code import JoinCode
 from gossipchat.team.joining.join_messages import (

@@ -22,8 +22,8 @@ from gossipchat.gossip.wire import datagrams, frames, memberlist
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.packets import PacketCodec
 from gossipchat.gossip.wire.streams import encode_stream
-from gossipchat.node.net.connections import team_key
-from gossipchat.node.net.discovery import Beacon
+from gossipchat.member.net.connections import team_key
+from gossipchat.member.net.discovery import Beacon
 from gossipchat.team.identity.statements import NameStatement, ServerProfile
 from gossipchat.team.joining import join_messages
 from gossipchat.team.joining.join_code import JoinCode, fingerprint_of

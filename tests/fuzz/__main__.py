@@ -27,7 +27,7 @@ slower."""
 
 INSTRUMENTED = (
     "gossipchat.frontends",
-    "gossipchat.node.net.tls_screen",
+    "gossipchat.member.net.tls_screen",
     "gossipchat.node.services.attachments.file_links",
     "gossipchat.node.services.people.accounts",
     "gossipchat.team.joining.join_messages",

@@ -39,8 +39,8 @@ from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.packets import PacketCodec, label_header
 from gossipchat.gossip.wire.streams import StreamReader
-from gossipchat.node.net.links.handshake import ED25519_KEY_TYPE
-from gossipchat.node.net.tls_screen import (
+from gossipchat.member.net.links.handshake import ED25519_KEY_TYPE
+from gossipchat.member.net.tls_screen import (
     MAX_HANDSHAKE_BYTES,
     FrontendScreen,
     LinkScreen,

@@ -27,15 +27,15 @@ from gossipchat.gossip.replication.events import (
 )
 from gossipchat.gossip.wire.frames import Frame, Hello, encode_frame, take_frame
 from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.node.net.config import NetConfig
-from gossipchat.node.net.links.handshake import (
+from gossipchat.member.net.config import NetConfig
+from gossipchat.member.net.links.handshake import (
     LINK_VERSION,
     export_session_secret,
     hello_mac,
     make_tls_context,
 )
-from gossipchat.node.net.reactor import INodeReactor
-from gossipchat.node.net.transport import Transport
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.net.transport import Transport
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 
 T = TypeVar("T")

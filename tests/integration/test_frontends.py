@@ -20,7 +20,7 @@ from gossipchat.frontends.irc.server import IrcFrontend
 from gossipchat.frontends.metrics import METRICS_LIMITS, MetricsFrontend
 from gossipchat.frontends.tls import generate_self_signed_pem
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
-from gossipchat.node.net.addresses import source_address_for
+from gossipchat.member.net.addresses import source_address_for
 from testbed.tls import unverified_context
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed

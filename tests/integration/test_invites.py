@@ -20,10 +20,10 @@ from gossipchat.api.handlers.invites import describe_code
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
+from gossipchat.member.net.joins import send_invite_query
 from gossipchat.node.daemon.chat_service import ChatService
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
-from gossipchat.node.net.joins import send_invite_query
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.team.add_server import RESTART_TIMEOUT, add_server
 from gossipchat.node.services.team.cluster_kind import admission_mode_of

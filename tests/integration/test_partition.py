@@ -18,8 +18,8 @@ from twisted.protocols.portforward import ProxyFactory
 
 from gossipchat.base.types import Address
 from gossipchat.gossip.membership.events import Status
+from gossipchat.member.net.listening import bound_address
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.net.listening import bound_address
 from tests.integration.nodes import (
     NodeTestCase,
     names_with_status,

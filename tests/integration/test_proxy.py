@@ -12,9 +12,9 @@ from twisted.internet.protocol import Protocol, ServerFactory
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.membership.events import OpenStream, StreamFailed
 from gossipchat.gossip.wire.memberlist import Ping
-from gossipchat.node.net.config import ProxyConfig
-from gossipchat.node.net.proxy import HEAD_START, MAX_RESPONSE_BYTES, Proxy
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.net.config import ProxyConfig
+from gossipchat.member.net.proxy import HEAD_START, MAX_RESPONSE_BYTES, Proxy
+from gossipchat.member.net.reactor import INodeReactor
 from tests.integration.harness import KEY, RecordingTransport, TransportTestCase
 
 

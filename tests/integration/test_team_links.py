@@ -13,10 +13,10 @@ from gossipchat.gossip.replication.events import (
     SeedReached,
 )
 from gossipchat.gossip.wire.frames import Batches, Close
-from gossipchat.node.net.connections import STRANGER_READ_BYTES, team_key
-from gossipchat.node.net.links.link import MAX_UNTRUSTED_BYTES
-from gossipchat.node.net.tls_screen import MAX_LINK_RECORDS
-from gossipchat.node.net.transfers import READ_BYTES, TransferManager
+from gossipchat.member.net.connections import STRANGER_READ_BYTES, team_key
+from gossipchat.member.net.links.link import MAX_UNTRUSTED_BYTES
+from gossipchat.member.net.tls_screen import MAX_LINK_RECORDS
+from gossipchat.node.services.durable_log.transfers import READ_BYTES, TransferManager
 from testbed.costly_tls import key_updates
 from tests.integration.harness import (
     KEY,

@@ -32,9 +32,9 @@ from gossipchat.gossip.wire.memberlist import (
     encode,
 )
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from gossipchat.node.net.connections import MAX_REPORTS_PER_SECOND
-from gossipchat.node.net.reactor import INodeReactor
-from gossipchat.node.net.transport import UdpPort
+from gossipchat.member.net.connections import MAX_REPORTS_PER_SECOND
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.net.transport import UdpPort
 from tests.integration.harness import (
     IPV4,
     IPV6,

@@ -20,7 +20,7 @@ from gossipchat.base.warnings import (
 )
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
 from testbed.deferreds import result_of

@@ -11,7 +11,7 @@ from twisted.python import usage
 
 from gossipchat.base.errors import ConfigError, RefusedError
 from gossipchat.base.system.platforms import default_data_dir
-from gossipchat.node.config.settings import TABLES, NodeSettings
+from gossipchat.member.config.settings import TABLES, NodeSettings
 from gossipchat.tap import COMMAND_LINE_OPTIONS, HELP_WIDTH, NodeOptions
 
 

@@ -41,8 +41,8 @@ from gossipchat.frontends.metrics import PATHS
 from gossipchat.frontends.web import webhooks
 from gossipchat.frontends.web.slack_payloads import parse_request
 from gossipchat.gossip.membership.events import Status
-from gossipchat.node.config.settings import TABLES, table_config
-from gossipchat.node.monitoring.metrics import STABLE_LABELS, NodeMetrics
+from gossipchat.member.config.settings import TABLES, table_config
+from gossipchat.member.monitoring.metrics import STABLE_LABELS, NodeMetrics
 from gossipchat.tap import COMMAND_LINE_OPTIONS
 from tools.generate.stable_api import (
     describe_field,

@@ -33,7 +33,7 @@ from gossipchat.chat.model.conversation import (
     parse_room,
 )
 from gossipchat.chat.model.room_view import RoomMember, RoomState
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.services.people.preferences import MuteTarget
 from gossipchat.node.times import iso_time
 from gossipchat.team.person import PersonChanged, PersonId

@@ -10,9 +10,9 @@ from gossipchat.api.requests.base import Done
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.base.errors import WaitTimeoutError
 from gossipchat.gossip.kv.rows import check_key, check_write
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.member.key_value import KeyValueService
-from gossipchat.node.member.kv_watch import KeyChange
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.key_value import KeyValueService
+from gossipchat.member.kv_watch import KeyChange
 
 HANDLERS = Handlers()
 

@@ -43,7 +43,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.chat.model.search_query import mark_matches, parse_query
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.times import parse_iso_time
 from gossipchat.store.messages.rows import Level

@@ -7,7 +7,7 @@ from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.base.errors import RefusedError
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.services.push import PushSubscription
 
 HANDLERS = Handlers()

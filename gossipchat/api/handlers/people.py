@@ -16,7 +16,7 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.conversation import DirectConversation, PublicRoom
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.gossip.membership.events import Status
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.services.team.host import WEB_UI_DISABLED, HostedLink
 from gossipchat.node.services.team.hosting import Hosting
 from gossipchat.node.times import iso_time

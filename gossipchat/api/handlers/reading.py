@@ -16,7 +16,7 @@ from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.attention import LastInput
 from gossipchat.node.services.messaging.outage_history import (
     contact_changes,

@@ -20,7 +20,7 @@ from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.conversation import PrivateRoom, Room, is_group
 from gossipchat.chat.model.room_view import RoomMember
-from gossipchat.node.async_utils import poll_until
+from gossipchat.member.async_utils import poll_until
 from gossipchat.node.services.webhooks import (
     IS_MISSING,
     URL_PATH,

@@ -37,7 +37,7 @@ from twisted.scripts.twistd import ServerOptions, runApp  # type: ignore[attr-de
 from zope.interface import implementer
 
 from gossipchat.apps.demo.nodes import HOST, PORT_STRIDE, SOURCE_PORTS
-from gossipchat.node.net.transport import UdpPort
+from gossipchat.member.net.transport import UdpPort
 
 STDIN_FD = 0
 

@@ -10,7 +10,7 @@ from gossipchat.api.chat_handlers import HANDLERS
 from gossipchat.api.streams import ItemStream
 from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.node.async_utils import Wakeup
+from gossipchat.member.async_utils import Wakeup
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
 

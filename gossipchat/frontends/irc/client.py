@@ -19,7 +19,7 @@ from gossipchat.frontends.irc.people import KnownPeople
 from gossipchat.frontends.irc.positions import Cursor, Positions
 from gossipchat.frontends.irc.relay import HealthNotices, MessageRelay
 from gossipchat.frontends.preauth_limits import Slot
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.people.accounts import Login, SessionKind
 from gossipchat.node.times import iso_time

@@ -25,10 +25,10 @@ from gossipchat.frontends.preauth_limits import (
     FrontendFactory,
     SlotLimits,
 )
+from gossipchat.member.config.settings import is_loopback
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import is_loopback
-from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.people.accounts import SessionKind
 
 if TYPE_CHECKING:

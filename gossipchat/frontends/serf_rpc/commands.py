@@ -19,16 +19,16 @@ from gossipchat.gossip.membership.events import Member, QueryReceived, QueryRepl
 from gossipchat.gossip.membership.serf.filters import search_regex
 from gossipchat.gossip.membership.serf.queries import PING_QUERY
 from gossipchat.gossip.wire.keyring import parse_key
-from gossipchat.node.async_utils import Unsubscribe
-from gossipchat.node.config.settings import is_event_type, matches_event
-from gossipchat.node.member.changes import (
+from gossipchat.member.async_utils import Unsubscribe
+from gossipchat.member.changes import (
     MEMBER_EVENTS,
     Change,
     MemberReaped,
     UserEvent,
 )
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.monitoring.log_events import LogLine
+from gossipchat.member.config.settings import is_event_type, matches_event
+from gossipchat.member.monitoring.log_events import LogLine
+from gossipchat.member.running import RunningMember
 
 MAX_STREAMS = 32
 """Maximum number of event streams on one connection."""

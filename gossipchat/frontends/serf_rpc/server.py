@@ -25,11 +25,11 @@ from gossipchat.frontends.serf_rpc import protocol
 from gossipchat.frontends.serf_rpc.commands import COMMANDS, RpcSession
 from gossipchat.frontends.serf_rpc.output import RpcOutput
 from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
-from gossipchat.node.async_utils import call_if_overdue
-from gossipchat.node.config.settings import is_loopback
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.listening import bound_address, listening_reactor
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.async_utils import call_if_overdue
+from gossipchat.member.config.settings import is_loopback
+from gossipchat.member.net.listening import bound_address, listening_reactor
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.running import RunningMember
 
 log = Logger()
 

@@ -51,8 +51,8 @@ from gossipchat.frontends.web.attachments import (
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.webhooks import WEBHOOK_PREFIX, WebhookRoutes
 from gossipchat.frontends.web.websocket import ApiSocket, WebSocketContext
+from gossipchat.member.config.settings import is_loopback
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import is_loopback
 
 STATIC_DIR = Path(__file__).with_name("static")
 

@@ -35,7 +35,7 @@ from gossipchat.chat.model.bodies import Notice
 from gossipchat.frontends.http import send_response, send_text
 from gossipchat.frontends.preauth_limits import Slot
 from gossipchat.frontends.web.slack_payloads import parse_request
-from gossipchat.node.async_utils import Wakeup
+from gossipchat.member.async_utils import Wakeup
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.webhooks import URL_PATH, Webhook
 

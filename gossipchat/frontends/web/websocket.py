@@ -32,9 +32,9 @@ from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.turns import PacedInput, Pacer
 from gossipchat.api.uploads import UploadRegistry
 from gossipchat.frontends.preauth_limits import Slot
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
+from gossipchat.member.net.connections import wall_ms
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.accounts import Login, SessionKind
 from gossipchat.team.person import PersonId
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 from gossipchat.base.errors import UsageError
 from gossipchat.gossip.wire.keyring import parse_key
-from gossipchat.node.config.settings import ALL_INTERFACES
+from gossipchat.member.config.settings import ALL_INTERFACES
 
 RENAMED_KEYS = {
     "node_name": "name",

@@ -9,7 +9,7 @@ from gossipchat.base.wording import list_names
 from gossipchat.gossip.log.clock import clamp_to_plausible
 from gossipchat.gossip.replication.events import LinkFault
 from gossipchat.gossip.replication.health import Blockage
-from gossipchat.node.monitoring.warning_list import MAX_WARNINGS
+from gossipchat.member.monitoring.warning_list import MAX_WARNINGS
 
 LIKELY_CAUSES = {
     LinkFault.REJECTED: (

@@ -42,8 +42,8 @@ from gossipchat.gossip.membership.events import (
 )
 from gossipchat.gossip.replication.events import ForkSeen
 from gossipchat.gossip.routing.events import ReachabilityChanged
-from gossipchat.node.async_utils import Unsubscribe, Watchers
-from gossipchat.node.monitoring.warning_list import WarningChange
+from gossipchat.member.async_utils import Unsubscribe, Watchers
+from gossipchat.member.monitoring.warning_list import WarningChange
 
 log = Logger("gossipchat")
 

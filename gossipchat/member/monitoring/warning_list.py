@@ -17,8 +17,8 @@ from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRa
 from gossipchat.gossip.membership.events import MemberChanged, Status
 from gossipchat.gossip.replication.events import ForkSeen
 from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
-from gossipchat.node.async_utils import CoalescedCall, Watchers
-from gossipchat.node.monitoring.flapping import FlapDetector
+from gossipchat.member.async_utils import CoalescedCall, Watchers
+from gossipchat.member.monitoring.flapping import FlapDetector
 
 CHECK_INTERVAL = 5.0
 """Seconds between checks of the sources. Each request for the status also checks."""

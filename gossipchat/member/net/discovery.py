@@ -41,14 +41,14 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import Address, AuthorKey
 from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.node.net.addresses import (
+from gossipchat.member.net.addresses import (
     ANY_ADDRESS,
     NetworkInterface,
     interfaces_for,
     udp_socket,
 )
-from gossipchat.node.net.connections import NetContext
-from gossipchat.node.net.transport import UdpPort
+from gossipchat.member.net.connections import NetContext
+from gossipchat.member.net.transport import UdpPort
 
 log = Logger("gossipchat")
 

@@ -25,7 +25,7 @@ from gossipchat.gossip.wire.frames import (
     encode_frame,
     take_frame,
 )
-from gossipchat.node.net.connections import NetContext, TcpConnection
+from gossipchat.member.net.connections import NetContext, TcpConnection
 
 JOIN_MARKER = b"J"
 """The first byte of a join connection. Neither TLS nor memberlist starts with it."""

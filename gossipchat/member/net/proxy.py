@@ -20,9 +20,9 @@ from twisted.python.win32 import formatError
 
 from gossipchat.base.errors import UnreachableError
 from gossipchat.base.types import Address, BoundedDict
-from gossipchat.node.net.addresses import resolve
-from gossipchat.node.net.config import ProxyConfig
-from gossipchat.node.net.reactor import INodeReactor, connect_tcp
+from gossipchat.member.net.addresses import resolve
+from gossipchat.member.net.config import ProxyConfig
+from gossipchat.member.net.reactor import INodeReactor, connect_tcp
 
 HEAD_START = 0.25
 """Seconds by which the direct attempt precedes the tunnel, unless the previous

@@ -19,7 +19,7 @@ from gossipchat.base.types import Address
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.wire.memberlist import Err, Message, PushPull
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
-from gossipchat.node.net.connections import NetContext, TcpConnection
+from gossipchat.member.net.connections import NetContext, TcpConnection
 
 LARGE_PUSH_PULL_MEMBERS = 512
 """A push/pull with at least this many members is encoded in a thread, because encoding

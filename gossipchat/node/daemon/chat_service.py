@@ -6,11 +6,11 @@ import sys
 from pathlib import Path
 
 from gossipchat.base.system.platforms import default_data_dir
-from gossipchat.node.async_utils import CoalescedCall
+from gossipchat.member.async_utils import CoalescedCall
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.saved_state import MemberStorage
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.daemon.service import MemberService
-from gossipchat.node.member.saved_state import MemberStorage
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.team.enrollment import OwnerServices
 from gossipchat.node.services.team.new_server import NewServer

@@ -22,18 +22,18 @@ from gossipchat.base.errors import UsageError
 from gossipchat.base.memory import MIB, MemoryCap, text_size
 from gossipchat.base.system.platforms import DATA_DIR_ENV_VAR
 from gossipchat.gossip.membership.events import Member, QueryReceived
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.config.settings import EventHandler
-from gossipchat.node.member.changes import (
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.changes import (
     MEMBER_EVENTS,
     Change,
     ChangeKind,
     MemberReaped,
     UserEvent,
 )
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.monitoring.log_events import escape_unprintable
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.config.settings import EventHandler
+from gossipchat.member.monitoring.log_events import escape_unprintable
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.running import RunningMember
 
 log = Logger()
 

@@ -5,8 +5,8 @@ import os
 from gossipchat.base.errors import DecodeError, RefusedError
 from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
 from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.datadir.state_files import read_file, write_file
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.state_files import read_file, write_file
 from gossipchat.node.datadir.team_files import newer_team_error, read_team
 from gossipchat.team.roster.statements import RosterStatement, Team
 from gossipchat.team.stored import StoredTeam

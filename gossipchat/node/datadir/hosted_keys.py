@@ -6,7 +6,7 @@ from typing import Literal
 from msgspec import Struct
 
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
-from gossipchat.node.datadir.state_files import read_file
+from gossipchat.member.state_files import read_file
 from gossipchat.team.identity.hosted import HostedKeys
 from gossipchat.team.roster.evaluation import TeamRoster
 

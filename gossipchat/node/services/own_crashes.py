@@ -14,8 +14,12 @@ from twisted.python.failure import Failure
 
 from gossipchat.base.errors import StoreError
 from gossipchat.base.system.data_files import CRASHES_FILE
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.monitoring.flapping import FLAP_COUNT, FLAP_WINDOW, STEADY_SECONDS
+from gossipchat.member.monitoring.flapping import (
+    FLAP_COUNT,
+    FLAP_WINDOW,
+    STEADY_SECONDS,
+)
+from gossipchat.member.running import RunningMember
 
 
 class _Crashes(Struct, frozen=True, kw_only=True):

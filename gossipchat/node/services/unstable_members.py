@@ -16,9 +16,9 @@ from msgspec.structs import replace
 from gossipchat.base.types import AuthorKey, BoundedDict, NodeName
 from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.node.async_utils import CoalescedCall, Watchers
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.monitoring.flapping import FlapDetector
+from gossipchat.member.async_utils import CoalescedCall, Watchers
+from gossipchat.member.monitoring.flapping import FlapDetector
+from gossipchat.member.running import RunningMember
 
 WITNESS_INTERVAL = 2.0
 """Seconds for which a member must stay lost after a witness has answered. When this

@@ -38,10 +38,10 @@ from gossipchat.base.warnings import (
 from gossipchat.chat.model.bodies import Notice
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
-from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.datadir.state_files import read_file
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.async_utils import CoalescedCall, deferred
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.running import RunningMember
+from gossipchat.member.state_files import read_file
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.revocations import Revocations

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from gossipchat.base.errors import DecodeError, UsageError
+from gossipchat.base.system.database_errors import corruption_error
 from gossipchat.base.types import AuthorKey, EntryId, FeedId, Reference
 from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.model.bodies import Edit, Written
@@ -29,7 +30,6 @@ from gossipchat.store.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.engine.errors import corruption_error
 from gossipchat.store.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,

@@ -13,11 +13,11 @@ from math import inf
 from typing import Any
 
 from gossipchat.base.errors import StoreError
+from gossipchat.base.system.database_errors import ERROR_MESSAGES, error_code
 from gossipchat.chat.core.events import NewsExpired
 from gossipchat.gossip.replication.events import BatchesErased, FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.engine.database import set_mark
-from gossipchat.store.engine.errors import ERROR_MESSAGES, error_code
 from gossipchat.store.messages import search
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.messages.search import INDEX_STEP

@@ -20,7 +20,7 @@ from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.memberlist import OUR_VSN, NodeState, PushPull
 from gossipchat.gossip.wire.serf import encode_tags
 from gossipchat.gossip.wire.streams import encode_stream
-from gossipchat.node.net.links.handshake import (
+from gossipchat.member.net.links.handshake import (
     certificate_key,
     export_session_secret,
     hello_mac,

@@ -15,7 +15,7 @@ from gossipchat.client import Client
 from gossipchat.client.connection import WINDOW_BYTES
 from gossipchat.client.files import upload_file
 from gossipchat.gossip.wire import frames
-from gossipchat.node.net.connections import team_key
+from gossipchat.member.net.connections import team_key
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.nat import NatLab
 from testbed.lab.remote_team import RemoteTeam, Uplink, deliver, wait_for_message

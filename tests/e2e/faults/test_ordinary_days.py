@@ -12,7 +12,7 @@ from random import Random, randrange
 
 import pytest
 
-from gossipchat.node.monitoring.flapping import FLAP_COUNT, STEADY_SECONDS
+from gossipchat.member.monitoring.flapping import FLAP_COUNT, STEADY_SECONDS
 from testbed.lab import Row
 from testbed.lab.nat import NatLab
 from testbed.lab.push import PushService

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 
 from gossipchat.base.types import NOTICEABLE_DELAY_MS
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.net.connections import wall_ms
 from gossipchat.node.times import iso_time
 from testbed.lab import NodeProcess
 from testbed.lab.namespaces import NamespaceLab

@@ -11,7 +11,7 @@ from OpenSSL import SSL
 
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.gossip.wire import frames
-from gossipchat.node.net.links.handshake import (
+from gossipchat.member.net.links.handshake import (
     LINK_VERSION,
     certificate_key,
     export_session_secret,

@@ -11,9 +11,9 @@ from gossipchat.gossip.wire import frames
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, Dead, encode
 from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.node.datadir.data_dir import read_identity
+from gossipchat.member.data_dir import read_identity
+from gossipchat.member.net.connections import team_key
 from gossipchat.node.datadir.team_files import read_team
-from gossipchat.node.net.connections import team_key
 from gossipchat.team.roster.statements import Team
 from gossipchat.team.sync.keys import ClusterKey
 from testbed.lab import NodeProcess

@@ -7,7 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.wire import frames
-from gossipchat.node.net.connections import team_key
+from gossipchat.member.net.connections import team_key
 from gossipchat.team.roster.statements import (
     DeviceList,
     FormerDevice,

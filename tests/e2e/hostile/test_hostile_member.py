@@ -22,7 +22,7 @@ from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.node.datadir.data_dir import read_encryption_key
+from gossipchat.member.data_dir import read_encryption_key
 from testbed.lab import Follower, Lab, NodeProcess
 from testbed.lab.irc import WITH_IRC, irc_port, new_password
 from testbed.lab.versions import use_version

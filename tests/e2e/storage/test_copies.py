@@ -15,7 +15,7 @@ import pytest
 
 from gossipchat.base.types import EntryId
 from gossipchat.gossip.log.feed import Author, FeedEnd
-from gossipchat.node.datadir.data_dir import read_identity
+from gossipchat.member.data_dir import read_identity
 from gossipchat.store.log.local_feed import renew_marker
 from testbed.lab import Lab, NodeProcess, loopback_host
 from testbed.lab.invites import found_team, invite

@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import RECOVERY_KEY_FILE
 from gossipchat.client.files import upload_file
+from gossipchat.member.state_files import write_file
 from gossipchat.node.datadir.recovery_key import format_recovery_key
-from gossipchat.node.datadir.state_files import write_file
 from gossipchat.team.roster.statements import TeamRank
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone

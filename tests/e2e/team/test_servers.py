@@ -22,7 +22,7 @@ from gossipchat.gossip.wire.frames import (
     encode_frame,
     take_frame,
 )
-from gossipchat.node.net.joins import JOIN_MARKER
+from gossipchat.member.net.joins import JOIN_MARKER
 from gossipchat.team.joining.join_code import JoinCode
 from gossipchat.team.joining.join_messages import (
     DenialReason,

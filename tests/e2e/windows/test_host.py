@@ -46,8 +46,8 @@ import socket, struct
 from twisted.internet import protocol, reactor
 from twisted.logger import capturedLogs
 from gossipchat.frontends.listening import listen_for_frontend
-from gossipchat.node.datadir.frontend_addresses import FrontendAddresses
-from gossipchat.node.datadir.state_files import StateFiles
+from gossipchat.member.frontend_addresses import FrontendAddresses
+from gossipchat.member.state_files import StateFiles
 addresses = FrontendAddresses(StateFiles(None, reactor, None))
 factory = protocol.Factory.forProtocol(protocol.Protocol)
 for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):

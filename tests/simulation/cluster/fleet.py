@@ -23,14 +23,14 @@ from gossipchat.gossip.wire.memberlist import (
     UserMessage,
     decode,
 )
-from gossipchat.node.member.changes import (
+from gossipchat.member.changes import (
     LIVE_STATUSES,
     Change,
     ChangeKind,
     ChangeTracker,
     MemberReaped,
 )
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.disk import SimulatedDisk
 from tests.deploys import AGENT, JOBS, SEED, TIME_LIMIT, WORKER, Fleet, Run, Style, View

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from gossipchat.node.member.driver import STALL_THRESHOLD
+from gossipchat.member.driver import STALL_THRESHOLD
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.cpu import Cpu
 from testbed.simulator.host import Host, Process

@@ -20,7 +20,7 @@ from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
 from gossipchat.gossip.log.batch import sign_batch, verify_batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.replication.config import ReplicationConfig
-from gossipchat.node.peer import Peer
+from gossipchat.member.peer import Peer
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.disk import SimulatedDisk
 from tests.simulation.builders import start_cluster

@@ -15,7 +15,7 @@ from gossipchat.gossip.replication.health import Blockage
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.datagrams import DatagramMessage
 from gossipchat.gossip.wire.frames import Batches
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.delivery_scenarios import LONG_TEXT, TUNNEL_LIMIT
 from testbed.simulator.network import NetworkConditions

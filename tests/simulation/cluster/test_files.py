@@ -21,7 +21,7 @@ from gossipchat.chat.files.reference import MAX_BLOCK_BYTES, FileRef
 from gossipchat.chat.files.replicas import FIRST_AUDIT_DELAY
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.wire.frames import SegmentAck, TransferSegment
-from gossipchat.node.peer import Event
+from gossipchat.member.peer import Event
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.network import Bottleneck, NetworkConditions
 from testbed.simulator.teams import SimulatedTeam

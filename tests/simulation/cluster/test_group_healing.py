@@ -11,7 +11,7 @@ from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.replication.overlay import REDIALING_MEMBERS, STALL_TIMEOUT
 from gossipchat.gossip.wire.frames import Claims
 from gossipchat.gossip.wire.memberlist import PushPull
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.experiments import LAB_NETWORK
 from testbed.simulator.teams import SimulatedTeam

@@ -1,7 +1,7 @@
 """Count what a join makes the other members do."""
 
 from gossipchat.gossip.membership.events import PersistMember
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 

@@ -8,7 +8,7 @@ from gossipchat.gossip.membership.events import SendPacket
 from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.wire.datagrams import DatagramMessage
 from gossipchat.gossip.wire.memberlist import decode
-from gossipchat.node.peer import Effect
+from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.invariants import entries_match
 

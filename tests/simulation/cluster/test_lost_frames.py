@@ -33,7 +33,7 @@ NOT_SIMULATED = (
     frames.LinkAck,
     frames.UnknownFrame,
 )
-"""``gossipchat.node.net.links`` handles these frames. It times out the handshake,
+"""``gossipchat.member.net.links`` handles these frames. It times out the handshake,
 treats a missing ``Close`` as a broken link and sends ``Clock`` periodically.
 ``LinkAck`` stands in for TCP's acknowledgments."""
 

@@ -13,7 +13,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
-from gossipchat.node.monitoring.log_events import EventLog
+from gossipchat.member.monitoring.log_events import EventLog
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK
 from testbed.simulator.trace import PACKET, Trace

@@ -24,7 +24,7 @@ from gossipchat.chat.model.bodies import Edit, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
 from gossipchat.gossip.membership.events import Status
-from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.member.async_utils import Unsubscribe, Watchers
 from gossipchat.team.person import PersonId
 from tests.fakes import FakeNode
 from tests.unit.api.builders import (

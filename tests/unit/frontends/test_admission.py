@@ -21,7 +21,7 @@ from gossipchat.frontends.preauth_limits import (
     SlotLimits,
     source_of,
 )
-from gossipchat.node.net.connections import STRANGER_READ_BYTES
+from gossipchat.member.net.connections import STRANGER_READ_BYTES
 
 ATTACKER = "203.0.113.1"
 COLLEAGUE = "198.51.100.1"

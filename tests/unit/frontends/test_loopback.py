@@ -35,7 +35,7 @@ from gossipchat.frontends.socket import (
     OVERFLOW_TIMEOUT,
     LoopbackFrontend,
 )
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.net.reactor import INodeReactor
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
 from tests.reactors import reactor

@@ -27,7 +27,7 @@ from gossipchat.library.subscriptions import (
     StopNotice,
     TwistedSubscription,
 )
-from gossipchat.node.async_utils import Watchers, deferred
+from gossipchat.member.async_utils import Watchers, deferred
 from tests.unit.node.builders import logging_failures, outcome
 
 MAX_UNREAD = MAX_UNREAD_BYTES // ITEM_BYTES

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from gossipchat.node.async_utils import Signal, Watchers
+from gossipchat.member.async_utils import Signal, Watchers
 from tests.unit.node.builders import logging_failures
 
 

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.node.member.changes import (
+from gossipchat.member.changes import (
     Change,
     ChangeKind,
     ChangeTracker,

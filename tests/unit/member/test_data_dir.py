@@ -20,7 +20,7 @@ from gossipchat.gossip.membership.events import (
 )
 from gossipchat.gossip.membership.remembered import MAX_DEPARTED, MAX_MEMBERS
 from gossipchat.gossip.wire.keyring import KeyRing, format_key, format_keyring_file
-from gossipchat.node.datadir.data_dir import (
+from gossipchat.member.data_dir import (
     WRITE_DELAY,
     KeyringManager,
     MemberFile,
@@ -28,7 +28,7 @@ from gossipchat.node.datadir.data_dir import (
     read_identity,
     read_keyring,
 )
-from gossipchat.node.datadir.state_files import replace_file
+from gossipchat.member.state_files import replace_file
 from gossipchat.store.store import Store
 from testbed.inline import inline_files
 from tests.privileges import requires_other_users

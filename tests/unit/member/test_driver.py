@@ -32,7 +32,7 @@ from gossipchat.gossip.replication.events import (
     LinkEnded,
     SendFrames,
 )
-from gossipchat.node.member.driver import (
+from gossipchat.member.driver import (
     SETTLE_TIMEOUT,
     STOPPING,
     Driver,

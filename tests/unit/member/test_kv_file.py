@@ -11,7 +11,7 @@ from gossipchat.base.errors import StoreError
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
 from gossipchat.gossip.wire.frames import Row
-from gossipchat.store.kv_file import KeyValueFile
+from gossipchat.member.kv_file import KeyValueFile
 from tests.unit.gossip.kv.builders import row
 
 PAGE = 4096

@@ -3,8 +3,8 @@
 from twisted.internet.task import Clock
 
 from gossipchat.gossip.kv.table import MAX_EXPIRIES_PER_STEP, Table
-from gossipchat.node.async_utils import Watchers
-from gossipchat.node.member.kv_watch import (
+from gossipchat.member.async_utils import Watchers
+from gossipchat.member.kv_watch import (
     MAX_PASSING_KEYS,
     PAGE_SIZE,
     KeyChange,

@@ -11,7 +11,7 @@ from twisted.logger import capturedLogs, formatEvent
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import SEED_UNAVAILABLE
-from gossipchat.node.member.seeds import (
+from gossipchat.member.seeds import (
     ADDRESS_CHECK_INTERVAL,
     MAX_RETRY_DELAY,
     MAX_RETRY_DELAY_WHEN_ALONE,

@@ -19,7 +19,7 @@ from gossipchat.base.system.data_files import (
     DataFile,
     IfDamaged,
 )
-from gossipchat.node.datadir.state_files import RETRY_DELAY, StateFiles, read_file
+from gossipchat.member.state_files import RETRY_DELAY, StateFiles, read_file
 from tests.unit.node.builders import outcome
 
 

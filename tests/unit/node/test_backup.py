@@ -13,9 +13,9 @@ import pytest
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.gossip.kv.events import Marks, SaveRows
 from gossipchat.gossip.wire.frames import FOREVER, Row
+from gossipchat.member import kv_file
+from gossipchat.member.data_dir import read_identity
 from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
-from gossipchat.node.datadir.data_dir import read_identity
-from gossipchat.store import kv_file
 from gossipchat.store.engine.database import SCHEMA_VERSION, connect
 from tests.unit.store.builders import WALL, open_store
 

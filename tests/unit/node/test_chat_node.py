@@ -19,9 +19,12 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.gossip.effects import BackfillRequest, Gap, MemberForgotten
 from gossipchat.gossip.membership.events import Member, MemberChanged, Status
-from gossipchat.node.member.changes import Change
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.monitoring.status import STATUS_POLL_INTERVAL, STATUS_REFRESH_DELAY
+from gossipchat.member.changes import Change
+from gossipchat.member.monitoring.status import (
+    STATUS_POLL_INTERVAL,
+    STATUS_REFRESH_DELAY,
+)
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.messaging.conversations import MIN_REFRESH_INTERVAL
 from gossipchat.node.services.messaging.messages import (
     BACKFILL_STALL_TIMEOUT,

@@ -13,12 +13,12 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import DecodeError, StoreError
+from gossipchat.base.system.database_errors import to_store_error
 from gossipchat.base.types import EntryId
 from gossipchat.chat.core.events import JudgeActions, News, Persist, Persisted, Revealed
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Segment
-from gossipchat.store.engine.errors import to_store_error
 from gossipchat.store.messages.amendments import read_message
 from gossipchat.store.messages.conversations import summarize_conversations
 from gossipchat.store.store import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Store

@@ -21,7 +21,7 @@ from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.wording import shorten
 from gossipchat.frontends.tls import generate_key_pem
-from gossipchat.node.net.addresses import canonical_ip
+from gossipchat.member.net.addresses import canonical_ip
 
 REQUEST_TIMEOUT = 30
 

@@ -39,11 +39,11 @@ from gossipchat.frontends.web.certificates.schedule import (
     RenewalSchedule,
     Validity,
 )
-from gossipchat.node.datadir.state_files import read_file, write_file
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.daemon_thread import call_in_daemon_thread
-from gossipchat.node.net.transport import ThrottledTcpPort
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.net.daemon_thread import call_in_daemon_thread
+from gossipchat.member.net.transport import ThrottledTcpPort
+from gossipchat.member.running import RunningMember
+from gossipchat.member.state_files import read_file, write_file
 
 if TYPE_CHECKING:
     from gossipchat.frontends.web.certificates.authority import Authority

@@ -10,7 +10,7 @@ from __future__ import annotations
 from math import inf
 
 from gossipchat.gossip.wire.frames import Clock
-from gossipchat.node.net.connections import NetContext
+from gossipchat.member.net.connections import NetContext
 
 MAX_CLOCK_ROUND_TRIP = 2.0
 """Maximum round-trip time, in seconds, for a clock measurement to be accepted."""

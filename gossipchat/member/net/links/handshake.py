@@ -22,8 +22,8 @@ from gossipchat.gossip.wire.frames import (
     Hello,
     take_frame,
 )
-from gossipchat.node.net.connections import NetContext, team_key
-from gossipchat.node.net.tls_screen import LINK_CIPHER_SUITE, LinkScreen
+from gossipchat.member.net.connections import NetContext, team_key
+from gossipchat.member.net.tls_screen import LINK_CIPHER_SUITE, LinkScreen
 
 LINK_VERSION = 9
 """The version of the link protocol, which is sent in the hello frame."""

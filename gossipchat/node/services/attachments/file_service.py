@@ -38,9 +38,9 @@ from gossipchat.chat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.async_utils import CoalescedCall, Signal, Watchers, deferred
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.async_utils import CoalescedCall, Signal, Watchers, deferred
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.attachments.uploads import Upload
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.store.files.file_records import (

@@ -23,8 +23,8 @@ from gossipchat.chat.model.attachments import (
     image_type_of,
 )
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.store.files.file_store import FileDraft, FileStore
 from gossipchat.team.person import PersonId
 

@@ -35,26 +35,26 @@ from gossipchat.gossip.replication.events import FloorRaised
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.routing.machine import Routing
 from gossipchat.gossip.routing.transfers import TransferRoutes
-from gossipchat.node.async_utils import call_in_worker, deferred, poll_until
-from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.datadir.data_dir import SpareMemberFile, read_encryption_key
-from gossipchat.node.datadir.default_handle import default_handle, personal_login
-from gossipchat.node.datadir.hosted_keys import read_hosted_keys
-from gossipchat.node.datadir.state_files import StateFiles
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.member.saved_state import LogMachines, Remembered, StorageReport
-from gossipchat.node.monitoring.status import (
+from gossipchat.member.async_utils import call_in_worker, deferred, poll_until
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.data_dir import SpareMemberFile, read_encryption_key
+from gossipchat.member.monitoring.status import (
     file_warnings,
     limit_warnings,
     refusal_warnings,
     removed_author_warnings,
     retention_warnings,
 )
-from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.transfers import TransferManager
-from gossipchat.node.net.transport import Transport
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.net.transport import Transport
+from gossipchat.member.running import RunningMember
+from gossipchat.member.saved_state import LogMachines, Remembered, StorageReport
+from gossipchat.member.state_files import StateFiles
+from gossipchat.node.datadir.default_handle import default_handle, personal_login
+from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.node.services.durable_log.maintenance import StoreMaintenance
+from gossipchat.node.services.durable_log.transfers import TransferManager
 from gossipchat.store.messages.broadcasts import has_messages_after
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.store import Store

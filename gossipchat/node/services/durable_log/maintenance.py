@@ -25,10 +25,10 @@ from gossipchat.gossip.replication.events import (
     Salvaged,
     UptimeCounted,
 )
-from gossipchat.node.async_utils import call_in_worker
-from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.reactor import INodeReactor
-from gossipchat.node.peer import Event
+from gossipchat.member.async_utils import call_in_worker
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.peer import Event
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, salvage_arrivals, write_arrivals
 from gossipchat.store.store import Store

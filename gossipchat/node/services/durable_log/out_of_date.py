@@ -20,9 +20,9 @@ from gossipchat.base.errors import ConfirmationNeededError
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.wording import format_duration, join_with_and, pluralize
 from gossipchat.gossip.replication.events import CompareLogs
-from gossipchat.node.async_utils import poll_until
-from gossipchat.node.member.changes import LIVE_STATUSES
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.async_utils import poll_until
+from gossipchat.member.changes import LIVE_STATUSES
+from gossipchat.member.running import RunningMember
 
 if TYPE_CHECKING:  # A node without chat uses this module, and loads no chat code.
     from gossipchat.node.services.people.directory import PeopleService

@@ -5,8 +5,8 @@ from collections.abc import Collection, Set
 from gossipchat.base.types import AuthorKey, batched
 from gossipchat.chat.core.events import RevokeRequest
 from gossipchat.chat.model.entries import MAX_IDS_PER_REVOCATION
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.people.revocations import RevocationFeed
 

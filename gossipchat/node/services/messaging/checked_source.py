@@ -8,7 +8,7 @@ from typing import Protocol, TypeVar
 
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.store.messages.reader import Reader

@@ -12,7 +12,7 @@ from gossipchat.chat.model.conversation import (
     parse_conversation,
 )
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.team.identity.people import People

@@ -35,7 +35,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.room_view import RoomState
-from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.conversation_names import ConversationNames
 from gossipchat.node.services.messaging.messages import MessageService

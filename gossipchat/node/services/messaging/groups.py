@@ -17,7 +17,7 @@ from gossipchat.chat.model.conversation import (
     is_group,
 )
 from gossipchat.chat.model.room_view import PrivateRoomView
-from gossipchat.node.async_utils import Signal
+from gossipchat.member.async_utils import Signal
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import PersonId

@@ -14,7 +14,7 @@ from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import ALL_TIME, parse_query
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import (
     MAX_PAGE_SIZE,

@@ -32,9 +32,9 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.effects import BackfillRequest, Gap
-from gossipchat.node.async_utils import Signal, deferred
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.async_utils import Signal, deferred
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.running import RunningMember
 from gossipchat.store.messages.pages import gaps_in, read_history
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.messages.rows import Level

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from gossipchat.base.errors import RefusedError
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.conversation_names import ConversationNames
 from gossipchat.node.services.messaging.conversations import ConversationList

@@ -26,7 +26,7 @@ from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.notification_info import NotificationInfo
 from gossipchat.chat.model.spans import mentioned_people
-from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.attention import Attention, is_for_person
 from gossipchat.node.services.messaging.conversations import ConversationList

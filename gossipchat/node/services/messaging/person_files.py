@@ -12,7 +12,7 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.file_status import FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.attachments.file_service import FileService
 from gossipchat.node.services.attachments.uploads import Upload
 from gossipchat.node.services.messaging.access import Access

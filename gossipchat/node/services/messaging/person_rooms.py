@@ -11,7 +11,7 @@ from gossipchat.chat.core.events import PrivateRoomChanged, RuleChanged
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room, is_group
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.model.rules import RoomRules, Rule, RuleKey
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import CheckedSource
 from gossipchat.node.services.messaging.rooms import RoomService

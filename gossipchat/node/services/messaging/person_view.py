@@ -7,7 +7,7 @@ from typing import Protocol, TypeVar
 
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.services.attachments.file_service import FileService
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.attention import Attention

@@ -23,7 +23,7 @@ from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.conversations import ConversationList
 from gossipchat.node.services.messaging.messages import MessageService

@@ -34,8 +34,8 @@ from gossipchat.chat.model.conversation import LOBBY, PrivateRoom, PublicRoom, R
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
 from gossipchat.chat.private_rooms.room_actions import changes_members
-from gossipchat.node.async_utils import Signal, deferred
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.async_utils import Signal, deferred
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.out_of_date import (
     catch_up,
     describe_discarding,

@@ -39,7 +39,7 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.chat.model.entries import MAX_TOKEN_CHARACTERS, MAX_WAITED_MS
 from gossipchat.chat.model.markup.mentions import has_at_sign
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import CheckedSource
 from gossipchat.node.services.messaging.history import PersonHistory

@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from gossipchat.base.errors import StoreError
 from gossipchat.chat.model.conversation import Conversation, NotifyLevel, PublicRoom
-from gossipchat.node.async_utils import deferred
+from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import CheckedSource
 from gossipchat.node.services.messaging.conversations import ConversationList

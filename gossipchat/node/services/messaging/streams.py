@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from gossipchat.chat.core.events import DeliverNews, PersonTyping, ReceiptChanged
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.message import ChatMessage, Expiries, StreamPosition
-from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.member.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import (
     MAX_PAGE_SIZE,

@@ -31,8 +31,8 @@ from twisted.internet.defer import Deferred
 from gossipchat.base.errors import RefusedError, StoreError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.warnings import PASSWORD_EXPOSED, Problem
-from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
-from gossipchat.node.datadir.state_files import StateFiles, read_file
+from gossipchat.member.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.member.state_files import StateFiles, read_file
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.team.identity.local_names import IS_A_SERVER

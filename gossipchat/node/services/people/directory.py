@@ -18,7 +18,7 @@ from gossipchat.chat.model.presence_types import (
     SessionsChanged,
     SessionState,
 )
-from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.member.async_utils import Unsubscribe, Watchers
 from gossipchat.node.services.people.server_names import server_names
 from gossipchat.team.identity.statements import AnnouncedWebhook, ServerProfile
 from gossipchat.team.person import (

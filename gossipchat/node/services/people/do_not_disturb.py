@@ -17,8 +17,8 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.base.errors import UsageError, short_repr
 from gossipchat.base.system.local_time import find_zone, local_time, local_zone_name
 from gossipchat.chat.model.do_not_disturb_info import DoNotDisturbInfo
-from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.member.net.connections import wall_ms
 from gossipchat.node.services.people.choices import Choice, Choices, Target
 from gossipchat.node.times import iso_time
 from gossipchat.team.person import PersonId

@@ -14,7 +14,7 @@ from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import CHOICES_FILE
 from gossipchat.chat.core.shared_items import HeldItem
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.node.datadir.state_files import StateFiles
+from gossipchat.member.state_files import StateFiles
 from gossipchat.node.services.people.choices import (
     MUTED,
     UNREAD_FROM,

@@ -33,7 +33,7 @@ from gossipchat.chat.core.shared_items import (
     SharedItem,
 )
 from gossipchat.chat.model.conversation import Conversation
-from gossipchat.node.async_utils import CoalescedCall, deferred
+from gossipchat.member.async_utils import CoalescedCall, deferred
 from gossipchat.node.services.people.preferences import Preferences
 from gossipchat.store.messages.reader import Reader
 from gossipchat.store.reading.read_sets import set_devices, unshared_pages

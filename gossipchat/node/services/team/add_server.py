@@ -12,8 +12,8 @@ from twisted.internet.task import deferLater
 from gossipchat.base.errors import DecodeError, PeerError, RefusedError
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.joins import send_invite_query
+from gossipchat.member.net.joins import send_invite_query
+from gossipchat.member.running import RunningMember
 from gossipchat.team.joining.inviter import Inviter
 from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
 from gossipchat.team.joining.join_messages import (

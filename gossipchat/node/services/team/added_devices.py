@@ -6,7 +6,7 @@ from typing import NamedTuple
 from gossipchat.base import warnings
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.net.connections import wall_ms
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.team.roster_text import RosterText
 from gossipchat.team.person import PersonId

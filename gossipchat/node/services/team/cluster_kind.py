@@ -2,7 +2,7 @@
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.system.data_files import SAVED_OPTIONS_FILE
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.running import RunningMember
 from gossipchat.team.admission_mode import AdmissionMode
 
 

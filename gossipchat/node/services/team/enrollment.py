@@ -45,19 +45,19 @@ from gossipchat.base.types import (
     escape_invisible,
     split_host_port,
 )
-from gossipchat.node.async_utils import Signal, deferred
-from gossipchat.node.config.settings import (
+from gossipchat.member.async_utils import Signal, deferred
+from gossipchat.member.config.settings import (
     ALL_INTERFACES,
     NodeSettings,
     is_loopback,
 )
-from gossipchat.node.datadir.data_dir import Identity, read_encryption_key
+from gossipchat.member.data_dir import Identity, read_encryption_key
+from gossipchat.member.net.addresses import canonical_ip
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.data_switch import commit_switch, next_former_directory
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.datadir.team_files import encode_team
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.addresses import canonical_ip
-from gossipchat.node.net.connections import wall_ms
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.cluster_kind import (
     admission_mode_of,

@@ -20,9 +20,9 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.events import AddHostedDevice
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.wire.frames import Key
-from gossipchat.node.async_utils import deferred, poll_until
+from gossipchat.member.async_utils import deferred, poll_until
+from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
-from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.people.accounts import Accounts
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.revocations import remote_creator

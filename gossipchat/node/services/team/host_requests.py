@@ -29,8 +29,8 @@ from gossipchat.chat.model.entries import Bytes32, try_decode
 from gossipchat.gossip.log.batch import SIGNATURE_BYTES, is_valid_signature
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.wire.frames import Key
-from gossipchat.node.async_utils import Signal, deferred
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.async_utils import Signal, deferred
+from gossipchat.member.running import RunningMember
 from gossipchat.team.encryption_keys import seal
 from gossipchat.team.person import PersonId
 

@@ -15,8 +15,8 @@ from gossipchat.base.errors import (
     RefusedError,
 )
 from gossipchat.base.types import AuthorKey
-from gossipchat.node.async_utils import deferred, poll_until
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.async_utils import deferred, poll_until
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.team.host import (

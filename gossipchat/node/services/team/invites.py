@@ -31,12 +31,12 @@ from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import IPV6_TAG
 from gossipchat.gossip.wire.frames import MAX_INVITE_REPLY_BYTES
 from gossipchat.gossip.wire.keyring import KeyRing
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.config.settings import is_loopback
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.addresses import canonical_ip, external_addresses
-from gossipchat.node.net.connections import wall_ms
-from gossipchat.node.net.discovery import invite_keyring
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.config.settings import is_loopback
+from gossipchat.member.net.addresses import canonical_ip, external_addresses
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.net.discovery import invite_keyring
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.out_of_date import catch_up_before_linking
 from gossipchat.node.services.people.revocations import Revocations
 from gossipchat.node.services.team.cluster_kind import (

@@ -13,10 +13,10 @@ from twisted.logger import Logger
 from gossipchat.base.errors import DecodeError, PeerError, RefusedError
 from gossipchat.base.types import Address
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
-from gossipchat.node.net.addresses import ANY_ADDRESS, external_addresses
-from gossipchat.node.net.connections import NetContext
-from gossipchat.node.net.discovery import search_for_inviter
-from gossipchat.node.net.joins import send_invite_query
+from gossipchat.member.net.addresses import ANY_ADDRESS, external_addresses
+from gossipchat.member.net.connections import NetContext
+from gossipchat.member.net.discovery import search_for_inviter
+from gossipchat.member.net.joins import send_invite_query
 from gossipchat.team.joining.join_code import MAX_CODE_ADDRESSES, JoinCode
 from gossipchat.team.joining.join_messages import (
     DenialReason,

@@ -22,9 +22,9 @@ from gossipchat.base.token_bucket import TokenBucket
 from gossipchat.base.types import Address, AuthorKey, BoundedDict
 from gossipchat.gossip.effects import InviteFrameReceived
 from gossipchat.gossip.wire.frames import InviteDelivery, InviteQuery, InviteReply
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.joins import send_invite_query
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.net.joins import send_invite_query
+from gossipchat.member.running import RunningMember
 from gossipchat.team.joining.join_code import fingerprint_of
 
 log = Logger()

@@ -19,11 +19,11 @@ from gossipchat.gossip.wire.frames import (
     InviteQuery,
     InviteReply,
 )
-from gossipchat.node.async_utils import deferred
-from gossipchat.node.datadir.data_dir import Identity, read_encryption_key
+from gossipchat.member.async_utils import deferred
+from gossipchat.member.data_dir import Identity, read_encryption_key
+from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.data_switch import commit_switch
 from gossipchat.node.datadir.team_files import encode_team
-from gossipchat.node.member.running import RunningMember
 from gossipchat.node.services.team.enrollment import Restart
 from gossipchat.node.services.team.join_relay import (
     MEMBER_RATE,

@@ -21,14 +21,14 @@ from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
 from gossipchat.gossip.membership.events import Member, TagsRequest
 from gossipchat.gossip.membership.identity import IPV6_TAG, STORE_TAG
-from gossipchat.node.config.options import HostPort, parse_web_url
-from gossipchat.node.member.bootstrap import key_suffix
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.addresses import (
+from gossipchat.member.bootstrap import key_suffix
+from gossipchat.member.config.options import HostPort, parse_web_url
+from gossipchat.member.net.addresses import (
     ANY_ADDRESS,
     DOCUMENTATION_ADDRESSES,
     source_address_for,
 )
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.people.directory import PeopleService
 from gossipchat.node.services.people.server_names import server_names, with_id_suffix
 from gossipchat.team.identity.handles import SUFFIX_SEPARATOR

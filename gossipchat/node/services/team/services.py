@@ -1,8 +1,8 @@
 """The services with which a node invites to a team, or joins or leaves one."""
 
 from gossipchat.gossip.effects import InviteFrameReceived
-from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.member.running import RunningMember
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.running import RunningMember
 from gossipchat.node.services.people.revocations import RevocationFeed, Revocations
 from gossipchat.node.services.team.enrollment import Enrollment, OwnerServices, Restart
 from gossipchat.node.services.team.invites import InviteManager

@@ -27,16 +27,16 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import Problem
 from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
 from gossipchat.gossip.replication.machine import Replication
-from gossipchat.node.async_utils import (
+from gossipchat.member.async_utils import (
     Unsubscribe,
     Watchers,
     call_in_worker,
     deferred,
     poll_until,
 )
+from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
-from gossipchat.node.member.running import RunningMember
-from gossipchat.node.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.out_of_date import (
     catch_up,

@@ -28,7 +28,7 @@ from gossipchat.frontends.web.server import WEB_LIMITS
 from gossipchat.frontends.web.site import INVALID_ORIGIN, load_static_files
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
-from gossipchat.node.net.addresses import source_address_for
+from gossipchat.member.net.addresses import source_address_for
 from testbed.tls import self_signed_pem
 from tests.reactors import reactor
 from tests.unit.frontends.web.builders import WebServer

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from gossipchat.node.net.config import ProxyConfig
+from gossipchat.member.net.config import ProxyConfig
 from gossipchat.tap import build_settings
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.node.config.settings import NodeSettings
+from gossipchat.member.config.settings import NodeSettings
 from gossipchat.tap import ConfigFileError, NodeOptions
 
 KEY = bytes(range(16))

@@ -7,7 +7,7 @@ from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.gossip.log.clock import MIN_PLAUSIBLE_WALL_MS
 from gossipchat.gossip.replication.events import LinkFault
 from gossipchat.gossip.replication.health import Blockage
-from gossipchat.node.monitoring.delivery import LIKELY_CAUSES, stuck_messages
+from gossipchat.member.monitoring.delivery import LIKELY_CAUSES, stuck_messages
 
 NOW_MS = 1_700_000_000_000
 

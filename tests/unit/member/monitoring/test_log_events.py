@@ -24,17 +24,17 @@ from gossipchat.gossip.membership.events import (
     PacketRejected,
     Status,
 )
-from gossipchat.node.monitoring.log_events import (
+from gossipchat.member.monitoring.log_events import (
     MAX_LINE_BURST,
     MAX_LOGGED_SINGLY,
     MAX_SUBJECTS,
     EventLog,
 )
-from gossipchat.node.monitoring.status import (
+from gossipchat.member.monitoring.status import (
     UNDECODABLE_WARNING_TTL,
     UndecodablePackets,
 )
-from gossipchat.node.monitoring.warning_list import MAX_WARNINGS, WarningList
+from gossipchat.member.monitoring.warning_list import MAX_WARNINGS, WarningList
 
 BOB = NodeName("bob")
 SEED = Address("10.0.0.1", 1)

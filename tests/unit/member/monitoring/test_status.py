@@ -12,7 +12,7 @@ from gossipchat.gossip.effects import LinkLost
 from gossipchat.gossip.membership.events import PacketReceived, StreamReceived
 from gossipchat.gossip.replication.events import LinkOpened
 from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
-from gossipchat.node.monitoring.status import (
+from gossipchat.member.monitoring.status import (
     FIRST_CONTACT_TIMEOUT,
     MAX_SILENT_PERIODS,
     MAX_UNPROBED_PERIODS,
@@ -21,7 +21,7 @@ from gossipchat.node.monitoring.status import (
     memory_warnings,
     name_contributor,
 )
-from gossipchat.node.net.connections import ClockOffsetMeasured
+from gossipchat.member.net.connections import ClockOffsetMeasured
 
 LOCAL = NodeName("local")
 PEER_ADDRESS = Address("10.0.0.2", 7946)

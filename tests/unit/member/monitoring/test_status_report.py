@@ -14,8 +14,8 @@ from gossipchat.base.warnings import NO_RELAY
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import KIND_TAG
 from gossipchat.gossip.replication.allowance import RefusalReason, RefusedAuthor
-from gossipchat.node.member.health import Health
-from gossipchat.node.monitoring.warning_list import WarningList
+from gossipchat.member.health import Health
+from gossipchat.member.monitoring.warning_list import WarningList
 from gossipchat.node.services.durable_log.chat_storage import FEEDS_PER_TURN
 from testbed.deferreds import result_of
 from tests.fakes import FakeNode

@@ -12,7 +12,7 @@ from gossipchat.base.warnings import (
     WarningKind,
     WarningSeverity,
 )
-from gossipchat.node.monitoring.warning_list import (
+from gossipchat.member.monitoring.warning_list import (
     CHECK_INTERVAL,
     IDLE_CHECK_INTERVAL,
     SETTLING_TIME,

@@ -8,9 +8,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.task import Clock
 
 from gossipchat.base.types import Address
-from gossipchat.node.net.config import NetConfig
-from gossipchat.node.net.connections import NetContext, TcpConnection
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.net.config import NetConfig
+from gossipchat.member.net.connections import NetContext, TcpConnection
+from gossipchat.member.net.reactor import INodeReactor
 
 MEMBER_HOST = "203.0.113.1"
 OTHER_HOST = "203.0.113.2"

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from gossipchat.node.net.threaded_tls import MAX_THREADS, FairThreads
+from gossipchat.member.net.threaded_tls import MAX_THREADS, FairThreads
 from tests.unit.node.builders import outcome
 
 TIMEOUT = 60

@@ -9,8 +9,8 @@ from OpenSSL import SSL
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.frontends.tls import generate_self_signed_pem, parse_tls_options
-from gossipchat.node.net.links.handshake import SharedTlsContext
-from gossipchat.node.net.tls_screen import FrontendScreen, LinkScreen, Screen
+from gossipchat.member.net.links.handshake import SharedTlsContext
+from gossipchat.member.net.tls_screen import FrontendScreen, LinkScreen, Screen
 from testbed.costly_tls import (
     CERTIFICATE_REQUEST,
     COMPRESSED_CERTIFICATE,

@@ -73,7 +73,7 @@ from gossipchat.gossip.wire.frames import (
     encode_frame,
 )
 from gossipchat.gossip.wire.serf import encode_tags
-from gossipchat.node.peer import Peer
+from gossipchat.member.peer import Peer
 from gossipchat.store.engine.database import SCHEMA
 from gossipchat.store.private_rooms.room_keys import NewBatch, RoomKeyTables
 from gossipchat.store.private_rooms.room_records import RoomRecords, write_record

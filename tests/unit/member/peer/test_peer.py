@@ -33,7 +33,7 @@ from gossipchat.gossip.wire.datagrams import (
 )
 from gossipchat.gossip.wire.frames import Claims, Digest, UnknownFrame
 from gossipchat.gossip.wire.memberlist import Ack, encode
-from gossipchat.node.peer import Peer
+from gossipchat.member.peer import Peer
 
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))
 ADDRESS = Address("127.0.0.1", 7946)

@@ -7,7 +7,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.membership.events import QueryReceived
-from gossipchat.node.config.settings import EventHandler
+from gossipchat.member.config.settings import EventHandler
 from gossipchat.node.daemon.event_handlers import (
     MAX_QUEUED_EVENTS,
     SLOW_HANDLER_THRESHOLD,

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.node.monitoring.installation import Installation
+from gossipchat.node.daemon.installation import Installation
 
 
 @pytest.mark.parametrize(

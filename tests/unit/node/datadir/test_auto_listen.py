@@ -9,14 +9,14 @@ import pytest
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.system.data_files import ADVERTISE_FILE, LISTEN_FILE
 from gossipchat.base.types import Address
-from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.member.net.addresses import canonical_ip
 from gossipchat.node.datadir.auto_listen import (
     ListenPlan,
     plan_listen_address,
     save_listen_address,
     track_advertise_option,
 )
-from gossipchat.node.net.addresses import canonical_ip
 from gossipchat.tap import build_settings
 from testbed.inline import inline_files
 

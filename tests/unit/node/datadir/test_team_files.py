@@ -8,12 +8,12 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.base.errors import RefusedError, StoreError
-from gossipchat.node.config.settings import NodeSettings
+from gossipchat.member.config.settings import NodeSettings
 from gossipchat.node.datadir.team_files import (
     TeamFile,
     read_team,
 )
-from gossipchat.node.member.team_device import TeamDevice
+from gossipchat.node.team_device import TeamDevice
 from gossipchat.team.stored import StoredTeam, TeamRevision
 from testbed.team_builder import TeamBuilder, write_team
 

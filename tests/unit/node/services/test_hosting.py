@@ -14,8 +14,8 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
+from gossipchat.member.state_files import write_file
 from gossipchat.node.datadir.hosted_keys import HostedFile, read_hosted_keys
-from gossipchat.node.datadir.state_files import write_file
 from gossipchat.node.services.team.host import (
     MAX_HOSTED_DEVICES,
     CreateLink,

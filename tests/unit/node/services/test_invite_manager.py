@@ -19,8 +19,8 @@ from gossipchat.base.types import Address
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import IPV6_TAG
 from gossipchat.gossip.wire.frames import MAX_INVITE_REPLY_BYTES
-from gossipchat.node.datadir.state_files import write_file
-from gossipchat.node.net.connections import wall_ms
+from gossipchat.member.net.connections import wall_ms
+from gossipchat.member.state_files import write_file
 from gossipchat.node.services.team.invites import (
     MAX_CLOSED_INVITES,
     MAX_OPEN_INVITES,

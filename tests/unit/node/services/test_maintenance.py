@@ -17,8 +17,8 @@ from gossipchat.gossip.replication.events import (
     Salvaged,
     UptimeCounted,
 )
-from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.net.reactor import INodeReactor
+from gossipchat.member.config.settings import NodeSettings
+from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.maintenance import (
     FIRST_CHECK_DELAY,

@@ -11,13 +11,13 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.base.errors import RefusedError
-from gossipchat.node.net.web_push import (
+from gossipchat.node.services.push import EXPIRED, PushSubscription
+from gossipchat.node.services.web_push import (
     REQUEST_TIMEOUT,
     PushClient,
     PushError,
     SubscriptionGoneError,
 )
-from gossipchat.node.services.push import EXPIRED, PushSubscription
 from testbed.deferreds import result_of
 from testbed.inline import InlineReactor
 from tests.fakes import FakeNode

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import Address, NodeName
-from gossipchat.node.member.bootstrap import key_suffix
+from gossipchat.member.bootstrap import key_suffix
 from gossipchat.node.services.team.add_server import add_server
 from gossipchat.team.identity.statements import ServerProfile
 from gossipchat.team.joining.join_code import JoinCode, fingerprint_of
