@@ -70,7 +70,7 @@ def time_calls(function: Callable[[], object], seconds: float) -> list[float]:
 
 
 def _listen(data_dir: str, seed: str) -> None:
-    with Cluster(seeds=[seed], data=data_dir, chat=True) as cluster:
+    with Cluster(seeds=[seed], data=data_dir, broadcasts=True) as cluster:
         cluster.answer("lookup", lambda _: PAYLOAD)
         cluster.joined()
         broadcasts = cluster.broadcasts()
@@ -87,7 +87,7 @@ def _listen(data_dir: str, seed: str) -> None:
 
 
 def _send(data_dir: str) -> None:
-    with Cluster(data=data_dir, chat=True) as cluster:
+    with Cluster(data=data_dir, broadcasts=True) as cluster:
         _report(str(cluster.address))
         for command, *args in map(str.split, sys.stdin):
             if command == "ask":

@@ -190,12 +190,12 @@ class Wait:
             return "; ".join(["this member has not joined", *problems])
         others = self._others_with_chat()
         if not others:
-            return "no other member has chat enabled"
+            return "no other member stores broadcasts"
         live = [each.name for each in others if each.status in LIVE_STATUSES]
         if live:
             return f"this member has no link to {_abbreviate(live)}"
         dead = _abbreviate([each.name for each in others])
-        return f"every other member with chat is dead: {dead}"
+        return f"every other member that stores broadcasts is dead: {dead}"
 
     def _others_with_chat(self) -> list[Member]:
         """Return the other members that have a log, except those that have left."""

@@ -63,7 +63,7 @@ class Service:
             settings.seeds,
             name=settings.name,
             data=settings.data,
-            chat=True,
+            broadcasts=True,
             overrides={"store": settings.store},
         )
         started_at = time.process_time()

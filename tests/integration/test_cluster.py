@@ -241,7 +241,9 @@ class MessagingTests(IntegrationTestCase):
     async def test_broadcasts_wait_for_a_silent_seed_and_are_then_written(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
             seed = f"127.0.0.1:{silent.getsockname()[1]}"
-            job = TwistedCluster(seeds=[seed], chat=True, data=self.make_directory())
+            job = TwistedCluster(
+                seeds=[seed], broadcasts=True, data=self.make_directory()
+            )
             async with job:
                 sending = [job.broadcast(b"first"), job.broadcast(b"second")]
                 first, second = await gatherResults(sending)
@@ -253,7 +255,9 @@ class MessagingTests(IntegrationTestCase):
     @pytest.mark.full
     async def test_broadcasts_reach_a_late_joiner_once_and_in_order(self) -> None:
         """History arrives newest first, and only ``since=0`` asks for it."""
-        alice = await self.start_member("alice", chat=True, data=self.make_directory())
+        alice = await self.start_member(
+            "alice", broadcasts=True, data=self.make_directory()
+        )
         without_chat = await self.start_member("without-chat", alice)
         history = [b"\xff%d" % number for number in range(4 * PAGE_ENTRIES)]
         await gatherResults([alice.broadcast(each, topic="news") for each in history])
@@ -265,7 +269,7 @@ class MessagingTests(IntegrationTestCase):
             before_start=lambda member: member.subscribe_broadcasts(
                 received.append, since=0
             ),
-            chat=True,
+            broadcasts=True,
             data=self.make_directory(),
         )
         news = bob.broadcasts()
@@ -296,10 +300,10 @@ class MessagingTests(IntegrationTestCase):
     ) -> None:
         retention = {"store": {"max_age": 0.5, "trim_interval": 0.1}}
         alice = await self.start_member(
-            "alice", chat=True, data=self.make_directory(), overrides=retention
+            "alice", broadcasts=True, data=self.make_directory(), overrides=retention
         )
         data = self.make_directory()
-        bob = await self.start_member("bob", alice, chat=True, data=data)
+        bob = await self.start_member("bob", alice, broadcasts=True, data=data)
         own = bob.broadcasts()
         await bob.broadcast(b"read")
         position = (await anext(own)).position
@@ -307,7 +311,7 @@ class MessagingTests(IntegrationTestCase):
         await alice.broadcast(b"expired")
         await wait_for_status(alice, lambda status: not status.entries)
 
-        bob = await self.start_member("bob", alice, chat=True, data=data)
+        bob = await self.start_member("bob", alice, broadcasts=True, data=data)
         received: list[BroadcastMessage] = []
         bob.subscribe_broadcasts(received.append, since=position)
         with self.raises(PositionError, "may be missing"):
@@ -330,12 +334,12 @@ class MessagingTests(IntegrationTestCase):
         """Everything had expired when it joined, and it left again at once."""
         retention = {"store": {"max_age": 0.5, "trim_interval": 0.1}}
         alice = await self.start_member(
-            "alice", chat=True, data=self.make_directory(), overrides=retention
+            "alice", broadcasts=True, data=self.make_directory(), overrides=retention
         )
         await alice.broadcast(b"before the join")
         await wait_for_status(alice, lambda status: not status.entries)
         data = self.make_directory()
-        bob = await self.start_member("bob", alice, chat=True, data=data)
+        bob = await self.start_member("bob", alice, broadcasts=True, data=data)
         own = bob.broadcasts()
         await bob.broadcast(b"read")
         position = (await anext(own)).position
@@ -343,13 +347,15 @@ class MessagingTests(IntegrationTestCase):
         await alice.broadcast(b"expired")
         await wait_for_status(alice, lambda status: not status.entries)
 
-        bob = await self.start_member("bob", alice, chat=True, data=data)
+        bob = await self.start_member("bob", alice, broadcasts=True, data=data)
 
         with self.raises(PositionError, "may be missing"):
             await anext(bob.broadcasts(since=position))
 
     async def test_empty_or_oversized_broadcast_is_rejected(self) -> None:
-        alice = await self.start_member("alice", chat=True, data=self.make_directory())
+        alice = await self.start_member(
+            "alice", broadcasts=True, data=self.make_directory()
+        )
 
         with self.raises(UsageError, "30000"):
             await alice.broadcast(bytes(30_001))
@@ -357,7 +363,9 @@ class MessagingTests(IntegrationTestCase):
             await alice.broadcast(b"")
 
     async def test_broadcast_whose_topic_is_not_valid_unicode_is_rejected(self) -> None:
-        alice = await self.start_member("alice", chat=True, data=self.make_directory())
+        alice = await self.start_member(
+            "alice", broadcasts=True, data=self.make_directory()
+        )
 
         with self.raises(UsageError, "topic must be valid Unicode"):
             await alice.broadcast(b"payload", topic="\ud800")
@@ -365,11 +373,11 @@ class MessagingTests(IntegrationTestCase):
     async def test_broadcast_methods_require_chat(self) -> None:
         alice = await self.start_member("alice")
 
-        with self.raises(RefusedError, "chat=True"):
+        with self.raises(RefusedError, "broadcasts=True"):
             alice.broadcast(b"")
-        with self.raises(RefusedError, "chat=True"):
+        with self.raises(RefusedError, "broadcasts=True"):
             alice.broadcasts()
-        with self.raises(RefusedError, "chat=True"):
+        with self.raises(RefusedError, "broadcasts=True"):
             alice.subscribe_broadcasts(print)
 
 

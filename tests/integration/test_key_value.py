@@ -56,7 +56,7 @@ class ReadingAndWritingTests(KeyValueTestCase):
         await writer.leave()
 
         _, copy = await self.open_store(
-            "chatty", unaware, chat=True, data=self.make_directory()
+            "chatty", unaware, broadcasts=True, data=self.make_directory()
         )
 
         self.assertEqual(copy.items(), [("flags/a", b""), ("flags/b", b"on")])

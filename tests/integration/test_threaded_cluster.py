@@ -102,7 +102,8 @@ PROGRAM_THAT_JOINS_AND_EXITS = """
 import sys
 from gossipchat import Cluster
 
-cluster = Cluster(seeds=[sys.argv[1]], name="bob", data=sys.argv[2], chat=True).start()
+cluster = Cluster(seeds=[sys.argv[1]], name="bob", data=sys.argv[2], broadcasts=True)
+cluster.start()
 cluster.joined()
 cluster.broadcast(b"hello")
 """

@@ -42,7 +42,9 @@ class WaitTestCase(IntegrationTestCase):
         **options: Any,
     ) -> TwistedCluster:
         data = data or self.make_directory()
-        return await self.start_member(name, *seeds, chat=True, data=data, **options)
+        return await self.start_member(
+            name, *seeds, broadcasts=True, data=data, **options
+        )
 
     async def read_up_to(self, member: TwistedCluster, position: int) -> list[bytes]:
         payloads = []
@@ -129,7 +131,7 @@ class CaughtUpTests(WaitTestCase):
         data = self.make_directory()
         patient = {"membership": {"tcp_timeout": 120}}
         member = TwistedCluster(
-            seeds=seeds, name=name, chat=True, data=data, overrides=patient
+            seeds=seeds, name=name, broadcasts=True, data=data, overrides=patient
         )
         self.addCleanup(member.abort)
         return member.start().addCallback(lambda _: member)
@@ -151,7 +153,7 @@ class CaughtUpTests(WaitTestCase):
         await alice.leave()
         alice = await self.start_with_log("alice", data=data)
 
-        with self.raises(WaitTimeoutError, "with chat is dead: bob$"):
+        with self.raises(WaitTimeoutError, "stores broadcasts is dead: bob$"):
             await alice.caught_up(SHORT)
 
     async def test_wait_without_a_timeout_ends_when_the_member_stops(self) -> None:

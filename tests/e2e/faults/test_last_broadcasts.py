@@ -18,7 +18,7 @@ PRELUDE = f"""
 import asyncio, os, sys
 from gossipchat import Cluster, WaitTimeoutError
 
-options = dict(listen="0.0.0.0:7946", keyring=[{CLUSTER_KEY!r}], chat=True)
+options = dict(listen="0.0.0.0:7946", keyring=[{CLUSTER_KEY!r}], broadcasts=True)
 """
 
 RECEIVER = """

@@ -48,7 +48,7 @@ from gossipchat import Cluster
 seed, listen, *options = sys.argv[1:]
 position_file = Path("position")
 since = int(position_file.read_text()) if position_file.exists() else 0
-cluster = Cluster(listen, [seed], name="worker", chat=True, data="worker")
+cluster = Cluster(listen, [seed], name="worker", broadcasts=True, data="worker")
 messages = cluster.broadcasts(since=since)
 
 with cluster, open("handled", "a") as handled:
@@ -183,7 +183,7 @@ def test_worker_that_is_killed_repeatedly_handles_every_broadcast_in_order(
     def wait_until_handled(number: int) -> None:
         lab.wait_for(lambda: number in handled(), f"{number} is handled", TIMEOUT)
 
-    with Cluster(f"{lab.host}:0", chat=True, data=lab.home / "sender") as sender:
+    with Cluster(f"{lab.host}:0", broadcasts=True, data=lab.home / "sender") as sender:
         asyncio.run(_broadcast(sender, range(history_count)))
         worker = _start_worker(lab, sender, "--crash-while-fetching")
         assert worker.wait(TIMEOUT) == -signal.SIGKILL

@@ -24,7 +24,7 @@ with open(results_path, "a+", buffering=1) as results:
     results.seek(0)
     lines = results.readlines()
     position = int(lines[-1].split()[1]) if lines else 0
-    with Cluster(seeds=[seed], name="worker", chat=True, data=data) as cluster:
+    with Cluster(seeds=[seed], name="worker", broadcasts=True, data=data) as cluster:
         for broadcast in cluster.broadcasts(since=position):
             results.write(f"{broadcast.payload.decode()} {broadcast.position}\\n")
 """
@@ -60,7 +60,7 @@ def test_worker_handles_every_broadcast_once_and_in_order_across_power_cuts(
     results.touch()
     with (
         disk_with_power_switch(lab.home / "disk") as cut_power,
-        Cluster(chat=True, data=lab.home / "sender") as sender,
+        Cluster(broadcasts=True, data=lab.home / "sender") as sender,
     ):
         arguments = (sender.address, lab.home / "disk" / "data", results)
         command = (sys.executable, "-c", WORKER, *map(str, arguments))

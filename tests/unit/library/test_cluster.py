@@ -82,7 +82,7 @@ def test_name_and_topic_must_be_passed_by_keyword() -> None:
         ({"tags": {"gc": "x"}}, "gc"),
         ({"tags": {"\ud800": "x"}}, "valid UTF-8"),
         ({"tags": {"role": "\ud800"}}, "valid UTF-8"),
-        ({"chat": True}, "requires a data directory"),
+        ({"broadcasts": True}, "requires a data directory"),
         ({"discover": True}, "requires a cluster key"),
         ({"overrides": {"membership": {"haste": 1}}}, "unknown setting"),
         ({"overrides": {"kitchen": {}}}, "membership, replication"),
