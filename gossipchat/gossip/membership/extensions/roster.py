@@ -3,7 +3,7 @@ Keep the member list in sync with a team's roster.
 
 A device that is removed from the roster is forgotten instead of being declared dead.
 Every node does this when it receives the signed removal, so nothing is gossiped. From
-then on, ``updates`` ignores the device's alive messages. Suspect and dead messages
+then on, ``admission`` rejects the device's alive messages. Suspect and dead messages
 about it have no effect, because it is unknown.
 """
 

@@ -7,12 +7,10 @@ from gossipchat.base.types import NodeName
 from gossipchat.gossip.effects import MemberForgotten, RequestRejected, WantLink
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
+from gossipchat.gossip.membership.core.admission import MAX_NAMES_PER_DEVICE
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.extensions.heal import REMOVED_DIAL_INTERVAL
-from gossipchat.gossip.membership.swim.updates import (
-    DEFERRED_CLAIM_TTL,
-    MAX_NAMES_PER_DEVICE,
-)
+from gossipchat.gossip.membership.swim.updates import DEFERRED_CLAIM_TTL
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.frames import Claims
 from gossipchat.gossip.wire.memberlist import Alive, encode
