@@ -16,9 +16,13 @@ concurrency:
 
 jobs:
   linux:
-    name: Linux (all checks)
+    name: Linux (${{ matrix.part }})
     runs-on: ubuntu-24.04
     timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [lint, docs, trial, main, full, simulations, exclusive]
     container:
       image: debian:12
       # The tests create network namespaces and mount small file systems.
@@ -29,8 +33,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: bash .ci/run
+      - run: bash .ci/run ${{ matrix.part }}
       - name: Upload the documentation site
+        if: matrix.part == 'docs'
         uses: actions/upload-artifact@v4
         with:
           name: docs
