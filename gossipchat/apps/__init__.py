@@ -1,5 +1,5 @@
 """
-The programs that people run: the command line, the terminal UI and the demo.
+Ways into the cluster and the chat: the command line, the terminal UI and the demo.
 
 They reach a node only through ``gossipchat.client``. Start reading at ``cli.main``.
 """

@@ -1,5 +1,5 @@
 """
-Turn the replicated logs into messages, rooms, presence and attachments, without I/O.
+The chat's sans-I/O core, which turns logs into messages, rooms, presence and files.
 
 Start reading at ``machine``. ``model`` has the plain values, ``delivery`` signs and
 decodes messages, and ``private_rooms`` decides who gets the keys to read a private

@@ -1,5 +1,5 @@
 """
-The Python client for a node's API, used by bots and by ``gossipchat.apps``.
+A way into the cluster and the chat: the API's Python client, for bots and ``apps``.
 
 The names below are public, and the modules of this package are internal. Start reading
 at ``connection``.

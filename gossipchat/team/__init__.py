@@ -1,5 +1,5 @@
 """
-Who the people are, and which of their devices may be in the cluster.
+The chat's people, and which of their devices may be in the cluster.
 
 - ``identity``: people, their nicks and their keys, with or without a team.
 - ``roster``: the signed statements that define a team, and the rules for them.
