@@ -86,6 +86,6 @@ def record_join(message: object, exchange: Any, response: bytes) -> None:
     )
 
 
-@after("node.net.links.handshake", "hello_mac")
+@after("member.net.links.handshake", "hello_mac")
 def record_mac(mac: bytes, *, is_dialer: bool, **inputs: bytes) -> None:
     write("hello-mac", mac, role=bytes([not is_dialer]), **inputs)
