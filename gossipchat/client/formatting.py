@@ -59,7 +59,7 @@ RESPONDING_AGAIN = "Your node is responding again."
 LOCK = "🔒"
 """The symbol that marks a private room."""
 
-INTERNAL_TAGS = ("gc", "gc-route")
+INTERNAL_TAGS = ("gc", "gc-route", "gc-run")
 """The Serf tags that carry a node's identity and route. People do not see them."""
 
 _CONTROL_CATEGORIES = {"Cc", "Cs", "Zl", "Zp"}

@@ -61,8 +61,11 @@ from gossipchat.gossip.membership.identity import (
     IDENTITY_TAG,
     KIND_TAG,
     MEMBER_KIND,
+    RUN_BITS,
+    RUN_TAG,
     fallback_name,
     identity_tag,
+    run_tag,
     with_route,
 )
 from gossipchat.gossip.membership.machine import Membership
@@ -937,11 +940,13 @@ class SimulatedNode(Process):
         identity = identity_tag(self.signing_key, self.name, cluster.label)
         fallback = fallback_name(self.name, self.key)
         fallback_identity = identity_tag(self.signing_key, fallback, cluster.label)
+        run = Random(f"{self.hostname} {self.host.generation}").getrandbits(RUN_BITS)
+        tags = {IDENTITY_TAG: identity, RUN_TAG: run_tag(run), **self.tags}
         local_node = LocalNode(
             name=self.name,
             address=address,
             key=self.key,
-            tags=with_route({IDENTITY_TAG: identity, **self.tags}, route),
+            tags=with_route(tags, route),
             counters=self.disk.counters,
             fallback=(fallback, fallback_identity),
             started_ms=self.moment.wall_ms,

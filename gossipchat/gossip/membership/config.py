@@ -97,7 +97,7 @@ class MembershipConfig:
 
     max_members: Stable[int] = field(default=10_000, metadata={"least": 2})
     """Maximum size of the member list. When the list is full, a new member replaces the
-    one that has been dead the longest. The list's memory is also limited, to 3.6 kB
+    one that has been dead the longest. The list's memory is also limited, to 3.9 kB
     times this setting or to 32 MiB, whichever is larger."""
 
     max_intents: int = 1024

@@ -34,7 +34,10 @@ ROUTE_TAG = "gc-route"
 """The tag in which a relayed member says how to reach it. See ``routing.directory``."""
 
 RUN_TAG = "gc-run"
-"""The tag of a team's member whose value is different each time the member starts."""
+"""The tag with a random number that a member chooses each time it starts."""
+
+RUN_BITS = 63
+RUN_PATTERN = re.compile("[0-9a-f]{16}")
 
 STORE_TAG = "gc-store"
 """The tag that a member has, with the value ``failing``, while it stores nothing."""
@@ -60,6 +63,17 @@ def identity_tag(signing_key: Ed25519PrivateKey, name: NodeName, label: bytes) -
     key = signing_key.public_key().public_bytes_raw()
     signature = signing_key.sign(_signed_data(name, label))
     return VERSION_PREFIX + urlsafe_b64encode(key + signature).decode()
+
+
+def run_tag(run: int) -> str:
+    """Return the value of the ``gc-run`` tag for a run's number."""
+    return f"{run:016x}"
+
+
+def run_of(tags: Mapping[str, str]) -> int | None:
+    """Return the number in a ``gc-run`` tag, or None if it is missing or malformed."""
+    value = tags.get(RUN_TAG, "")
+    return int(value, 16) if RUN_PATTERN.fullmatch(value) else None
 
 
 def fallback_name(name: str, key: AuthorKey) -> NodeName:
