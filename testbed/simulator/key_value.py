@@ -74,7 +74,7 @@ class SimulatedStore:
         self.handlers: dict[type, Callable[[Any], None]] = {events.SaveRows: self._save}
         self._node = node
         self._request_numbers = count()
-        self._has_seeds = False
+        self._seeds: set[Address] = set()
         self._untried_seeds: set[Address] = set()
 
     # --- What a program does ----------------------------------------------------------
@@ -111,7 +111,7 @@ class SimulatedStore:
 
     def set_seeds(self, seeds: set[Address]) -> None:
         """Set the seeds of the next process."""
-        self._has_seeds = bool(seeds)
+        self._seeds = set(seeds)
         self._untried_seeds = seeds
 
     def seed_tried(self, address: Address) -> None:
@@ -125,7 +125,8 @@ class SimulatedStore:
             peer.membership,
             peer.replication,
             is_trying_seeds=lambda: bool(self._untried_seeds),
-            has_joined=lambda: not self._has_seeds or members.live_count > 1,
+            is_seed=lambda address: address in self._seeds,
+            has_joined=lambda: not self._seeds or members.live_count > 1,
         )
         saved = events.SavedRows(
             rows=tuple(self.disk.rows.values()), marks=self.disk.marks

@@ -86,7 +86,12 @@ FRAMES: list[frames.Frame] = [
     frames.RosterQuery(after=b"0" * 32, through=b"2" * 32, held=b"1" * 32),
     frames.InviteQuery(inviter=b"i" * 16, payload=b"box", ticket=4, is_forwarded=True),
     frames.InviteReply(delivery=frames.InviteDelivery.BUSY, ticket=4),
-    frames.Summary(hashes=bytes(range(256)) * 8, is_fetching=True, wall_ms=5),
+    frames.Summary(
+        hashes=bytes(range(256)) * 8,
+        is_fetching=True,
+        wall_ms=5,
+        copies=(frames.StoreCopy(hash=1, order_key=2, awaited_from=None),),
+    ),
     frames.RowsRequest(buckets=(frames.BucketRequest(3, fingerprints=b"f" * 8),)),
     frames.Rows(serial=6, rows=(ROW,), kind=frames.RowsKind.LAST_REQUESTED),
     frames.RowsAck(serial=6, is_stored=True, delay_ms=7, wall_ms=5),

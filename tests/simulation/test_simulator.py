@@ -151,12 +151,12 @@ def test_trace_script_draws_a_labeled_svg_timeline(tmp_path: Path) -> None:
 
 @pytest.mark.full
 def test_chaos_script_runs_only_the_selected_kinds_of_scenario() -> None:
-    command = [*CHAOS, "--seeds=1", "--kinds=flat,team"]
+    command = [*CHAOS, "--seeds=1", "--kinds=flat,kv"]
 
     summary = subprocess.check_output(command, text=True).splitlines()[-3:]
 
     assert summary[0].startswith("Ran 2 of 2 scenarios")
-    assert summary[1:] == ["    flat: 1 ran, 0 failed", "    team: 1 ran, 0 failed"]
+    assert summary[1:] == ["    flat: 1 ran, 0 failed", "    kv: 1 ran, 0 failed"]
 
 
 @pytest.mark.full
@@ -170,4 +170,4 @@ def test_chaos_script_stops_its_workers_and_prints_a_summary_on_sigterm() -> Non
         # The workers share the pipe, so this returns only when they have exited too.
         summary, _ = process.communicate(timeout=60)
 
-    assert "of 1300000 scenarios" in summary
+    assert "of 1500000 scenarios" in summary

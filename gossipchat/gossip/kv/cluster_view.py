@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from gossipchat.base.types import AuthorKey
+from gossipchat.base.types import Address, AuthorKey
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.machine import Membership
 from gossipchat.gossip.replication.machine import Replication
@@ -16,6 +16,7 @@ class MemberListView:
         membership: The node's membership state machine.
         replication: The state machine that maintains the node's links.
         is_trying_seeds: Returns whether a seed has yet to answer or fail.
+        is_seed: Returns whether an address is that of a seed.
         has_joined: Returns whether the node has joined, or has no seed but itself.
     """
 
@@ -25,24 +26,35 @@ class MemberListView:
         replication: Replication,
         *,
         is_trying_seeds: Callable[[], bool],
+        is_seed: Callable[[Address], bool],
         has_joined: Callable[[], bool],
     ) -> None:
         self._membership = membership
         self._overlay = replication.overlay
-        self._local_key = replication.local_key
+        self.local_key = replication.local_key
         self._is_trying_seeds = is_trying_seeds
+        self._is_seed = is_seed
         self._has_joined = has_joined
 
     @property
     def is_connecting(self) -> bool:
         """Whether a seed or a new link has yet to answer or fail."""
-        is_linking = self._overlay.is_linking(self._overlay.whole_ring)
-        return is_linking or self._is_trying_seeds()
+        return self.is_linking or self.is_trying_seeds
 
     @property
-    def has_had_enough_links(self) -> bool:
-        """Whether this member has had the links that it needs at some time."""
-        return self._overlay.has_had_enough_links(self._overlay.whole_ring)
+    def is_trying_seeds(self) -> bool:
+        """Whether a seed has yet to answer or fail."""
+        return self._is_trying_seeds()
+
+    @property
+    def is_linking(self) -> bool:
+        """Whether this member wants more links, and has yet to try."""
+        return self._overlay.is_linking(self._overlay.whole_ring)
+
+    @property
+    def has_joined(self) -> bool:
+        """Whether this member has joined, or has no seed but itself."""
+        return self._has_joined()
 
     @property
     def is_alone(self) -> bool:
@@ -57,6 +69,11 @@ class MemberListView:
         keys = self._membership.live_keys()
         return [key for key in keys if key is not None and self._is_other(key)]
 
+    def live_seeds(self) -> list[AuthorKey]:
+        """Return those of them that have the address of one of this member's seeds."""
+        members = self._overlay.members
+        return [key for key, each in members.items() if self._is_seed(each.address)]
+
     def _is_other(self, key: AuthorKey | None) -> bool:
         # A node that was renamed is also listed under its old name.
-        return key is not None and key != self._local_key
+        return key is not None and key != self.local_key

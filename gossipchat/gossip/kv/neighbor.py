@@ -35,7 +35,7 @@ class KvNeighbor:
         clock_base_ms: The time on its wall clock at which our monotonic clock was 0.
     """
 
-    def __init__(self, peer: AuthorKey, table: Table, now: float) -> None:
+    def __init__(self, peer: AuthorKey, table: Table) -> None:
         self.peer = peer
         self.outbox = RowOutbox(table)
         self.summary: Summary | None = None
@@ -43,8 +43,9 @@ class KvNeighbor:
         self.clock_base_ms: float | None = None
         self._table = table
         self._is_answering = False
-        self._responded_at = now
-        """When the link opened, we sent a request, or a part of the answer arrived."""
+        self._responded_at = -inf
+        """When we sent a request, or a part of the answer arrived."""
+        self._fetched_summary: Summary | None = None
         self._receipt: RowsReceipt | None = None
         self._summary_due_at = -inf
         self._needs_own_writes = True
@@ -62,9 +63,21 @@ class KvNeighbor:
         """Whether the neighbor's summary has shown rows that we may still lack."""
         return self._is_answering or bool(self.unfetched)
 
+    @property
+    def is_fetched(self) -> bool:
+        """Whether we have all that the neighbor had at some time since it linked."""
+        return self._fetched_summary is not None
+
     def is_stalled(self, now: float) -> bool:
-        """Return whether a response that the neighbor may owe us is overdue."""
-        return now - self._responded_at >= STALL_TIMEOUT
+        """Return whether the next part of an answer is overdue."""
+        return self._is_answering and now - self._responded_at >= STALL_TIMEOUT
+
+    def take_fetched_summary(self) -> Summary | None:
+        """Return the latest summary once, when all of its rows have arrived."""
+        if self.has_more or self._fetched_summary is self.summary:
+            return None
+        self._fetched_summary = self.summary
+        return self.summary
 
     def summary_received(self, summary: Summary, now: float) -> None:
         """Note that the neighbor has said what it has."""

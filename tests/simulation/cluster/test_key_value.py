@@ -10,6 +10,7 @@ from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
 from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.wire.frames import KeyValueFrame
 from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.joint_start import Twist, run_joint_start
 from testbed.simulator.key_value import SimulatedStore, StoreDisk
 from testbed.simulator.key_value_scenario import run_key_value_scenario
 from testbed.simulator.network import Bottleneck, NetworkConditions
@@ -376,6 +377,84 @@ def test_member_with_a_lower_limit_refuses_rows_and_gets_them_once_they_fit() ->
 
 
 # --- Loading --------------------------------------------------------------------------
+
+
+@seeds(6, in_ci=1)
+@pytest.mark.parametrize("twist", Twist)
+def test_members_that_start_together_open_all_keys(twist: Twist, seed: int) -> None:
+    run_joint_start(seed, workers=16, twist=twist)
+
+
+@seeds(6, in_ci=1)
+def test_many_members_that_start_together_open_all_keys(seed: int) -> None:
+    run_joint_start(seed, workers=64)
+
+
+@pytest.mark.parametrize("keys", [0, 20])
+def test_store_opens_within_seconds_while_members_keep_arriving(keys: int) -> None:
+    """No member is loaded at first, and some newcomer is always still fetching."""
+    stores = Stores(1)
+    stores.fill("n0", keys, size=1000)
+    stores.cluster.network.conditions = NetworkConditions(latency=0.04)
+    first = [stores.start(f"first{number}") for number in range(16)]
+
+    for number in range(30):
+        stores.start(f"later{number}")
+        stores.run(0.2)
+
+    assert all(each.is_loaded and len(each.values()) == keys for each in first)
+
+
+@pytest.mark.parametrize("count", [2, 16])
+@pytest.mark.parametrize("gets_datagrams", [False, True])
+@pytest.mark.parametrize(("old_members", "seconds"), [(1, 6), (2, 2.5)])
+def test_deaf_member_does_not_keep_the_others_from_opening(
+    count: int, gets_datagrams: bool, old_members: int, seconds: float
+) -> None:
+    """Two old members have loaded the store, whereas a single one has not."""
+    stores = Stores(old_members)
+    values = stores.fill("n0", 20, size=1000)
+    stores.start("deaf")
+    stores.wait(lambda: stores.cluster.nodes["n0"].member("deaf") is not None)
+    newcomers = [stores.start(f"new{number}") for number in range(count)]
+
+    for name in stores.cluster.nodes:
+        if gets_datagrams:
+            stores.cluster.limit_tcp([name], ["deaf"], max_bytes=0)
+        else:
+            stores.cluster.partition_one_way(name, "deaf")
+
+    stores.wait(lambda: all(each.is_loaded for each in newcomers), seconds)
+    assert all(each.values() == values for each in newcomers)
+
+
+def test_vanished_seed_does_not_delay_a_newcomer() -> None:
+    stores = Stores(2)
+    values = stores.fill("n0", 10)
+    stores.cluster.lose_power("n1")
+
+    newcomer = stores.start("new", seeds=["n0", "n1"])
+
+    stores.wait(lambda: newcomer.is_loaded, seconds=2.5)
+    assert newcomer.values() == values
+
+
+def test_newcomers_wait_five_minutes_for_a_holder_that_died_in_the_transfer() -> None:
+    stores = Stores(1)
+    stores.fill("n0", 50, size=2000)
+    stores.cluster.network.bottlenecks["n0"] = Bottleneck(20_000, max_delay=10)
+    first = stores.start("a")
+    stores.wait(lambda: bool(first.values()))
+    stores.cluster.crash("n0")
+    newcomers = [first, stores.start("b", seeds=["a"]), stores.start("c", seeds=["a"])]
+
+    stores.run(295)
+
+    for each in newcomers:
+        obstacle = each.machine.loading.obstacle
+        assert obstacle is not None
+        assert obstacle.members == (stores.cluster.nodes["n0"].key,)
+    stores.wait(lambda: all(each.is_loaded for each in newcomers), seconds=10)
 
 
 def test_newcomers_do_not_vouch_for_each_other_while_the_holder_is_slow() -> None:

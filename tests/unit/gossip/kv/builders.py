@@ -11,16 +11,29 @@ from gossipchat.gossip.effects import (
     SendOverLinks,
     Started,
     StartTimer,
+    TimerFired,
 )
 from gossipchat.gossip.kv import events
 from gossipchat.gossip.kv.config import KvConfig
+from gossipchat.gossip.kv.fetching import LoadReport, summarize
 from gossipchat.gossip.kv.machine import KeyValue
-from gossipchat.gossip.wire.frames import FOREVER, KeyValueFrame, Row, Rows, RowsKind
+from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.wire.frames import (
+    FOREVER,
+    KeyValueFrame,
+    Row,
+    Rows,
+    RowsKind,
+    Summary,
+)
 
 T = TypeVar("T")
 
 START_MS = 1_790_000_000_000
 
+LOADED = LoadReport(is_loaded=True)
+
+LOCAL = AuthorKey(b"l" * 32)
 ALICE = AuthorKey(b"a" * 32)
 BOB = AuthorKey(b"b" * 32)
 
@@ -44,13 +57,19 @@ def row(
 
 @dataclass
 class FakeCluster:
-    is_connecting: bool = False
-    has_had_enough_links: bool = True
+    local_key: AuthorKey = LOCAL
+    is_trying_seeds: bool = False
+    is_linking: bool = False
+    has_joined: bool = True
+    seeds: list[AuthorKey] = field(default_factory=list)
     is_alone: bool = False
     live: list[AuthorKey] = field(default_factory=lambda: [ALICE, BOB])
 
     def live_members(self) -> list[AuthorKey]:
         return self.live
+
+    def live_seeds(self) -> list[AuthorKey]:
+        return self.seeds
 
 
 class Member:
@@ -105,3 +124,15 @@ class Member:
             for each in self.all_of(SendOverLinks)
             if each.to == (peer,) and isinstance(each.frame, kind)
         ]
+
+
+def pass_time(member: Member, seconds: float) -> None:
+    member.now += seconds
+    member.handle(TimerFired(member.timer_key))
+
+
+def summary_of(*rows: Row, report: LoadReport = LOADED) -> Summary:
+    table = Table()
+    for each in rows:
+        table.store(each)
+    return summarize(table, report, wall_ms=START_MS)

@@ -8,49 +8,39 @@ from msgspec.structs import replace
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.effects import (
     CloseLink,
-    LinkLost,
     LinkMade,
     RequestCompleted,
     RequestRejected,
     StartTimer,
-    TimerFired,
 )
-from gossipchat.gossip.kv import fetching
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
-from gossipchat.gossip.kv.loading import LoadState
 from gossipchat.gossip.kv.machine import SUMMARY_INTERVAL
-from gossipchat.gossip.kv.neighbor import STALL_TIMEOUT
 from gossipchat.gossip.kv.outbox import FORWARDING_INTERVAL
-from gossipchat.gossip.kv.table import Table, bucket_of
+from gossipchat.gossip.kv.table import bucket_of
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
 from gossipchat.gossip.wire.frames import (
     FOREVER,
     BucketRequest,
-    Row,
     Rows,
     RowsAck,
     RowsKind,
     RowsRequest,
     Summary,
 )
-from tests.unit.gossip.kv.builders import ALICE, BOB, START_MS, Member, row
-
-
-def summary_of(*rows: Row, is_fetching: bool = False) -> Summary:
-    table = Table()
-    for each in rows:
-        table.store(each)
-    return fetching.summarize(table, is_fetching=is_fetching, wall_ms=START_MS)
+from tests.unit.gossip.kv.builders import (
+    ALICE,
+    BOB,
+    START_MS,
+    Member,
+    pass_time,
+    row,
+    summary_of,
+)
 
 
 def ack(serial: int, *, is_stored: bool = True) -> RowsAck:
     return RowsAck(serial=serial, is_stored=is_stored, delay_ms=0, wall_ms=START_MS)
-
-
-def pass_time(member: Member, seconds: float) -> None:
-    member.now += seconds
-    member.handle(TimerFired(member.timer_key))
 
 
 def is_flushed(member: Member) -> bool:
@@ -288,6 +278,7 @@ def test_link_is_closed_if_invented_keys_make_requests_hold_too_much() -> None:
 def test_fetched_rows_are_not_announced_to_the_neighbor_that_sent_them() -> None:
     member = Member(ALICE, BOB)
     member.receive(ALICE, summary_of(row(), row("other")))
+    member.effects.clear()
     member.receive(ALICE, Rows(serial=1, rows=(row(),), kind=RowsKind.REQUESTED))
 
     pass_time(member, SUMMARY_INTERVAL)
@@ -306,74 +297,3 @@ def test_link_is_closed_if_a_request_does_not_wait_for_the_previous_answer() -> 
     member.receive(ALICE, request)
 
     assert member.all_of(CloseLink)
-
-
-# --- Loading --------------------------------------------------------------------------
-
-
-def test_store_is_loaded_only_after_the_last_requested_row() -> None:
-    member = Member(ALICE, BOB)
-    member.receive(BOB, summary_of())
-    member.receive(ALICE, summary_of(row()))
-    member.receive(ALICE, Rows(serial=1, rows=(row(),), kind=RowsKind.REQUESTED))
-    states = [member.machine.loading.state]
-
-    member.receive(ALICE, Rows(serial=2, rows=(), kind=RowsKind.LAST_REQUESTED))
-
-    states.append(member.machine.loading.state)
-    assert states == [LoadState.FETCHING, LoadState.LOADED]
-    assert member.sent(BOB, Summary) == [summary_of(row())]
-
-
-def test_neighbor_that_is_fetching_does_not_vouch_but_is_told_that_we_are_done() -> (
-    None
-):
-    member = Member(ALICE)
-
-    member.receive(ALICE, summary_of(is_fetching=True))
-
-    assert member.machine.loading.state is LoadState.UNVOUCHED
-    assert member.sent(ALICE, Summary) == [summary_of(is_fetching=False)]
-
-
-def test_store_is_not_loaded_while_a_seed_is_being_tried() -> None:
-    member = Member(ALICE)
-    member.cluster.is_connecting = True
-    member.receive(ALICE, summary_of())
-    states = [member.machine.loading.state]
-
-    member.cluster.is_connecting = False
-    pass_time(member, 0.1)
-
-    states.append(member.machine.loading.state)
-    assert states == [LoadState.FETCHING, LoadState.LOADED]
-
-
-def test_empty_neighbor_does_not_vouch_right_after_a_transfer_was_cut() -> None:
-    member = Member(ALICE, BOB)
-    member.receive(ALICE, summary_of(row()))
-    member.receive(BOB, summary_of())
-    member.handle(LinkLost(ALICE))
-    states = [member.machine.loading.state]
-
-    pass_time(member, STALL_TIMEOUT)
-
-    states.append(member.machine.loading.state)
-    assert states == [LoadState.FETCHING, LoadState.LOADED]
-
-
-def test_frozen_neighbor_holds_up_fetching_briefly_and_loading_until_dead() -> None:
-    member = Member(ALICE, BOB)
-    member.receive(ALICE, summary_of(row()))
-    member.receive(BOB, summary_of(row()))
-    assert not member.sent(BOB, RowsRequest)
-
-    pass_time(member, STALL_TIMEOUT)
-    assert member.sent(BOB, RowsRequest)
-    member.receive(BOB, Rows(serial=1, rows=(row(),), kind=RowsKind.LAST_REQUESTED))
-    states = [member.machine.loading.state]
-    member.cluster.live = [BOB]
-    pass_time(member, 1)
-
-    states.append(member.machine.loading.state)
-    assert states == [LoadState.FETCHING, LoadState.LOADED]

@@ -99,7 +99,10 @@ def test_frame_encodings_match_the_documented_format() -> None:
         (frames.Close("full"), [8, "full"]),
         (frames.Clock(3, wall_ms, is_response=True), [24, 3, wall_ms, True]),
         (frames.LinkAck(received_bytes=700), [25, 700]),
-        (frames.Summary(b"", is_fetching=True, wall_ms=5), [80, b"", True, 5]),
+        (
+            frames.Summary(b"", is_fetching=True, wall_ms=5),
+            [80, b"", True, 5, False, []],
+        ),
         (frames.RowsRequest((frames.BucketRequest(3, HASH),)), [81, [[3, HASH]]]),
         (
             frames.Rows(6, (frames.Row("k", b"v", 1, 2, 3, 4),), frames.RowsKind(2)),
