@@ -34,7 +34,7 @@ from gossipchat.gossip.wire.memberlist import (
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.net.connections import MAX_REPORTS_PER_SECOND
 from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.member.net.transport import UdpPort
+from gossipchat.member.net.transport import GUARANTEED_REPLIES, UdpPort
 from tests.integration.harness import (
     IPV4,
     IPV6,
@@ -282,6 +282,40 @@ class PacketTests(TransportTestCase):
         self.assertLess(len(bob.wait_for(PacketReceived)), 10)
         bob.drain_udp()
         self.assertEqual(len(bob.events), 150)
+
+    def test_costly_datagrams_end_a_drain_and_are_read_later(self) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+
+        def take_a_second(event: PacketReceived) -> None:
+            self.reactor.now += 1
+
+        bob.handlers[PacketReceived] = take_a_second
+        for _ in range(5):
+            alice.send_packet(bob.address, [encode(PING)])
+        select.select([bob._udp], [], [], WAIT_TIMEOUT)
+
+        bob.drain_udp()
+
+        self.assertEqual(len(bob.events), 1)
+        bob.wait_for(PacketReceived, 5)
+
+    def test_replies_to_one_datagram_end_if_they_are_both_many_and_slow(self) -> None:
+        alice = self.start_transport()
+        bob = self.start_transport()
+
+        def reply_slowly(event: PacketReceived) -> None:
+            for _ in range(500):
+                self.reactor.now += 0.1
+                bob.send_packet(alice.address, [encode(ACK)])
+
+        bob.handlers[PacketReceived] = reply_slowly
+        alice.send_packet(bob.address, [encode(PING)])
+        bob.wait_for(PacketReceived)
+        self.assertEqual(bob.counters["packets.sent"], GUARANTEED_REPLIES)
+
+        bob.send_packet(alice.address, [encode(PING)])
+        self.assertEqual(bob.counters["packets.sent"], GUARANTEED_REPLIES + 1)
 
 
 class StreamTests(TransportTestCase):

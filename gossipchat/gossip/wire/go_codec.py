@@ -371,6 +371,27 @@ def pack_value(value: object) -> bytes:
     return cast(bytes, msgpack.Packer(use_bin_type=False).pack(value))
 
 
+def check_array_lengths(body: bytes) -> None:
+    """
+    Check that the arrays in a msgpack value have the items that they announce.
+
+    msgpack allocates an array before reading its items. A limit on each array is not
+    enough, because they nest: 4 kB of headers would take 32 MB and 30 ms.
+
+    Raises:
+        ValueError: The value is incomplete or invalid.
+    """
+    # Without these two markers, no array has more than 15 items.
+    if 0xDC not in body and 0xDD not in body:
+        return
+    unpacker = msgpack.Unpacker(max_buffer_size=len(body))
+    unpacker.feed(body)
+    try:
+        unpacker.skip()
+    except msgpack.OutOfData:
+        raise ValueError("incomplete value") from None
+
+
 def unpack_value(body: bytes) -> Any:
     """
     Decode one msgpack value of at most ``MAX_SHORT_BYTES``. Strings become bytes.
@@ -381,6 +402,7 @@ def unpack_value(body: bytes) -> Any:
     if len(body) > MAX_SHORT_BYTES:
         raise DecodeError("body", f"{len(body)} bytes", f"at most {MAX_SHORT_BYTES}")
     try:
+        check_array_lengths(body)
         return msgpack.unpackb(body, raw=True, max_array_len=MAX_ITEMS)
     except CONVERSION_ERRORS:
         raise DecodeError("body", body, "one msgpack value") from None
@@ -394,6 +416,7 @@ def unpack_head(body: bytes) -> tuple[Any, bytes]:
         DecodeError: The value is invalid or nothing follows it.
     """
     try:
+        check_array_lengths(body)
         msgpack.unpackb(body, raw=True, max_array_len=MAX_ITEMS)
     except msgpack.ExtraData as exc:
         return exc.unpacked, exc.extra

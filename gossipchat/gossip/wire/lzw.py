@@ -32,8 +32,8 @@ def lzw_decompress(compressed: bytes, limit: int) -> bytes:
         DecodeError: The output would exceed ``limit`` bytes, a code is undefined, or
             the end code is missing.
     """
-    output: list[bytes] = []
-    output_size = 0
+    # Joining a list would take 90 bytes for each code, which can be a single byte.
+    output = bytearray()
     table = list(_INITIAL_TABLE)
     previous = b""
     width = INITIAL_WIDTH
@@ -56,7 +56,7 @@ def lzw_decompress(compressed: bytes, limit: int) -> bytes:
             width = INITIAL_WIDTH
             continue
         if code == END:
-            return b"".join(output)
+            return bytes(output)
         if code < len(table):
             sequence = table[code]
         elif code == len(table) and previous:
@@ -65,12 +65,11 @@ def lzw_decompress(compressed: bytes, limit: int) -> bytes:
         else:
             raise DecodeError("LZW code", code, f"a code below {len(table)}")
 
-        output_size += len(sequence)
-        if output_size > limit:
+        output += sequence
+        if len(output) > limit:
             raise DecodeError(
                 "LZW", f"more than {limit} bytes", "output within that limit"
             )
-        output.append(sequence)
 
         if previous and len(table) <= MAX_CODE:
             table.append(previous + sequence[:1])

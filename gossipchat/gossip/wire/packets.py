@@ -119,7 +119,8 @@ class PacketCodec:
 
         A device that was removed from the team may still know an old key. If the packet
         is encrypted with such a key, only its probe messages are returned, so the
-        result can be empty.
+        result can be empty. Nothing in it is decompressed, which is slow, and which
+        only Serf agents need. A team has none.
 
         Raises:
             DecodeError: The label, key or checksum is wrong, or no message is valid.
@@ -134,7 +135,7 @@ class PacketCodec:
         if payload and payload[0] == HAS_CRC:
             payload = _strip_checksum(payload)
         if _is_container(payload):
-            unpacked = _unpack_container(payload)
+            unpacked = _unpack_container(payload, may_decompress=not is_retired)
         else:
             unpacked = Unpacked(messages=(decode(payload),))
         if not is_retired:
@@ -198,7 +199,7 @@ def _is_container(payload: bytes) -> bool:
     return bool(payload) and payload[0] in (COMPOUND, COMPRESS)
 
 
-def _unpack_container(payload: bytes) -> Unpacked:
+def _unpack_container(payload: bytes, *, may_decompress: bool) -> Unpacked:
     """Decode nested compound and compression layers, skipping invalid parts."""
     messages: list[Message] = []
     errors: list[DecodeError] = []
@@ -216,6 +217,8 @@ def _unpack_container(payload: bytes) -> Unpacked:
                 )
             elif part[0] == COMPOUND:
                 stack += [(inner, depth + 1) for inner in reversed(_split_parts(part))]
+            elif not may_decompress:
+                raise DecodeError("packet", "a compressed part", "a plain one")
             else:
                 _algorithm, compressed = COMPRESSED.read(go.unpack_value(part[1:]))
                 limit = decompression_budget

@@ -18,6 +18,9 @@ from gossipchat.gossip.effects import (
     Notify,
     RequestCompleted,
     RequestRejected,
+    Stalled,
+    StartTimer,
+    TimerFired,
 )
 from gossipchat.gossip.membership.events import (
     QueryReply,
@@ -288,3 +291,19 @@ def test_member_without_a_file_service_refuses_to_store_a_replica() -> None:
     harness.perform(files.OpenDownload(file, is_replica=True))
 
     assert harness.handled == [files.DownloadFailed(file, "this node stores no files")]
+
+
+def test_timers_that_are_delayed_by_reading_after_a_stall_do_not_read_again() -> None:
+    class Flooded(Harness):
+        def call_later(self, delay: float, function: Any, *args: Any) -> None:
+            self.callLater(delay, function, *args)
+
+        def drain_udp(self) -> None:
+            self.rightNow += 1
+
+    harness = Flooded()
+    harness.perform(StartTimer("first", 1), StartTimer("second", 2.5))
+
+    harness.advance(2)
+
+    assert harness.handled == [Stalled(2), TimerFired("first"), TimerFired("second")]

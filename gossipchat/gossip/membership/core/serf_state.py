@@ -204,6 +204,8 @@ class RunningQuery:
     """The encoded query, as it is sent directly to those members."""
     acked: set[NodeName] = field(default_factory=set)
     responded: set[NodeName] = field(default_factory=set)
+    reply_bytes: int = 0
+    """The total size of the senders' names and of the payloads so far."""
 
     @property
     def awaits_responses(self) -> bool:

@@ -7,10 +7,11 @@ import pytest
 
 from gossipchat.base.errors import DecodeError
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.wire.keyring import KeyRing
+from gossipchat.gossip.wire.keyring import OVERHEAD, KeyRing
 from gossipchat.gossip.wire.memberlist import Ack, Dead, Message, Ping, PushPull, encode
 from gossipchat.gossip.wire.packets import PacketCodec
-from gossipchat.gossip.wire.streams import StreamReader, encode_stream
+from gossipchat.gossip.wire.streams import ENCRYPTED, StreamReader, encode_stream
+from tests.unit.gossip.wire.builders import compressed_message
 
 OLD_KEY = bytes(16)
 NEW_KEY = bytes(range(16))
@@ -52,3 +53,20 @@ def test_stream_encrypted_with_a_retired_key_can_ping_but_not_push_pull() -> Non
     assert receive_stream(push_pull, NEW_KEY) == push_pull
     with pytest.raises(DecodeError, match="being replaced"):
         receive_stream(push_pull, OLD_KEY)
+
+
+def test_packet_with_a_retired_key_is_not_decompressed() -> None:
+    parts = [compressed_message(encode(PING)), encode(Ack(seq_no=2))]
+    packet = PacketCodec(KeyRing([OLD_KEY])).pack(parts)
+
+    assert PacketCodec(rotated_keyring()).unpack(packet).messages == (Ack(seq_no=2),)
+
+
+def test_stream_with_a_retired_key_is_not_decompressed() -> None:
+    body = compressed_message(encode(PING))
+    header = bytes([ENCRYPTED]) + (len(body) + OVERHEAD).to_bytes(4)
+    reader = StreamReader(rotated_keyring())
+    reader.feed(header + KeyRing([OLD_KEY]).encrypt(body, header))
+
+    with pytest.raises(DecodeError, match="being replaced"):
+        reader.finish()

@@ -18,7 +18,10 @@ from gossipchat.gossip.membership.events import (
     UserEventRequest,
 )
 from gossipchat.gossip.membership.identity import fallback_name
-from gossipchat.gossip.membership.serf.queries import MAX_RESPONSE_BYTES
+from gossipchat.gossip.membership.serf.queries import (
+    MAX_REPLY_BYTES,
+    MAX_RESPONSE_BYTES,
+)
 from gossipchat.gossip.membership.serf.serf import MAX_QUERY_BYTES
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.memberlist import OUR_VSN, Alive, UserMessage
@@ -688,3 +691,36 @@ def test_name_conflict_vote_is_skipped_while_too_many_queries_are_running() -> N
 
     assert "_serf_conflict" not in {query.name for query in votes_started(node)}
     assert node.membership.name == ME
+
+
+# --- Memory ---------------------------------------------------------------------------
+
+
+def test_unanswered_query_is_kept_without_its_filters() -> None:
+    node = b.idle_node(BOB)
+
+    replies_to(node, make_query(name="load", filters=(wire.NodeFilter((ME, BOB)),)))
+
+    ((kept, _),) = node.membership.state.serf.unanswered.values()
+    assert kept.filters == ()
+
+
+def test_responses_under_invented_names_are_limited_by_their_total_size() -> None:
+    node = b.idle_node(BOB)
+    query = send_query(node, QueryRequest(request_id=1, name="load", payload=b""))
+
+    for number in range(300):
+        reply(node, query, f"n{number}", bytes(60_000), source=ORIGIN_ADDRESS)
+
+    assert len(node.effects.of(events.QueryReplyReceived)) == MAX_REPLY_BYTES // 60_000
+
+
+def test_event_is_limited_by_the_memory_of_its_name() -> None:
+    node = b.idle_node(BOB)
+    narrow = "a" * 30_000
+
+    for name in (narrow, narrow + "🙂"):
+        event = UserEventMessage(ltime=9, name=name, payload=None, coalesce=False)
+        node.receive(b.serf(event))
+
+    assert [each.name for each in node.effects.notified(UserEventReceived)] == [narrow]
