@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.api.turns import Pacer
 from gossipchat.base.errors import RefusedError
-from gossipchat.frontends.preauth_limits import FrontendTLSFactory
+from gossipchat.frontends.preauth_limits import FrontendTLSFactory, TlsRefusals
 from gossipchat.member.frontend_addresses import FrontendAddresses
 from gossipchat.member.net.listening import listening_reactor
 
@@ -28,6 +28,7 @@ def listen_for_frontend(
     addresses: FrontendAddresses,
     on_fallback: Callable[[str], None],
     default_interface: str | None = None,
+    refusals: TlsRefusals | None = None,
 ) -> Any:
     """
     Start listening for a frontend, on loopback unless the endpoint has ``interface=``.
@@ -46,6 +47,7 @@ def listen_for_frontend(
         on_fallback: Called with the text of that warning.
         default_interface: The address to listen on if ``endpoint`` is None, instead of
             loopback. Its default port is tried again at every start.
+        refusals: Records the clients that an ``ssl:`` endpoint refuses.
 
     Returns:
         The listening port.
@@ -55,7 +57,8 @@ def listen_for_frontend(
     """
     saved = addresses.saved.ports.get(frontend)
     if endpoint is not None:
-        port = _listen(reactor, factory, endpoint, label=f"--{frontend} {endpoint}")
+        label = f"--{frontend} {endpoint}"
+        port = _listen(reactor, factory, endpoint, label=label, refusals=refusals)
         if default_port and has_fixed_port(endpoint):
             _save_port(addresses, frontend, port)
         return port
@@ -99,14 +102,23 @@ def _save_port(addresses: FrontendAddresses, frontend: str, port: Any) -> None:
     addresses.update(ports=addresses.saved.ports | {frontend: port.getHost().port})
 
 
-def _listen(reactor: IReactorTCP, factory: Any, endpoint: str, *, label: str) -> Any:
+def _listen(
+    reactor: IReactorTCP,
+    factory: Any,
+    endpoint: str,
+    *,
+    label: str,
+    refusals: TlsRefusals | None = None,
+) -> Any:
     """Listen on an endpoint, or raise a ``RefusedError`` that starts with ``label``."""
     reactor = listening_reactor(reactor)
     try:
         scheme, _, port = endpoint.partition(":")
         if scheme == "tcp" and port.isdecimal():
             return reactor.listenTCP(int(port), factory, interface="127.0.0.1")
-        return _listen_on_endpoint(reactor, factory, endpoint)
+        return _listen_on_endpoint(
+            _EndpointReactor(reactor, refusals), factory, endpoint
+        )
     except (CannotListenError, OverflowError) as exc:
         # A port above 65535 causes an OverflowError.
         cause = getattr(exc, "socketError", exc)
@@ -118,7 +130,9 @@ def _listen(reactor: IReactorTCP, factory: Any, endpoint: str, *, label: str) ->
         ) from None
 
 
-def _listen_on_endpoint(reactor: IReactorTCP, factory: Any, endpoint: str) -> Any:
+def _listen_on_endpoint(
+    reactor: "_EndpointReactor", factory: Any, endpoint: str
+) -> Any:
     # This module is large, and most nodes use only plain TCP ports.
     from twisted.internet.endpoints import serverFromString
 
@@ -126,9 +140,7 @@ def _listen_on_endpoint(reactor: IReactorTCP, factory: Any, endpoint: str) -> An
         endpoint += ":interface=127.0.0.1"
     # TCP and SSL endpoints bind synchronously, so the Deferred has already fired.
     results: list[Any] = []
-    serverFromString(_EndpointReactor(reactor), endpoint).listen(factory).addBoth(
-        results.append
-    )
+    serverFromString(reactor, endpoint).listen(factory).addBoth(results.append)
     if isinstance(results[0], Failure):
         results[0].raiseException()
     return results[0]
@@ -137,8 +149,9 @@ def _listen_on_endpoint(reactor: IReactorTCP, factory: Any, endpoint: str) -> An
 class _EndpointReactor:
     """The part of a reactor that ``tcp:`` and ``ssl:`` endpoints use, with limits."""
 
-    def __init__(self, reactor: Any) -> None:
+    def __init__(self, reactor: Any, refusals: TlsRefusals | None) -> None:
         self._reactor = reactor
+        self._refusals = refusals
 
     def listenTCP(  # noqa: N802
         self, port: int, factory: Any, backlog: int, interface: str
@@ -154,5 +167,7 @@ class _EndpointReactor:
         interface: str,
     ) -> Any:
         pacer = Pacer(self._reactor)
-        tls = FrontendTLSFactory(contextFactory, factory, pacer, self._reactor)
+        tls = FrontendTLSFactory(
+            contextFactory, factory, pacer, self._reactor, self._refusals
+        )
         return self.listenTCP(port, tls, backlog, interface)

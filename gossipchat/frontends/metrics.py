@@ -28,7 +28,7 @@ from gossipchat.frontends.http import (
     send_text,
 )
 from gossipchat.frontends.listening import listen_for_frontend
-from gossipchat.frontends.preauth_limits import SlotLimits
+from gossipchat.frontends.preauth_limits import SlotLimits, TlsRefusals
 from gossipchat.member.config.settings import is_loopback
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.running import RunningMember
@@ -81,6 +81,7 @@ class MetricsFrontend(Service):
             default_port=0,
             addresses=self._node.frontend_addresses,
             on_fallback=lambda text: log.warn("{text}", text=text),
+            refusals=TlsRefusals("metrics server", self._node),
         )
         address: Any = self._port.getHost()
         scheme = "https" if self._endpoint.startswith("ssl:") else "http"

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
+from twisted.logger import capturedLogs, formatEvent
 from twisted.trial.unittest import SkipTest, TestCase
 
 from gossipchat.base.system.platforms import raise_descriptor_limit
@@ -21,6 +22,7 @@ from gossipchat.frontends.metrics import METRICS_LIMITS, MetricsFrontend
 from gossipchat.frontends.tls import generate_self_signed_pem
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.member.net.addresses import source_address_for
+from testbed.greetings import FFDHE8192, client_hello
 from testbed.tls import unverified_context
 from tests.fakes import FakeNode
 from tests.integration.support import read_until_closed
@@ -95,6 +97,25 @@ class IrcOverTlsTests(FrontendTestCase):
                 return read_until_closed(client)
 
         return deferToThread(run)
+
+    @uses_twisted_ssl_endpoint
+    async def test_refused_handshakes_are_all_counted_but_logged_once(self) -> None:
+        self.start_irc("tcp:0")
+        self.start(WebFrontend(self.node, self.ssl_endpoint(), reactor))
+
+        def greet(frontend: str) -> None:
+            with self.connect(frontend) as client, contextlib.suppress(ConnectionError):
+                client.sendall(client_hello(group=FFDHE8192))
+                read_until_closed(client)
+
+        with capturedLogs() as events:
+            for frontend in ("irc", "irc", "web", "web"):
+                await deferToThread(greet, frontend)
+
+        assert self.node.member.driver.counts["dropped.tls_handshake"] == 4
+        irc, web = [line for line in map(formatEvent, events) if "FFDHE-3072" in line]
+        assert "the IRC gateway refused a TLS handshake from 127.0.0.1" in irc
+        assert "web UI" in web
 
     async def test_tcp_endpoint_serves_irc_inside_tls(self) -> None:
         self.start_irc("tcp:0")

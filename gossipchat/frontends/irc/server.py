@@ -24,6 +24,7 @@ from gossipchat.frontends.preauth_limits import (
     ConnectionSlots,
     FrontendFactory,
     SlotLimits,
+    TlsRefusals,
 )
 from gossipchat.member.config.settings import is_loopback
 from gossipchat.member.net.connections import wall_ms
@@ -103,7 +104,8 @@ class IrcFrontend(Service):
         if self._port is not None:
             return
         self._gateway = self._gateway or Gateway(self._node, self._reactor, wall_ms)
-        slots = ConnectionSlots(IRC_LIMITS, self._reactor)
+        refusals = TlsRefusals("IRC gateway", self._node.member)
+        slots = ConnectionSlots(IRC_LIMITS, self._reactor, refusals=refusals)
         connect = partial(IrcConnection, self._gateway, slots, self._get_tls_options)
         self._port = listen_for_frontend(
             self._reactor,
@@ -111,6 +113,7 @@ class IrcFrontend(Service):
             frontend="irc",
             endpoint=self._endpoint,
             default_port=DEFAULT_PORT,
+            refusals=refusals,
             addresses=self._node.member.frontend_addresses,
             on_fallback=lambda text: self._node.member.warnings.add(
                 PORT_CHANGED.problem(text, subject="irc")

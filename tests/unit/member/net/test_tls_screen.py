@@ -24,8 +24,12 @@ from testbed.costly_tls import (
 )
 from testbed.greetings import (
     CERTIFICATE_AUTHORITIES,
+    FFDHE3072,
+    FFDHE8192,
+    KEY_SHARE,
     LONG_LISTS,
     STATUS_REQUEST,
+    X25519,
     Greeting,
     client_hello,
     tls_extension,
@@ -241,3 +245,23 @@ def test_frontend_refuses_a_finished_record_with_room_for_many_messages() -> Non
 
     with pytest.raises(DecodeError, match="only Finished"):
         list(FrontendScreen().admit(client_hello() + key_exchange + finished))
+
+
+@pytest.mark.parametrize("group", range(FFDHE3072, FFDHE8192 + 1))
+def test_groups_above_ffdhe_3072_are_refused_in_a_share_and_in_a_retry(
+    group: int,
+) -> None:
+    shares = X25519.to_bytes(2) + vector(bytes(32)) + group.to_bytes(2) + vector(b"4")
+    choice = vector(tls_extension(KEY_SHARE, group.to_bytes(2)))
+    retry = message(2, bytes(34) + vector(bytes(32), 1) + b"\x13\x02\0" + choice)
+    for screen, hello in [
+        (FrontendScreen(), client_hello(group=group)),
+        (FrontendScreen(), client_hello(tls_extension(KEY_SHARE, vector(shares)))),
+        (link_screen(is_dialer=False), client_hello(group=group)),
+        (link_screen(is_dialer=True), b"\x16\x03\x03" + vector(retry)),
+    ]:
+        if group == FFDHE3072:
+            assert b"".join(screen.admit(hello)) == hello
+        else:
+            with pytest.raises(DecodeError, match="TLS group"):
+                list(screen.admit(hello))
