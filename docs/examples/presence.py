@@ -4,33 +4,34 @@ Stay online under a name, and print who else comes and goes.
     python presence.py USER SEED...
 """
 
-import asyncio
 import sys
 
 from gossipchat import Cluster, KeyValueStore, leave_on_sigterm
 
 
-async def stay_online(store: KeyValueStore, user: str, ttl: float = 15) -> None:
-    """Renew a user's key until canceled. The key then expires on every member."""
-    while True:
-        await store.put(f"online/{user}", b"", ttl=ttl)
-        await asyncio.sleep(ttl / 3)
-
-
-async def print_changes(store: KeyValueStore) -> None:
+def print_changes(store: KeyValueStore) -> None:
     """Print the users who are online, and then each arrival and departure."""
-    async for change in store.watch("online/"):
-        state = "offline" if change.value is None else "online"
-        print(change.key.removeprefix("online/"), "is", state, flush=True)
+    online: set[str] = set()
+    for change in store.watch("online/"):
+        user = change.key.split("/")[1]
+        is_online = bool(store.items(f"online/{user}/"))
+        if is_online and user not in online:
+            online.add(user)
+            print(user, "is online", flush=True)
+        elif not is_online and user in online:
+            online.remove(user)
+            print(user, "is offline", flush=True)
 
 
-async def main(user: str, *seeds: str) -> None:
+def main(user: str, *seeds: str) -> None:
     """Run a member until the process is interrupted."""
-    async with Cluster(seeds=seeds) as cluster:
-        store = await cluster.kv()
-        await asyncio.gather(stay_online(store, user), print_changes(store))
+    with Cluster(seeds=seeds) as cluster:
+        store = cluster.kv().result()
+        # A user can be on several members, so each has a key of its own.
+        store.put(f"online/{user}/{cluster.name}", b"", owned=True)
+        print_changes(store)
 
 
 if __name__ == "__main__":
     leave_on_sigterm()
-    asyncio.run(main(*sys.argv[1:]))
+    main(*sys.argv[1:])

@@ -1,8 +1,8 @@
 """
 A minimal service registry.
 
-Each process advertises its services as tags, and a lookup reads the tags of the live
-members. A process that fails disappears from the results within seconds.
+Each process registers its services as owned values in the key-value store. They
+disappear when the process stops or fails, without any renewals or cleanup.
 
     python registry.py --listen 127.0.0.1:7950 --name web-1 --offer web=10.0.0.1:80
     python registry.py --seed 127.0.0.1:7950 --watch web
@@ -17,58 +17,46 @@ from twisted.internet import task
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat import ChangeKind, Status, TwistedCluster
+from gossipchat import KeyValueStore, TwistedCluster
 
 
-def find_providers(cluster: TwistedCluster, service: str) -> dict[str, str]:
+def find_providers(store: KeyValueStore, service: str) -> dict[str, str]:
     """Return the endpoint of each live member that offers a service, by member name."""
+    prefix = f"services/{service}/"
     return {
-        member.name: member.tags[service]
-        for member in cluster.members()
-        if member.status in (Status.ALIVE, Status.SUSPECT) and service in member.tags
+        key.removeprefix(prefix): endpoint.decode()
+        for key, endpoint in store.items(prefix)
     }
 
 
-async def watch(cluster: TwistedCluster, service: str) -> None:
-    """Print a line whenever a provider of a service appears or disappears."""
-    # Subscribe before listing the providers, so that no change is missed.
-    changes = cluster.changes()
-    providers = find_providers(cluster, service)
-    for name, initial_endpoint in providers.items():
-        print(f"+ {service} {name} {initial_endpoint}", flush=True)
-
-    async for change in changes:
-        name = change.member.name
-        is_gone = change.kind in (ChangeKind.FAILED, ChangeKind.LEFT)
-        endpoint = None if is_gone else change.member.tags.get(service)
-        if name in providers and providers[name] != endpoint:
-            old_endpoint = providers.pop(name)
-            print(
-                f"- {service} {name} {old_endpoint} ({change.kind.value})", flush=True
-            )
-        if endpoint is not None and name not in providers:
-            providers[name] = endpoint
-            print(f"+ {service} {name} {endpoint}", flush=True)
+async def watch(store: KeyValueStore, service: str) -> None:
+    """Print a line whenever a provider of a service appears, moves or disappears."""
+    prefix = f"services/{service}/"
+    async for change in store.watch(prefix):
+        name = change.key.removeprefix(prefix)
+        if change.value is None:
+            print(f"- {service} {name}", flush=True)
+        else:
+            print(f"+ {service} {name} {change.value.decode()}", flush=True)
 
 
 async def run(reactor: IReactorTime, options: argparse.Namespace) -> None:
     """Run a member until the lookup has finished or the process is interrupted."""
-    cluster = TwistedCluster(
-        options.listen,
-        seeds=options.seed,
-        name=options.name,
-        tags=dict(offer.split("=", 1) for offer in options.offer),
-    )
+    cluster = TwistedCluster(options.listen, seeds=options.seed, name=options.name)
     await cluster.start(reactor)
     print(f"{cluster.name} at {cluster.address}", flush=True)
+    store = await cluster.kv()
+    for offer in options.offer:
+        service, endpoint = offer.split("=", 1)
+        key = f"services/{service}/{cluster.name}"
+        await store.put(key, endpoint.encode(), owned=True)
 
     if options.find:
-        await cluster.join()
-        for name, endpoint in sorted(find_providers(cluster, options.find).items()):
+        for name, endpoint in find_providers(store, options.find).items():
             print(f"{name} {endpoint}")
         await cluster.leave()
     elif options.watch:
-        await watch(cluster, options.watch)
+        await watch(store, options.watch)
     else:
         await Deferred()  # Run until the process is interrupted.
 

@@ -7,6 +7,7 @@ from msgspec import Struct
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.wire.frames import FOREVER, Row
 from gossipchat.member.async_utils import CoalescedCall, Unsubscribe, Watchers
 
 PAGE_SIZE = 64
@@ -22,11 +23,32 @@ class KeyChange(Struct, frozen=True):
 
     Attributes:
         key: The key.
-        value: Its value, or None after a deletion or an expiry.
+        value: Its value, or None if it was deleted, has expired or has lost its owner.
+            The remaining attributes are then None too.
+        writer: The name that the writing member had at the time.
+        written_ms: The writer's clock at the write, in Unix milliseconds.
+        expires_ms: When the value expires, or None if it is permanent or owned.
     """
 
     key: str
     value: bytes | None
+    writer: str | None = None
+    written_ms: int | None = None
+    expires_ms: int | None = None
+
+
+def describe_key(key: str, row: Row | None) -> KeyChange:
+    """Return the state of a key, given its row if that can be read."""
+    if row is None:
+        return KeyChange(key=key, value=None)
+    has_ttl = row.expires_ms != FOREVER and not row.is_owned
+    return KeyChange(
+        key=key,
+        value=row.value,
+        writer=row.writer,
+        written_ms=row.written_ms,
+        expires_ms=row.expires_ms if has_ttl else None,
+    )
 
 
 class KeyWatch:
@@ -51,7 +73,7 @@ class KeyWatch:
         reactor: IReactorTime,
     ) -> None:
         self._live = table.live
-        self._value_of = table.value
+        self._table = table
         self._changes = changes
         self._prefix = prefix
         self._readers: Watchers[KeyChange] = Watchers()
@@ -78,8 +100,7 @@ class KeyWatch:
         """Pass on a few changes as soon as there are any. Call this on the reactor."""
         if not self._has_started:
             self._has_started = True
-            keys = (key for key in self._live if key.startswith(self._prefix))
-            current = sorted(key for key in keys if self._value_of(key) is not None)
+            current = self._table.keys_under(self._prefix)
             self._pending = OrderedDict.fromkeys([*current, *self._pending])
         self._is_wanted = True
         self._schedule()
@@ -106,12 +127,12 @@ class KeyWatch:
         page: list[KeyChange] = []
         while self._pending and len(page) < PAGE_SIZE:
             key, _ = self._pending.popitem(last=False)
-            value = self._value_of(key)
-            if value is None:
+            row = self._table.reported(key)
+            if row is None:
                 self._present.discard(key)
             else:
                 self._present.add(key)
-            page.append(KeyChange(key=key, value=value))
+            page.append(describe_key(key, row))
         if page:
             self._is_wanted = False
         for change in page:

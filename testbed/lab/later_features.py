@@ -31,6 +31,9 @@ NEW_FILE = "later.txt"
 ADVICE = "a newer release has some advice"
 """The text of a warning with a new code and a new severity."""
 
+ROW_FIELDS_SEEN = "a writer with colors"
+"""What the later release shows as the writer of a row that has its new field."""
+
 _HELLO = 0
 _TYPING = 5
 _TRANSFER_SEGMENT = 70
@@ -141,6 +144,26 @@ def extend_entries(compose: Callable[..., object]) -> Callable[..., object]:
         return compose(author, [_extended_entry(entry) for entry in entries])
 
     return compose_extended
+
+
+def extend_rows(new_row: Callable[..., Any]) -> Callable[..., object]:
+    """Add a field to each row that is written to the key-value store."""
+
+    def new_extended(write: object, **fields: int) -> object:
+        return replace(new_row(write, **fields), extension=msgpack.packb(NEW_FIELD))
+
+    return new_extended
+
+
+def show_row_fields(describe: Callable[..., Any]) -> Callable[..., object]:
+    """Let readers see whether a row's new field has arrived unchanged."""
+
+    def describe_extended(key: str, row: Any) -> object:
+        if row is not None and row.extension == msgpack.packb(NEW_FIELD):
+            row = replace(row, writer=ROW_FIELDS_SEEN)
+        return describe(key, row)
+
+    return describe_extended
 
 
 def _extended_entry(entry: Any) -> object:

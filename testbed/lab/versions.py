@@ -19,6 +19,8 @@ _ADDITIONS = {
     "gossip/wire/datagrams.py": (
         "encode_datagram = later.extend_datagrams(encode_datagram)"
     ),
+    "gossip/kv/rows.py": "new_row = later.extend_rows(new_row)",
+    "member/kv_watch.py": "describe_key = later.show_row_fields(describe_key)",
     "chat/files/messages.py": "encode_message = later.extend_arrays(encode_message)",
     "chat/core/encryption.py": "_padded = later.extend_plaintexts(_padded)",
     "gossip/log/feed.py": "Author.compose = later.extend_entries(Author.compose)",

@@ -860,7 +860,7 @@ class SimulatedNode(Process):
         self.cluster.links.power_restored(self.files)
         self.peer = peer
         if self.cluster.kv_config is not None and team is None:
-            self.store.start(peer, self.cluster.kv_config, self.cluster.scheduler.rng)
+            self.store.start(peer, self.cluster.kv_config)
         self.has_left = False
         if self.cluster.observer is not None:
             self.cluster.observer.node_started(self)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from itertools import count
-from random import Random
 from typing import Any, Protocol
 
 from gossipchat.base.types import Address
@@ -98,12 +97,19 @@ class SimulatedStore:
         return {key: row.value for key, row in self.machine.table.live.items()}
 
     def write(
-        self, key: str, value: bytes | None, *, ttl: float | None = None
+        self,
+        key: str,
+        value: bytes | None,
+        *,
+        ttl: float | None = None,
+        is_owned: bool = False,
     ) -> Hashable:
         """Put a value, or delete a key with None, and return the request's ID."""
         request_id = ("kv", next(self._request_numbers))
         self._node.handle(
-            events.WriteRequest(request_id=request_id, key=key, value=value, ttl=ttl)
+            events.WriteRequest(
+                request_id=request_id, key=key, value=value, ttl=ttl, is_owned=is_owned
+            )
         )
         return request_id
 
@@ -118,7 +124,7 @@ class SimulatedStore:
         """Note that a join has succeeded or failed."""
         self._untried_seeds.discard(address)
 
-    def start(self, peer: Peer, config: KvConfig, rng: Random) -> None:
+    def start(self, peer: Peer, config: KvConfig) -> None:
         """Give a new process a store with the contents of the disk."""
         members = peer.membership.state.members
         cluster = MemberListView(
@@ -131,7 +137,9 @@ class SimulatedStore:
         saved = events.SavedRows(
             rows=tuple(self.disk.rows.values()), marks=self.disk.marks
         )
-        self.machine = KeyValue(config, rng.getrandbits(63), saved, cluster)
+        run = peer.membership.live_run(peer.membership.name)
+        assert run is not None
+        self.machine = KeyValue(config, run, saved, cluster)
         peer.kv = self.machine
 
     def _save(self, change: events.SaveRows) -> None:

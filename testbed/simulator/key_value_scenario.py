@@ -11,25 +11,31 @@ from collections.abc import Callable, Hashable, Iterable
 from dataclasses import dataclass
 from random import Random
 
+from msgspec.structs import replace
+
 from gossipchat.gossip.effects import RequestCompleted
 from gossipchat.gossip.kv.config import KvConfig
-from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from gossipchat.gossip.wire.frames import Row
+from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND, RUN_TAG
+from gossipchat.gossip.wire.frames import FOREVER, Row
 from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.key_value import StoreDisk
 
 KEYS = [f"key{number}" for number in range(24)]
 
-MAX_BYTES = 12_000
+MAX_BYTES = 22_000
 """A limit that the writes reach. All keys together stay below four times as much."""
 
 SHORT_TTL = 3.0
 LONG_TTL = 3600.0
-"""Values with the first expire during the faults. Those with the second outlive the
-scenario, but not by the wrong clocks."""
+"""Values with the first expire during the faults. Those with the second expire
+only by the wrong clocks, or when time is skipped."""
 
 CLOCK_ERRORS_MS = (-86_400_000, -20_000, 20_000, 86_400_000)
+
+SKIPS_MS = (2_400_000, 7_200_000)
+"""Times that pass at once for all members. The second is longer than a lease."""
 
 SETTLING_TIME = 60.0
 """Seconds after the last fault by which all copies must agree."""
@@ -44,6 +50,16 @@ class _Write:
     ttl: float | None
     replaced: Row | None
     """The row that the member had when the program wrote."""
+    owner: str | None
+    """The writer's tag ``gc-run``, if the value is owned."""
+
+    @property
+    def is_permanent(self) -> bool:
+        return self.ttl is None and self.owner is None
+
+    @property
+    def is_writer_running(self) -> bool:
+        return self.node.is_running and self.process == self.node.host.generation
 
 
 def run_key_value_scenario(seed: int, steps: int = 150) -> None:
@@ -62,10 +78,18 @@ class _Model:
         self._pending: dict[tuple[str, Hashable], _Write] = {}
         self._acknowledged: list[tuple[_Write, Row]] = []
         self._lost_disks: list[tuple[SimulatedNode, StoreDisk]] = []
+        self._owned: dict[bytes | None, _Write] = {}
+        """The write of each owned value. No two writes have the same value."""
         cluster.on_effect = self._observe
 
     def write(
-        self, node: SimulatedNode, key: str, value: bytes | None, ttl: float | None
+        self,
+        node: SimulatedNode,
+        key: str,
+        value: bytes | None,
+        ttl: float | None,
+        *,
+        is_owned: bool = False,
     ) -> None:
         write = _Write(
             node=node,
@@ -74,8 +98,12 @@ class _Model:
             value=value,
             ttl=ttl,
             replaced=node.store.machine.table.get(key),
+            owner=_listed_run(node, node) if is_owned else None,
         )
-        self._pending[node.hostname, node.store.write(key, value, ttl=ttl)] = write
+        if is_owned:
+            self._owned[value] = write
+        request_id = node.store.write(key, value, ttl=ttl, is_owned=is_owned)
+        self._pending[node.hostname, request_id] = write
 
     def replace_disk(self, node: SimulatedNode, disk: StoreDisk) -> None:
         self._lost_disks.append((node, node.store.disk))
@@ -107,18 +135,46 @@ class _Model:
         )
         for write, row in self._acknowledged:
             is_ours = write.node is node and write.process == node.host.generation
-            if is_ours and write.key not in self._keys_with_ttl():
+            if is_ours and write.key not in self._keys_that_expire():
                 stored = elsewhere.get(write.key)
                 assert stored and _rank(stored) >= _rank(row), f"{write} has one copy"
 
-    def _keys_with_ttl(self) -> set[str]:
+    def _keys_that_expire(self) -> set[str]:
         writes = [*self._pending.values(), *(each for each, _ in self._acknowledged)]
-        return {write.key for write in writes if write.ttl is not None}
+        return {write.key for write in writes if not write.is_permanent}
+
+    def check_owned_values(self, node: SimulatedNode) -> None:
+        """An unexpired owned value can be read exactly while its run is listed."""
+        table = node.store.machine.table
+        wall_ms = node.moment.wall_ms
+        for row in table:
+            write = self._owned.get(row.value)
+            if write is not None and row.expires_ms > wall_ms:
+                is_listed = _listed_run(node, write.node) == write.owner
+                is_shown = table.read(row.key, wall_ms) is not None
+                assert is_shown == is_listed, f"{node.hostname} is wrong about {write}"
+
+    def check_registrations(self, values: dict[str, bytes | None]) -> None:
+        """A key that only one run writes has a value exactly while that run lives."""
+        for write, _ in self._acknowledged:
+            if write.key not in KEYS:
+                assert (write.key in values) == write.is_writer_running, write
+
+    def _once_settled(self, node: SimulatedNode, row: Row) -> Row:
+        """Return an ordinary row that will read as this one, if it is owned."""
+        write = self._owned.get(row.value)
+        if write is None:
+            return row
+        if not write.is_writer_running:
+            return replace(row, value=None)
+        if write.node is node:
+            return replace(row, expires_ms=FOREVER, horizon_ms=FOREVER)
+        return row
 
     def expected_values(self, until_ms: int) -> dict[str, set[bytes | None]]:
         """Return what each key may read at a later time, by merging what survives."""
         rows = [
-            row
+            self._once_settled(node, row)
             for node in self._cluster.nodes.values()
             for row in node.store.machine.table
         ]
@@ -138,11 +194,18 @@ class _Model:
             for node in self._cluster.nodes.values()
             for row in node.store.disk.ever_saved
         }
-        permanent = {each.value for each, _ in self._acknowledged if each.ttl is None}
+        permanent = {each.value for each, _ in self._acknowledged if each.is_permanent}
         for write, row in self._acknowledged:
             old = write.replaced and write.replaced.value
             if old and old in permanent and _rank(row) in surviving:
                 assert values.get(write.key) != old, f"{write} was undone"
+
+
+def _listed_run(observer: SimulatedNode, node: SimulatedNode) -> str | None:
+    member = observer.member(node.name)
+    if member is None or member.status not in (Status.ALIVE, Status.SUSPECT):
+        return None
+    return member.tags.get(RUN_TAG)
 
 
 def _rank(row: Row) -> tuple[int, int]:
@@ -150,7 +213,8 @@ def _rank(row: Row) -> tuple[int, int]:
 
 
 def _winners(rows: Iterable[Row]) -> dict[str, Row]:
-    return {row.key: row for row in sorted(rows, key=_rank)}
+    ordered = sorted(rows, key=lambda row: (_rank(row), row.expires_ms))
+    return {row.key: row for row in ordered}
 
 
 def _read(row: Row | None, wall_ms: int) -> bytes | None:
@@ -171,8 +235,12 @@ class _Scenario:
         self._model = _Model(self._cluster)
         self._backups: dict[str, StoreDisk] = {}
         self._serial = 0
+        self._skipped_ms = 0
         self._actions: dict[Callable[[SimulatedNode], object], int] = {
             self._put: 30,
+            self._put_owned: 6,
+            self._register: 4,
+            self._skip_time: 1,
             self._delete: 10,
             self._model.check_flush: 10,
             self._partition: 3,
@@ -210,13 +278,15 @@ class _Scenario:
         else:
             self._start(node)
         self._cluster.run(self._rng.choice([0, 0, 0.003, 0.05, 2]))
+        for each in self._cluster.running_nodes:
+            self._model.check_owned_values(each)
 
     def finish(self) -> None:
         cluster = self._cluster
         cluster.run(1)
         cluster.heal()
         for node in self._nodes:
-            node.clock_offset_ms = 0
+            node.clock_offset_ms = self._skipped_ms
             node.store.write_error = None
             if not node.is_running:
                 self._start(node)
@@ -228,6 +298,7 @@ class _Scenario:
         for key, allowed in expected.items():
             assert values.get(key) in allowed, f"{key} is not the merge of its rows"
         self._model.check_nothing_came_back(values)
+        self._model.check_registrations(values)
         rows = {row.key: row for row in self._nodes[0].store.machine.table}
         for node in self._nodes:
             store = node.store
@@ -252,6 +323,22 @@ class _Scenario:
             [None, SHORT_TTL, LONG_TTL],
         ]
         self._model.write(node, key, value, self._rng.choice(ttls[KEYS.index(key) % 3]))
+
+    def _put_owned(self, node: SimulatedNode) -> None:
+        self._own(node, self._rng.choice(KEYS[1::3] + KEYS[2::3]))
+
+    def _register(self, node: SimulatedNode) -> None:
+        self._own(node, f"{node.hostname}/{node.host.generation}")
+
+    def _own(self, node: SimulatedNode, key: str) -> None:
+        self._serial += 1
+        self._model.write(node, key, str(self._serial).encode(), None, is_owned=True)
+
+    def _skip_time(self, node: SimulatedNode) -> None:
+        skip_ms = self._rng.choice(SKIPS_MS)
+        self._skipped_ms += skip_ms
+        for each in self._nodes:
+            each.clock_offset_ms += skip_ms
 
     def _delete(self, node: SimulatedNode) -> None:
         self._model.write(node, self._rng.choice(KEYS), None, None)
@@ -278,7 +365,8 @@ class _Scenario:
         self._model.replace_disk(node, disk.copy())
 
     def _set_clock(self, node: SimulatedNode) -> None:
-        node.clock_offset_ms = self._rng.choice([0, *CLOCK_ERRORS_MS])
+        error_ms = self._rng.choice([0, *CLOCK_ERRORS_MS])
+        node.clock_offset_ms = self._skipped_ms + error_ms
 
     def _fill_disk(self, node: SimulatedNode) -> None:
         is_full = node.store.write_error is not None

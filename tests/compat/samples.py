@@ -46,7 +46,18 @@ RANGES = frames.FeedRanges.of(
 )
 SUSPECT = memberlist.Suspect(incarnation=3, node=NAME, by=OTHER_NAME)
 FILE = FileRef(uploader=ANNA, size=70_000, digest=b"d" * 32)
-ROW = frames.Row(key="k", value=b"v", order_key=1, run=2, expires_ms=3, horizon_ms=4)
+ROW = frames.Row(
+    key="k",
+    value=b"v",
+    order_key=1,
+    run=2,
+    expires_ms=3,
+    horizon_ms=4,
+    writer="anna",
+    written_ms=2,
+    is_owned=True,
+    extension=b"\x80",
+)
 
 HOPS: list[frames.HopMessage] = [
     frames.Routed(

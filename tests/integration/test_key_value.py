@@ -72,8 +72,9 @@ class ReadingAndWritingTests(KeyValueTestCase):
         watch = store.watch("a/")
         called: list[KeyChange] = []
         store.subscribe(called.append, "a/")
-        expected = [KeyChange("a/1", b"1"), KeyChange("a/1", None)]
-        self.assertEqual(await anext(watch), expected[0])
+        first = await anext(watch)
+        self.assertEqual((first.key, first.value), ("a/1", b"1"))
+        expected = [first, KeyChange("a/1", None)]
         await wait_until(lambda: called)
 
         await store.put("b", b"2")
@@ -83,6 +84,48 @@ class ReadingAndWritingTests(KeyValueTestCase):
         await wait_until(lambda: called == expected)
         await member.leave()
         self.assertEqual([change async for change in watch], [])
+
+    async def test_change_says_who_wrote_it_and_when_it_expires(self) -> None:
+        alice, store = await self.open_store("alice")
+        before_ms = int(time.time() * 1000)
+        await store.put("a", b"", ttl=600)
+        await store.put("b", b"", owned=True)
+        await store.put("c", b"")
+        after_ms = time.time() * 1000 + 1
+
+        _, copy = await self.open_store("bob", alice)
+        self.assertEqual(len(copy.items()), 3)
+        watch = copy.watch()
+        for _ in range(3):
+            change = await anext(watch)
+            assert change.written_ms is not None
+            self.assertEqual(change.writer, "alice")
+            self.assertTrue(before_ms <= change.written_ms <= after_ms)
+            expires_ms = change.written_ms + 600_000 if change.key == "a" else None
+            self.assertEqual(change.expires_ms, expires_ms)
+
+    async def test_delete_returns_whether_there_was_a_value(self) -> None:
+        """The calls overlap, so each must count the writes that are not saved yet."""
+        _, store = await self.open_store("alice")
+
+        calls: list[Any] = [store.delete("key"), store.put("key", b"")]
+        calls += [store.delete("key"), store.delete("key")]
+
+        self.assertEqual([await call for call in calls], [False, None, True, False])
+
+    async def test_owned_value_of_an_earlier_run_does_not_count(self) -> None:
+        data = self.make_directory()
+        member, store = await self.open_store("alice", data=data)
+        await store.put("key", b"", owned=True)
+        await member.abort()
+
+        member = await self.restart("alice", data)
+        store = await member.kv()
+
+        self.assertEqual(store.items(), [])
+        with self.raises(WaitTimeoutError, "lacks required keys"):
+            await member.kv(0.01, require=["key"])
+        self.assertIs(await store.delete("key"), False)
 
     async def test_value_expires_on_time_while_the_reactor_is_blocked(self) -> None:
         _, store = await self.open_store("alice")
@@ -116,7 +159,7 @@ class ReadingAndWritingTests(KeyValueTestCase):
 
     async def test_bad_input_is_explained_and_changes_nothing(self) -> None:
         member, typed = await self.open_store(
-            "alice", overrides={"kv": {"max_bytes": 1000}}
+            "alice", overrides={"kv": {"max_bytes": 1500}}
         )
         store: Any = typed
         await store.put("key", bytes(600))
@@ -127,6 +170,8 @@ class ReadingAndWritingTests(KeyValueTestCase):
             "key is int": lambda: store.delete(1),
             "ttl is True": lambda: store.put("key", b"", ttl=True),
             "ttl is 0": lambda: store.put("key", b"", ttl=0),
+            "cannot also have a ttl": lambda: store.put("key", b"", ttl=1, owned=True),
+            "owned is 1": lambda: store.put("key", b"", owned=1),
             "30,001 bytes": lambda: store.put("key", bytes(30_001)),
             "513 bytes": lambda: store.delete("k" * 513),
             "timeout is -1": lambda: store.flush(-1),

@@ -27,15 +27,17 @@ async def _get(
     check_key(request.key)
     store = caller.member.kv
     await _loaded(store, stale=request.stale)
-    return schema.KeyValueInfo(key=request.key, value=store.get(request.key))
+    return _as_info(store.describe(request.key))
 
 
 @HANDLERS.register
 async def _put(caller: ClusterCaller, request: schema.KvPutRequest) -> Done:
-    check_write(request.key, request.value, request.ttl)
+    check_write(request.key, request.value, request.ttl, is_owned=request.owned)
     store = caller.member.kv
     await _loaded(store, stale=request.stale)
-    await store.write(request.key, request.value, ttl=request.ttl)
+    await store.write(
+        request.key, request.value, ttl=request.ttl, is_owned=request.owned
+    )
     return Done()
 
 
@@ -55,9 +57,9 @@ def _list(caller: ClusterCaller, request: schema.KvListRequest) -> ItemStream:
     def values(_: None) -> Iterator[schema.KeyValueInfo]:
         # Look each value up lazily, so that a slow reader keeps no old ones in memory.
         for key in store.keys(request.prefix):
-            value = store.get(key)
-            if value is not None:
-                yield schema.KeyValueInfo(key=key, value=value)
+            state = store.describe(key)
+            if state.value is not None:
+                yield _as_info(state)
 
     return Listing[schema.KeyValueInfo](
         lambda: _loaded(store, stale=request.stale).addCallback(values),
@@ -84,8 +86,7 @@ class _ChangeStream(ItemStream):
 
     def take(self) -> schema.KeyValueInfo | None:
         if self._changes:
-            change = self._changes.popleft()
-            return schema.KeyValueInfo(key=change.key, value=change.value)
+            return _as_info(self._changes.popleft())
         if self._is_loaded:
             self._watch.request_more()
         return None
@@ -103,6 +104,16 @@ class _ChangeStream(ItemStream):
     def _queue_change(self, change: KeyChange) -> None:
         self._changes.append(change)
         self._wake()
+
+
+def _as_info(state: KeyChange) -> schema.KeyValueInfo:
+    return schema.KeyValueInfo(
+        key=state.key,
+        value=state.value,
+        writer=state.writer,
+        written_ms=state.written_ms,
+        expires_ms=state.expires_ms,
+    )
 
 
 @deferred

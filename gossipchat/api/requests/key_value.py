@@ -19,7 +19,13 @@ class KeyValueInfo(Result, frozen=True, kw_only=True):
 
     key: str
     value: bytes | None
-    """The value, or None if the key is missing, was deleted or has expired."""
+    """The value, or None if the key has none. The other fields are then None too."""
+    writer: str | None
+    """The name that the writing member had at the time."""
+    written_ms: int | None
+    """The writer's clock at the write, in Unix milliseconds."""
+    expires_ms: int | None
+    """When the value expires, or None if it is permanent or owned."""
 
 
 class KvGetRequest(
@@ -43,6 +49,8 @@ class KvPutRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="kv_put")
     value: bytes
     ttl: float | None = None
     """Seconds after which the value expires."""
+    owned: bool = False
+    """Whether the value lives as long as this run of the node."""
     stale: bool = False
 
 

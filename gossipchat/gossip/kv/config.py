@@ -14,6 +14,6 @@ class KvConfig:
     """The key-value store's settings."""
 
     max_bytes: int = field(default=32 * MIB, metadata={"least": 1})
-    """Size in bytes of the key-value store at which this node refuses writes that
-    would grow it. Each key counts with its value plus 256 bytes, and a deleted key
-    without its value. Use the same limit on every member."""
+    """Bytes of memory for the key-value store, at which this node refuses writes that
+    would grow it. Each key counts with its value plus about 700 bytes, and a deleted
+    key without its value. Use the same limit on every member."""

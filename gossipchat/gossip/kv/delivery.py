@@ -87,7 +87,9 @@ class Unconfirmed:
 
     def _has_expired(self, key: str) -> bool:
         row = self._table.get(key)
-        return row is None or (row.value is not None and key not in self._table.live)
+        if row is None:
+            return True
+        return row.value is not None and not self._table.is_readable(row)
 
 
 class _Missing(Struct, kw_only=True):
@@ -105,6 +107,8 @@ class StuckCheck:
     def __init__(self, table: Table) -> None:
         self._table = table
         self._latest: LatestWrite | None = None
+        self._latest_owned: LatestWrite | None = None
+        """An owned write that is later than ``_latest``, if there is one."""
         self._next_round_at = -inf
         self._last_recipient = AuthorKey(b"")
         self._missing: dict[AuthorKey, _Missing] = {}
@@ -113,25 +117,36 @@ class StuckCheck:
 
     def note_write(self, row: Row) -> None:
         """Report a write from now on, unless others may rightly have purged it."""
+        write = LatestWrite(key=row.key, order_key=row.order_key, run=row.run)
         if row.horizon_ms == FOREVER:
-            self._latest = LatestWrite(
-                key=row.key, order_key=row.order_key, run=row.run
-            )
+            self._latest = write
+            self._latest_owned = None
+        elif row.is_owned:
+            self._latest_owned = write
 
     def is_round_due(self, now: float) -> bool:
         """Return whether it is time to call ``report``."""
-        return self._latest is not None and now >= self._next_round_at
+        return now >= self._next_round_at and self._write_to_report() is not None
 
     def report(self, members: Sequence[AuthorKey], now: float) -> list[SendDatagram]:
         """Tell the next few of the live members about our latest write."""
         self._next_round_at = now + REPORT_INTERVAL
-        if self._latest is None or not members:
+        write = self._write_to_report()
+        if write is None or not members:
             return []
         ring = sorted(members)
         start = bisect_right(ring, self._last_recipient)
         recipients = (ring[start:] + ring[:start])[:REPORTS_PER_ROUND]
         self._last_recipient = recipients[-1]
-        return [SendDatagram(to=each, datagram=self._latest) for each in recipients]
+        return [SendDatagram(to=each, datagram=write) for each in recipients]
+
+    def _write_to_report(self) -> LatestWrite | None:
+        if owned := self._latest_owned:
+            # Once the value has been replaced, its lease runs out.
+            row = self._table.get(owned.key)
+            if row is not None and row.version == (owned.order_key, owned.run):
+                return owned
+        return self._latest
 
     # --- Checking ---------------------------------------------------------------------
 

@@ -80,6 +80,29 @@ def test_both_sides_of_a_partition_write_and_delete_and_agree_after_healing(
     )
 
 
+def test_owned_value_returns_after_a_partition_but_not_after_a_kill(
+    wired: NamespaceLab,
+) -> None:
+    nodes = wired.cluster("anna", "ben", "cleo", options=(*OPEN, NO_CHAT))
+    anna, ben, cleo = nodes
+    anna.run_json("kv", "put", "--owned", "anna", "here")
+    cleo.run_json("kv", "put", "--owned", "cleo", "here")
+    put(cleo, "flag", "on")
+    wait_for_contents(nodes, anna="here", cleo="here", flag="on")
+
+    wired.partition(["anna", "ben"], ["cleo"])
+    wait_for_contents([anna, ben], anna="here", flag="on")
+    wait_for_contents([cleo], cleo="here", flag="on")
+    wired.heal()
+    wait_for_contents(nodes, anna="here", cleo="here", flag="on")
+
+    cleo.kill()
+    wait_for_contents([anna, ben], anna="here", flag="on")
+    cleo.restart()
+    wired.wait_for_all_alive(nodes)
+    wait_for_contents(nodes, anna="here", flag="on")
+
+
 def test_flushed_write_survives_killing_every_member_and_deleting_the_writers_files(
     lab: Lab,
 ) -> None:

@@ -16,6 +16,7 @@ from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.gossip.wire import datagrams, frames, memberlist, serf
 from gossipchat.gossip.wire.frames import FeedRanges
+from gossipchat.gossip.wire.go_codec import MAX_NAME_BYTES
 from tests.e2e.hostile.entries import Attacker, Shape
 from tests.e2e.hostile.values import extreme_message
 
@@ -152,7 +153,8 @@ def _invented_row(rng: Random) -> frames.Row:
     row = extreme_message(rng, frames.Row)
     expires_ms = 0 if row.value is None else max(1, row.expires_ms)
     horizon_ms = max(expires_ms, row.horizon_ms)
-    return replace(row, expires_ms=expires_ms, horizon_ms=horizon_ms)
+    writer = row.writer.encode()[:MAX_NAME_BYTES].decode(errors="ignore")
+    return replace(row, writer=writer, expires_ms=expires_ms, horizon_ms=horizon_ms)
 
 
 def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:

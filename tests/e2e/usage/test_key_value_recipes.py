@@ -21,7 +21,6 @@ EXAMPLES = DOCS / "examples"
 feature_flags = runpy.run_path(str(EXAMPLES / "feature_flags.py"))
 load_flags = feature_flags["load_flags"]
 is_enabled = feature_flags["is_enabled"]
-stay_online = runpy.run_path(str(EXAMPLES / "presence.py"))["stay_online"]
 
 PERIOD = 0.05
 
@@ -133,38 +132,26 @@ def test_malformed_or_deleted_flag_is_logged_and_takes_its_safe_state(
 # --- Presence -------------------------------------------------------------------------
 
 
-def test_presence_reports_a_user_who_comes_goes_and_returns(lab: Lab) -> None:
+def test_user_is_online_until_the_last_of_their_members_has_gone(lab: Lab) -> None:
     with Cluster() as seed:
         store = seed.kv().result()
-        store.put("online/ben", b"", ttl=3600)
+        store.put("online/ben/laptop", b"", owned=True)
+        store.put("online/ben/phone", b"", owned=True)
         command = (str(EXAMPLES / "presence.py"), "anna", str(seed.address))
         anna = Program(lab, "anna", (sys.executable, *command))
         anna.launch()
         lab.wait_for(lambda: anna.log_lines("^ben is online$"))
-        lab.wait_for(lambda: store.get("online/anna") == b"")
+        lab.wait_for(lambda: store.items("online/anna/"))
 
-        store.put("online/ben", b"", ttl=0.1)
+        store.delete("online/ben/laptop")
+        store.put("online/cleo/phone", b"", owned=True)
+        lab.wait_for(lambda: anna.log_lines("^cleo is online$"))
+        assert anna.log_lines("^ben is") == ["ben is online"]
+
+        store.delete("online/ben/phone")
         lab.wait_for(lambda: anna.log_lines("^ben is offline$"))
-
-        store.put("online/ben", b"", ttl=3600)
-        lab.wait_for(lambda: len(anna.log_lines("^ben is online$")) == 2)
         anna.stop()
-
-
-def test_user_stays_online_beyond_the_ttl_and_then_expires(lab: Lab) -> None:
-    async def outlive_ttl(store: KeyValueStore) -> None:
-        renewing = asyncio.create_task(stay_online(store, "anna", ttl=0.2))
-        await anext(store.watch("online/"))
-        # Once this has expired, only a renewal can have kept the user online.
-        await store.put("timer", b"", ttl=0.3)
-        await asyncio.to_thread(lab.wait_for, lambda: store.get("timer") is None)
-        await anext(store.watch("online/"))
-        renewing.cancel()
-
-    with Cluster() as cluster:
-        store = cluster.kv().result()
-        asyncio.run(asyncio.wait_for(outlive_ttl(store), timeout=60))
-        lab.wait_for(lambda: store.items() == [])
+        lab.wait_for(lambda: not store.items("online/anna/"))
 
 
 # --- The scheduler --------------------------------------------------------------------

@@ -61,20 +61,29 @@ def test_nodes_with_and_without_chat_share_binary_values_and_their_changes(
 
     lab.wait_for(lambda: anna.stream("kv_list"))
     assert pipe(anna, "get", "blob").stdout == binary
-    assert anna.run_json("kv", "list") == [
-        {"key": "blob", "value": b64encode(binary).decode()}
-    ]
+    (listed,) = anna.run_json("kv", "list")
+    assert listed.pop("written_ms") > 0
+    assert listed == {
+        "key": "blob",
+        "value": b64encode(binary).decode(),
+        "writer": "agent",
+        "expires_ms": None,
+    }
     missing = anna.run_in_process("kv", "get", "flags/a\n")
     assert (missing.returncode, missing.stdout) == (1, "")
     _, metrics = http_request(agent, "/metrics")
     assert "gossipchat_kv_keys 1.0" in metrics
-    size = 256 + len("blob") + len(binary) + 256 + len("flags/a\n")
+    size = 700 + len("blob") + len("agent") + len(binary) + 700 + len("flags/a\n")
     assert f"gossipchat_kv_size_bytes {size}.0" in metrics
 
     kv(agent, "put", "presence", "here", "--ttl=0.1")
     lab.wait_for(lambda: not kv(agent, "list", "presence"))
     for ttl in ("0", "nan", "inf"):
         assert agent.run_in_process("kv", "put", "a", "b", "--ttl", ttl).returncode == 2
+    assert (
+        agent.run_in_process("kv", "put", "a", "b", "--ttl=1", "--owned").returncode
+        == 2
+    )
     assert pipe(agent, "put", "blob", "-", stdin=bytes(30_001)).returncode == 2
     assert "only copy" not in agent.run_in_process("stop").stderr
 

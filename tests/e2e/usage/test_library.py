@@ -45,13 +45,13 @@ def test_registry_tracks_services_as_they_join_crash_and_leave(lab: Lab) -> None
     assert found.stdout.splitlines()[1:] == ["web-1 10.0.0.1:80", "web-2 10.0.0.2:80"]
     web_2.end(signal.SIGKILL)
     lab.wait_for(
-        lambda: watcher.lines[-1] == "- web web-2 10.0.0.2:80 (failed)",
+        lambda: watcher.lines[-1] == "- web web-2",
         "the watcher sees web-2 fail",
         60,
     )
     assert web_1.end() == 0
     lab.wait_for(
-        lambda: watcher.lines[-1] == "- web web-1 10.0.0.1:80 (left)",
+        lambda: watcher.lines[-1] == "- web web-1",
         "the watcher sees web-1 leave",
     )
     assert (database.end(), watcher.end(signal.SIGINT)) == (0, 0)
@@ -59,20 +59,18 @@ def test_registry_tracks_services_as_they_join_crash_and_leave(lab: Lab) -> None
 
 
 def test_library_program_and_regular_node_see_each_other(lab: Lab) -> None:
-    anna = lab.start("anna", "--tag", "web=10.0.0.9:80")
+    anna = lab.start("anna")
+    anna.run_json("kv", "put", "--owned", "services/web/anna", "10.0.0.9:80")
     watcher = Program(lab, "watcher", "--seed", anna.address, "--watch", "web")
     lab.wait_for(
         lambda: watcher.lines[1:] == ["+ web anna 10.0.0.9:80"],
         "the watcher sees the node",
     )
     lab.wait_for(lambda: anna.status_of("watcher") == "alive", "anna sees the watcher")
-    anna.run_json("tags", "set", "web=10.0.0.9:81")
+    anna.run_json("kv", "put", "--owned", "services/web/anna", "10.0.0.9:81")
     lab.wait_for(
-        lambda: (
-            watcher.lines[2:]
-            == ["- web anna 10.0.0.9:80 (updated)", "+ web anna 10.0.0.9:81"]
-        ),
-        "the watcher sees the tag change",
+        lambda: watcher.lines[2:] == ["+ web anna 10.0.0.9:81"],
+        "the watcher sees the new endpoint",
     )
     assert watcher.end() == 0
     lab.wait_for(lambda: anna.status_of("watcher") == "left", "the watcher has left")

@@ -340,7 +340,7 @@ def test_write_that_cannot_be_saved_changes_nothing_anywhere() -> None:
 
 
 def test_two_full_sides_merge_and_then_accept_only_writes_that_do_not_grow() -> None:
-    stores = Stores(2, KvConfig(max_bytes=13_000))
+    stores = Stores(2, KvConfig(max_bytes=17_500))
     stores.isolate("n1")
     values = stores.fill("n0", 10, size=1000) | stores.fill("n1", 10, size=1000)
     stores.run(1)

@@ -2,7 +2,8 @@
 
 from twisted.internet.task import Clock
 
-from gossipchat.gossip.kv.table import MAX_EXPIRIES_PER_STEP, Table
+from gossipchat.gossip.kv.indexes import MAX_KEYS_PER_STEP
+from gossipchat.gossip.kv.table import Table
 from gossipchat.member.async_utils import Watchers
 from gossipchat.member.kv_watch import (
     MAX_PASSING_KEYS,
@@ -88,7 +89,7 @@ def test_reader_gets_nothing_after_unsubscribing() -> None:
 
 
 def test_reader_gets_no_expired_value_that_the_table_has_yet_to_hide() -> None:
-    reader = Reader(*map(str, range(MAX_EXPIRIES_PER_STEP + 1)))
+    reader = Reader(*map(str, range(MAX_KEYS_PER_STEP + 1)))
 
     reader.table.expire(10)
 

@@ -38,8 +38,8 @@ def get(session: NodeSession, key: str, stale: bool) -> None:
     Print a key's value.
 
     A pipe or a file gets the exact bytes, without an added newline. On a terminal,
-    control characters are escaped. With --json, the value is in base64. If the key has
-    no value, the exit status is 1.
+    control characters are escaped. With --json, the value is in base64, and comes with
+    its writer and its times. If the key has no value, the exit status is 1.
     """
     result = session.client.request(schema.KvGetRequest(key=key, stale=stale))
     if session.as_json:
@@ -56,10 +56,21 @@ def get(session: NodeSession, key: str, stale: bool) -> None:
 @click.option(
     "--ttl", type=float, metavar="SECONDS", help="Let the value expire after this time."
 )
+@click.option(
+    "--owned",
+    is_flag=True,
+    help="Let the value live only until this node stops or fails. Members that cannot"
+    " reach the node hide the value until they can.",
+)
 @stale_option
 @pass_session
 def put(
-    session: NodeSession, key: str, value: str, ttl: float | None, stale: bool
+    session: NodeSession,
+    key: str,
+    value: str,
+    ttl: float | None,
+    owned: bool,
+    stale: bool,
 ) -> None:
     """
     Set a key's value.
@@ -73,7 +84,7 @@ def put(
         raise click.UsageError(f"--ttl is {ttl}, but must be a number of seconds")
     content = _read_value(value)
     session.client.request(
-        schema.KvPutRequest(key=key, value=content, ttl=ttl, stale=stale)
+        schema.KvPutRequest(key=key, value=content, ttl=ttl, owned=owned, stale=stale)
     )
 
 
@@ -118,8 +129,8 @@ def watch(session: NodeSession, prefix: str, stale: bool) -> None:
 
     The current values come first, and then their changes.
 
-    Each line has `put`, a key and its value, or `delete` and a key that was deleted or
-    has expired. They are separated by tabs, and escaped as in `kv list`. A slow reader
+    Each line has `put`, a key and its value, or `delete` and a key that has lost
+    its value. They are separated by tabs, and escaped as in `kv list`. A slow reader
     may skip a key's intermediate values, but always gets the last. If the node stops,
     the command exits with status 1.
     """

@@ -124,7 +124,7 @@ def test_write_beats_an_implausible_version_or_is_refused() -> None:
 
 
 def test_limit_counts_unsaved_writes_and_its_error_gives_the_tombstones() -> None:
-    member = Member(config=KvConfig(max_bytes=600))
+    member = Member(config=KvConfig(max_bytes=1500))
     for key in "abc":
         member.write(key, b"")
     member.write("a", None)

@@ -27,6 +27,10 @@ def rows(draw: st.DrawFn) -> Row:
         run=draw(st.integers(1, 2)),
         expires_ms=expires_ms,
         horizon_ms=max(expires_ms, draw(times)),
+        writer=draw(st.sampled_from("ab")),
+        written_ms=draw(st.integers(1, 2)),
+        is_owned=draw(st.booleans()),
+        extension=draw(st.sampled_from([b"", b"x"])),
     )
 
 
@@ -95,8 +99,10 @@ def test_largest_key_and_value_are_valid() -> None:
         ("key", b"", 1, 1, 0, 5),
         ("key", b"", 1, 1, 6, 5),
         ("key", b"", 1, 1, 5, FOREVER + 1),
+        ("key", b"", 1, 1, 5, 5, "\udc80"),
+        ("key", b"", 1, 1, 5, 5, "anna", 1, False, bytes(1025)),
     ],
-    ids=range(7),
+    ids=range(9),
 )
 def test_frame_with_an_impossible_row_is_rejected(fields: tuple[object, ...]) -> None:
     read_array((82, 1, (("key", b"", 1, 1, 5, 5),), 0), Rows)

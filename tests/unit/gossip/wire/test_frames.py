@@ -105,8 +105,12 @@ def test_frame_encodings_match_the_documented_format() -> None:
         ),
         (frames.RowsRequest((frames.BucketRequest(3, HASH),)), [81, [[3, HASH]]]),
         (
-            frames.Rows(6, (frames.Row("k", b"v", 1, 2, 3, 4),), frames.RowsKind(2)),
-            [82, 6, [["k", b"v", 1, 2, 3, 4]], 2],
+            frames.Rows(
+                6,
+                (frames.Row("k", b"v", 1, 2, 3, 4, "w", 5, True, b"x"),),
+                frames.RowsKind(2),
+            ),
+            [82, 6, [["k", b"v", 1, 2, 3, 4, "w", 5, True, b"x"]], 2],
         ),
         (frames.RowsAck(6, is_stored=True, delay_ms=7, wall_ms=5), [83, 6, True, 7, 5]),
     ]
