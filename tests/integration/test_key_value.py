@@ -184,7 +184,25 @@ class ReadingAndWritingTests(KeyValueTestCase):
                 await call()
 
         self.assertEqual(store.items(), [("key", bytes(600))])
-        self.assertIn("kv.max_bytes", (await warning_texts(member))["near_limit"])
+        self.assertIn("kv.max_bytes", (await warning_texts(member))["messages_refused"])
+
+    async def test_store_that_fills_with_tombstones_warns_and_turns_unhealthy(
+        self,
+    ) -> None:
+        member, store = await self.open_store(
+            "alice", overrides={"kv": {"max_bytes": 20_000}}
+        )
+        codes: set[str] = set()
+
+        with self.raises(RefusedError, "too full"):
+            for number in range(100):
+                await store.put(str(number), bytes(1000))
+                await store.delete(str(number))
+                codes.update(await warning_texts(member))
+
+        self.assertEqual(codes, {"near_limit"})
+        self.assertFalse((await member.status()).healthy)
+        self.assertIn("100%", (await warning_texts(member))["messages_refused"])
 
 
 class WaitingTests(KeyValueTestCase):

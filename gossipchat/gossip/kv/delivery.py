@@ -33,6 +33,10 @@ REPORT_LIFETIME = 65.0
 """Seconds after a member's last report at which its write is no longer expected. It
 may have been restored from a backup that lacks the write."""
 
+MAX_MISSING_WRITES = 128
+"""Number of writers whose missing writes are followed. Each report and each frame of
+rows looks at them all, and one is enough for a warning."""
+
 
 class Unconfirmed:
     """The keys that this member has written, and that no neighbor has stored yet."""
@@ -110,6 +114,7 @@ class StuckCheck:
         self._latest_owned: LatestWrite | None = None
         """An owned write that is later than ``_latest``, if there is one."""
         self._next_round_at = -inf
+        self._next_repair_at = -inf
         self._last_recipient = AuthorKey(b"")
         self._missing: dict[AuthorKey, _Missing] = {}
 
@@ -151,17 +156,23 @@ class StuckCheck:
     # --- Checking ---------------------------------------------------------------------
 
     def receive(self, sender: AuthorKey, write: LatestWrite, now: float) -> bool:
-        """Take note of a report, and return whether this copy is stuck."""
+        """Take note of a report, and return whether to try to repair this copy."""
         self._forget_outdated(now)
         if self._has(write):
             self._missing.pop(sender, None)
+            return False
+        if sender not in self._missing and len(self._missing) >= MAX_MISSING_WRITES:
             return False
         # The oldest missing write counts, or a steady writer would restart the wait.
         missing = self._missing.setdefault(
             sender, _Missing(write=write, since=now, reported_at=now)
         )
         missing.reported_at = now
-        return now - missing.since >= STUCK_TIME
+        if now - missing.since < STUCK_TIME or now < self._next_repair_at:
+            return False
+        # A report takes one datagram, and a repair compares every row with everyone's.
+        self._next_repair_at = now + REPORT_INTERVAL
+        return True
 
     def note_arrival(self, runs: set[int] | None, now: float) -> None:
         """Restart the wait for the writers whose rows have arrived, or for all."""

@@ -1,5 +1,6 @@
 """Test the orders of events that whole clusters reach only by chance."""
 
+import sys
 import tracemalloc
 
 import pytest
@@ -14,11 +15,15 @@ from gossipchat.gossip.effects import (
     StartTimer,
 )
 from gossipchat.gossip.kv.config import KvConfig
+from gossipchat.gossip.kv.delivery import MAX_MISSING_WRITES, STUCK_TIME, StuckCheck
 from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
 from gossipchat.gossip.kv.machine import SUMMARY_INTERVAL
-from gossipchat.gossip.kv.outbox import FORWARDING_INTERVAL
-from gossipchat.gossip.kv.table import bucket_of
+from gossipchat.gossip.kv.outbox import FORWARDING_INTERVAL, MAX_UNACKED_MEMORY
+from gossipchat.gossip.kv.rows import size_of
+from gossipchat.gossip.kv.saving import MAX_ROWS_PER_RETRY, RETRY_DELAY
+from gossipchat.gossip.kv.table import Table, bucket_of
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
+from gossipchat.gossip.wire.datagrams import LatestWrite
 from gossipchat.gossip.wire.frames import (
     FOREVER,
     BucketRequest,
@@ -297,3 +302,87 @@ def test_link_is_closed_if_a_request_does_not_wait_for_the_previous_answer() -> 
     member.receive(ALICE, request)
 
     assert member.all_of(CloseLink)
+
+
+# --- Limits ---------------------------------------------------------------------------
+
+
+def test_store_counts_as_full_until_the_refused_write_would_fit() -> None:
+    member = Member(config=KvConfig(max_bytes=10_000))
+    member.write("a", bytes(6000), ttl=1)
+    member.finish_save()
+    states = [member.machine.is_full]
+
+    member.write("b", bytes(6000))
+    states.append(member.machine.is_full)
+    pass_time(member, 2)
+    states.append(member.machine.is_full)
+
+    assert states == [False, True, False]
+
+
+def test_backlog_of_a_full_disk_is_retried_in_parts_and_saved_completely() -> None:
+    member = Member(ALICE)
+    rows = [row(str(number)) for number in range(3 * MAX_ROWS_PER_RETRY)]
+    member.receive_rows(ALICE, *rows)
+    member.finish_save("the disk is full")
+
+    member.write("refused", b"")
+    assert len(member.all_of(SaveRows)[-1].rows) == MAX_ROWS_PER_RETRY + 1
+    member.finish_save("the disk is full")
+    member.effects.clear()
+    pass_time(member, RETRY_DELAY)
+    for _ in range(3):
+        assert member.machine.save_failure
+        member.finish_save()
+
+    assert not member.machine.save_failure
+    assert {each for save in member.all_of(SaveRows) for each in save.rows} == set(rows)
+
+
+def test_queues_of_a_silent_neighbor_do_not_keep_purged_keys_alive() -> None:
+    member = Member(ALICE, BOB)
+    member.receive_rows(ALICE, row("fills the window", bytes(10_000)))
+    member.finish_save()
+    key = BOB.hex()
+    references = sys.getrefcount(key)
+    member.receive_rows(ALICE, row(key, expires_ms=START_MS + 1))
+    member.finish_save()
+    member.receive(BOB, RowsRequest((BucketRequest(bucket_of(key), b""),)))
+
+    pass_time(member, 1)
+
+    member.effects.clear()
+    assert sys.getrefcount(key) == references
+    member.receive(BOB, ack(1))
+    assert [each.kind for each in member.sent(BOB, Rows)] == [RowsKind.LAST_REQUESTED]
+
+
+def test_unacknowledged_rows_are_limited_by_their_memory() -> None:
+    member = Member(ALICE, BOB)
+    member.receive_rows(ALICE, *[row(f"large{n}", bytes(20_000)) for n in range(50)])
+    while frames := member.sent(BOB, Rows):  # This opens the window.
+        member.effects.clear()
+        member.now += 2 * FORWARDING_INTERVAL
+        member.receive(BOB, ack(frames[-1].serial))
+
+    for batch in "abcd":
+        member.now += 1
+        member.receive_rows(ALICE, *[row(f"{batch}{n}", b"") for n in range(2000)])
+
+    *frames, _ = member.sent(BOB, Rows)
+    memory = sum(size_of(each) for frame in frames for each in frame.rows)
+    assert MAX_UNACKED_MEMORY / 2 < memory < MAX_UNACKED_MEMORY
+
+
+def test_flood_of_reports_causes_one_repair_and_is_not_all_remembered() -> None:
+    check = StuckCheck(Table())
+    write = LatestWrite(key="missing", order_key=1, run=1)
+    senders = [AuthorKey(n.to_bytes(32)) for n in range(2 * MAX_MISSING_WRITES)]
+    for sender in senders:
+        check.receive(sender, write, 0)
+
+    repairs = [check.receive(sender, write, STUCK_TIME) for sender in senders]
+
+    assert sum(repairs) == 1
+    assert len(check.stuck_since(STUCK_TIME)) == MAX_MISSING_WRITES

@@ -198,7 +198,21 @@ link_frames = (
     | st.builds(frames.Close, st.text(max_size=20))
     | st.builds(frames.Clock, u32, u32, st.booleans())
     | st.builds(frames.LinkAck, u32)
-    | st.builds(frames.Summary, bucket_hashes, st.booleans(), u32)
+    | st.builds(
+        frames.Summary,
+        bucket_hashes,
+        st.booleans(),
+        u32,
+        st.booleans(),
+        tuples_of(
+            st.builds(
+                frames.StoreCopy,
+                u63,
+                u63,
+                st.none() | st.binary(min_size=32, max_size=32),
+            )
+        ),
+    )
     | st.builds(frames.RowsRequest, bucket_requests)
     | st.builds(frames.Rows, u63, tuples_of(rows), st.sampled_from(frames.RowsKind))
     | st.builds(frames.RowsAck, u63, st.booleans(), u32, u32)
