@@ -162,6 +162,7 @@ DATABASE_SIDE_FILES = DataFile(
     name="gossipchat.db?*",
     contents=(
         "SQLite's `-wal` and `-shm` files, corrupt databases that were moved aside,"
+        " `gossipchat.db.reserve`, which holds 256 KiB for starting on a full disk,"
         " and `gossipchat.db.marker`, an empty file whose inode number and change time"
         " show whether the database was [restored or"
         " copied](../explanation/replication.md#restarts-restores-and-clones)."

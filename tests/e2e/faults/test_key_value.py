@@ -143,6 +143,26 @@ def test_members_behind_nat_share_the_store_in_a_cluster_with_a_serf_agent(
     assert agent.warnings_about(hub) == []
 
 
+@pytest.mark.parametrize("options", [[NO_CHAT], []], ids=["member", "chat"])
+def test_node_starts_and_reads_on_a_full_disk(lab: Lab, options: list[str]) -> None:
+    """The node crashes the first time, so the value is in SQLite's write-ahead log."""
+    with small_disk(lab.home / "anna", "8m"):
+        anna = lab.start("anna", *options)
+        for number, end in enumerate([anna.kill, anna.stop]):
+            put(anna, "flag", str(number))
+            end()
+            (anna.data_dir / "kv.db-shm").unlink(missing_ok=True)
+            filler = fill(anna.data_dir)
+
+            anna.restart()
+
+            wait_for_contents([anna], flag=str(number))
+            with pytest.raises(StoreError, match=r"disk .* is full"):
+                put(anna, "flag", "refused" * 4000)
+            filler.unlink()
+        anna.kill()
+
+
 def test_full_disk_refuses_a_write_keeps_the_old_value_and_recovers(lab: Lab) -> None:
     anna = lab.start("anna", NO_CHAT)
     with small_disk(lab.home / "bert", "8m"):

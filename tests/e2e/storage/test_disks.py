@@ -175,6 +175,7 @@ def test_node_that_cannot_start_on_a_full_disk_says_that_it_is_full(
     sick = lab.start("sick")
     first_id = sick.say("before")
     sick.stop()
+    (disk / "gossipchat.db.reserve").unlink()
     filler = fill(disk)
 
     result = lab.run(*sick.command())

@@ -116,6 +116,19 @@ def test_full_disk_rejects_writes_until_space_is_freed(small_disk: Path) -> None
         assert len(store.texts()) == batch.last
 
 
+def test_store_that_has_filled_its_disk_can_be_opened_again(small_disk: Path) -> None:
+    with open_store(small_disk / "chat.db") as store:
+        with pytest.raises(StoreError, match="is full"):
+            while True:
+                store.put(store.ann.compose([make_entry()] * 64), is_local=True)
+        texts = store.texts()
+
+        for _ in range(3):
+            store.restart()
+
+        assert store.texts() == texts
+
+
 def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
     (small_disk / "filler").write_bytes(bytes(2 << 20))
 

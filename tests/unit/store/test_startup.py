@@ -59,7 +59,7 @@ def test_new_store_is_empty_and_accessible_only_to_its_owner(
     assert not store.state.members
     assert store.state.last_n == 0
     modes = [file.stat().st_mode & 0o777 for file in store.path.parent.iterdir()]
-    assert modes == [0o600] * 4
+    assert modes == [0o600] * 5
 
 
 @pytest.mark.parametrize("seed", range(5))
