@@ -5,7 +5,6 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core import events
 from gossipchat.gossip.effects import ExpiredEntries
-from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.store.engine.database import NEWS_SCHEMA
 from gossipchat.store.messages.news_queue import (
     Item,
@@ -73,7 +72,7 @@ class SimulatedNews:
         """Release the next few waiting entries."""
         self._queue.save_floors(request.learned_floors)
         self._queue.expire_elsewhere(
-            request.expired, joined_key=0, now_key=request.wall_ms << COUNTER_BITS
+            request.expired, joined_key=0, now_key=request.order_key
         )
         self._queue.skip(request.skip)
         released, has_more = self._queue.release()

@@ -79,7 +79,7 @@ FRAMES: list[frames.Frame] = [
     frames.Evidence(statements=(b"statement",)),
     frames.Have(feeds=(RANGES,), fresh=True),
     frames.Want(feeds=(RANGES,), urgent=True),
-    frames.Lack(feeds=(RANGES,)),
+    frames.Lack(feeds=(replace(RANGES, floor_sources=(ANNA,)),)),
     frames.Batches(batches=(b"batch",), branch=8),
     frames.Graft(authors=(ANNA,)),
     frames.Prune(authors=(ANNA,)),

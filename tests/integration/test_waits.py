@@ -140,7 +140,9 @@ class CaughtUpTests(WaitTestCase):
         seed = await self.start_member("seed")
         worker = await self.start_with_log("worker", seed)
 
-        with self.raises(WaitTimeoutError, "after 0.3 s: no other member has chat"):
+        with self.raises(
+            WaitTimeoutError, "after 0.3 s: no other member stores broadcasts"
+        ):
             await worker.caught_up(SHORT)
 
     async def test_seed_that_remembers_a_dead_member_is_not_caught_up(self) -> None:
@@ -189,7 +191,7 @@ class FlushTests(WaitTestCase):
         await job.abort()
 
         job = await self.start_with_log("job", data=data)
-        with self.raises(WaitTimeoutError, "no other member has chat"):
+        with self.raises(WaitTimeoutError, "no other member stores broadcasts"):
             await job.flush(SHORT)
         alice = await self.start_with_log("alice", job)
         await job.flush()

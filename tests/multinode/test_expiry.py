@@ -6,15 +6,16 @@ import pytest
 
 from gossipchat.api.message_streams import MAX_QUEUED_BYTES
 from gossipchat.base.errors import PositionError
+from gossipchat.base.types import FeedId
 from gossipchat.chat.core.events import BroadcastRequest, ReportExpired
 from gossipchat.chat.delivery.news import WAIT
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT
 from gossipchat.client.connection import JsonObject
 from gossipchat.gossip.effects import ExpiryNoticed
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.clock import ALWAYS_ADOPTED_KEY
+from gossipchat.gossip.log.clock import ceiling_at
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
-from gossipchat.gossip.wire.frames import FeedRanges, Have
+from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
@@ -447,7 +448,7 @@ def test_false_report_names_its_source_and_ends_with_the_authors_next_entry(
     noticed: list[object] = []
     bert = team["bert"].driver
     bert.on_event = noticed.append
-    lie = FeedRanges.of(feed, (), 10**9, floor_order_key=ALWAYS_ADOPTED_KEY)
+    lie = FeedRanges.of(feed, (), 10**9, floor_order_key=ceiling_at(0))
     bert.feed(LinkOpened(999, cleo, dialed=False))
     bert.feed(FrameReceived(999, Have((lie,))))
     bert.feed(LinkEnded(999, reason=None))
@@ -466,3 +467,165 @@ def test_false_report_names_its_source_and_ends_with_the_authors_next_entry(
     assert readers.read() == "a!b"
     for node in team.nodes.values():
         assert not node.peer.replication.has_expired_elsewhere(feed.entry(1000))
+
+
+def report(team: InlineTeam, *floors: FeedRanges, by: str, to: str) -> None:
+    """Deliver floors over a temporary link."""
+    driver = team[to].driver
+    driver.feed(LinkOpened(999, team.builder.device(by), dialed=False))
+    driver.feed(FrameReceived(999, Lack(floors)))
+    driver.feed(LinkEnded(999, reason=None))
+    wait_out(team)
+
+
+def forge(team: InlineTeam, feed: FeedId) -> None:
+    """Have Mallory tell Bert of an expiry, with the highest key that he accepts."""
+    team.builder.invite("mallory")
+    team.announce("anna", "bert")
+    key = ceiling_at(team["bert"].wall_ms)
+    lie = FeedRanges.of(feed, (), 10**9, floor_order_key=key)
+    report(team, lie, by="mallory", to="bert")
+    assert team["bert"].peer.replication.has_expired_elsewhere(feed.entry(1000))
+
+
+def invented_feed(team: InlineTeam, epoch: int = 123_456) -> FeedId:
+    return FeedId(team.builder.device("anna"), epoch)
+
+
+@pytest.mark.parametrize("neighbor", ["anna", "cleo"])
+@pytest.mark.parametrize("error_days", [-400, 400])
+def test_newcomer_is_told_only_of_later_expiries_whatever_its_clock_says(
+    team: InlineTeam, neighbor: str, error_days: int
+) -> None:
+    """Anna has deleted the entries, and Cleo has only heard of that."""
+    team.builder.invite("dora")
+    team.announce("anna", "bert")
+    team.disconnect("bert")
+    send(team, "anna", "a")
+    expire_all(team, "anna")
+    team.start("cleo")
+    team.connect("anna", "cleo")
+    wait_out(team)
+    team.start("dora").wall_ms = team["anna"].wall_ms + error_days * DAY_MS
+    readers = Readers(team["dora"])
+    team.connect(neighbor, "dora")
+    wait_out(team)
+    assert readers.read() == ""
+    team.disconnect("dora")
+    team["dora"].restart()
+    readers = Readers(team["dora"])
+    team.connect("anna", "cleo", "dora")
+    wait_out(team)
+    assert readers.read() == ""
+
+    send(team, "bert", "b")
+    expire_all(team, "bert")
+    team.connect("bert", "dora")
+    wait_out(team)
+
+    assert readers.read() == "!"
+
+
+def test_newcomer_is_not_told_of_floors_that_were_too_old_to_be_listed(
+    team: InlineTeam,
+) -> None:
+    oldest, *listed, newest = [
+        FeedRanges.of(invented_feed(team, number), (), 5, floor_order_key=number)
+        for number in range(1000, 1300)
+    ]
+    team.disconnect("bert")
+    report(team, oldest, *listed, by="anna", to="bert")
+    readers = Readers(team.start("cleo"))
+    team.connect("bert", "cleo")
+    wait_out(team)
+
+    report(team, oldest, by="anna", to="cleo")
+    assert readers.read() == ""
+    report(team, newest, by="anna", to="cleo")
+    assert readers.read() == "!"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_false_report_ends_with_its_forgers_removal_wherever_it_was_passed_on(
+    team: InlineTeam, restarts: bool
+) -> None:
+    """Cleo is away meanwhile, and hears of the removal before the others do."""
+    readers = Readers(team.start("cleo"))
+    team.connect("anna", "cleo")
+    wait_out(team)
+    team.disconnect("cleo")
+    feed = invented_feed(team)
+    forge(team, feed)
+    if restarts:
+        team.disconnect("anna")
+        team["anna"].restart()
+    assert team["anna"].peer.replication.has_expired_elsewhere(feed.entry(1))
+
+    team.remove("mallory")
+    team.announce("cleo")
+    team.connect("anna", "bert", "cleo")
+    wait_out(team)
+    team.announce("anna", "bert")
+
+    assert readers.read() == ""
+    for node in team.nodes.values():
+        assert not node.peer.replication.has_expired_elsewhere(feed.entry(1))
+
+
+def test_true_report_is_learned_again_after_the_removal_of_its_first_source(
+    team: InlineTeam,
+) -> None:
+    readers = replace_anna_with_cleo(team)
+    team.connect("bert", "cleo")
+    team.connect("anna", "bert")
+    wait_out(team)
+    team.disconnect("cleo")
+
+    team.builder.remove("cleo", by="anna")
+    team.announce("anna", "bert")
+    wait_out(team)
+    team.disconnect("anna")
+
+    assert readers.read() == "a!"
+    assert team["bert"].peer.replication.state.learned_floors.get(
+        team["anna"].author.feed
+    )
+
+
+def test_false_report_with_the_highest_key_does_not_block_true_ones(
+    team: InlineTeam,
+) -> None:
+    readers = Readers(team["bert"])
+    forge(team, invented_feed(team))
+    send(team, "anna", "a")
+    assert readers.read() == "!a"
+    team.disconnect("bert")
+    send(team, "anna", "b")
+    expire_all(team, "anna")
+    team.start("cleo").wall_ms = team["anna"].wall_ms
+    team.connect("anna", "cleo")
+    team.disconnect("anna")
+
+    team.connect("bert", "cleo")
+    wait_out(team)
+
+    assert readers.read() == "!a!"
+
+
+def test_withdrawn_report_does_not_hide_a_true_expiry_of_the_same_feed(
+    team: InlineTeam,
+) -> None:
+    readers = Readers(team["bert"])
+    send(team, "anna", "a")
+    team.disconnect("bert")
+    forge(team, team["anna"].author.feed)
+    assert readers.read() == "a!"
+    team.remove("mallory")
+    team.announce("anna", "bert")
+    send(team, "anna", "b")
+    expire_all(team, "anna")
+
+    team.connect("anna", "bert")
+    wait_out(team)
+
+    assert readers.read() == "a!!"

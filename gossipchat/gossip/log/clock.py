@@ -31,9 +31,6 @@ _YEAR_MS = 31_556_952_000
 _LOWEST_CEILING_MS = MAX_PLAUSIBLE_WALL_MS + 100 * _YEAR_MS
 """Keys that began at the latest plausible time need a century to get here."""
 
-ALWAYS_ADOPTED_KEY = _LOWEST_CEILING_MS << COUNTER_BITS
-"""The highest key that every node adopts, whatever its wall clock says."""
-
 _CEILING_RATE = 16
 """How many times faster than keys the ceiling rises. Even if an attacker has pushed all
 keys up to the ceiling, they are far below it again a moment later."""
@@ -64,8 +61,7 @@ class OrderClock:
     @property
     def ceiling(self) -> int:
         """The highest key that the node adopts, so that nobody can exhaust the keys."""
-        risen_ms = _CEILING_RATE * (self._wall_ms - MIN_PLAUSIBLE_WALL_MS)
-        return (_LOWEST_CEILING_MS + risen_ms) << COUNTER_BITS
+        return ceiling_at(self._wall_ms)
 
     def advance(self, now: float, wall_ms: int) -> None:
         """Move on to a monotonic time in seconds, and note the wall time."""
@@ -105,6 +101,12 @@ class OrderClock:
     def is_recent(self, key: int) -> bool:
         """Return whether a key is within ``MAX_TIME_ERROR_MS`` of the current value."""
         return self.value - key <= MAX_TIME_ERROR_MS << COUNTER_BITS
+
+
+def ceiling_at(wall_ms: int) -> int:
+    """Return the highest key that a node adopts at a wall time."""
+    risen_ms = _CEILING_RATE * (clamp_to_plausible(wall_ms) - MIN_PLAUSIBLE_WALL_MS)
+    return (_LOWEST_CEILING_MS + risen_ms) << COUNTER_BITS
 
 
 def displayed_time(claimed_ms: int, arrived_ms: int, *, is_new: bool = False) -> int:

@@ -200,6 +200,7 @@ class DigestExchange:
         self.owed_answer = 0
         self._is_answer_partial = False
         self._is_first = True
+        self._wants_floors = True
         self._wants_reply = False
         self._is_unanswered = True
         self._retries_left = MISMATCH_RETRIES
@@ -226,6 +227,11 @@ class DigestExchange:
         self._question += 1
         self.force_next = True
         self.tick()
+
+    def ask_for_floors(self) -> None:
+        """Schedule a digest that the neighbor answers like a link's first one."""
+        self._wants_floors = True
+        self.is_due = True
 
     def has_answered(self, since: float) -> bool:
         """Return whether the neighbor has advertised all that it had at some time."""
@@ -256,7 +262,9 @@ class DigestExchange:
         digest = Digest(
             hashes=self._buckets.by_id.hashes(count),
             wants_reply=self._wants_reply,
-            day_hashes=self._buckets.by_day.hashes(count) if self._is_first else b"",
+            day_hashes=self._buckets.by_day.hashes(count)
+            if self._wants_floors
+            else b"",
             question=self._question if self._question > self._sent_question else 0,
             answer=self.owed_answer,
             is_fetching=is_fetching or self._is_answer_partial,
@@ -265,6 +273,7 @@ class DigestExchange:
         self.owed_answer = 0
         self._is_answer_partial = False
         self._is_first = False
+        self._wants_floors = False
         self.is_due = False
         self._wants_reply = False
         if self._version_at_last_digest != self._buckets.version:

@@ -8,7 +8,8 @@ tell treats an entry as news.
 
 A new node asks for history in the first digest on each of its first links, and says how
 long ago it joined, because a partition can delay that link for any time. The ``Have``
-frames that answer the digest say where each feed ended back then.
+frames that answer the digest say where each feed ended back then, and the floors
+that come with them say which expired entries are history too.
 """
 
 from collections import deque
@@ -79,6 +80,8 @@ class History:
         self._asks_until = min(self._asks_until, now + ASKING_TIME)
         found = []
         for offer in offers:
+            if not offer.bounds and offer.history <= offer.floor:
+                continue  # There is nothing to fetch, so this is left to the floor.
             is_first = offer.history and offer.feed not in self._ends
             if is_first and len(self._ends) < self._max_feeds:
                 self._ends[offer.feed] = offer.history

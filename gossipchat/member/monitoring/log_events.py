@@ -155,18 +155,22 @@ class EventLog:
 
     def _log_expiry(self, event: ExpiryNoticed) -> None:
         """Name each neighbor that reported an expiry, since it cannot be verified."""
-        for source in dict.fromkeys(each.source for each in event.missed):
-            if source is None:
+        for sources in dict.fromkeys(each.sources for each in event.missed):
+            if not sources:
                 continue
+            *earlier, neighbor = map(self._label, sources)
+            origin = (
+                f" (it heard this through {_list_names(earlier)})" if earlier else ""
+            )
             authors = dict.fromkeys(
-                each.feed.author for each in event.missed if each.source == source
+                each.feed.author for each in event.missed if each.sources == sources
             )
             listed = _list_names([self._label(author) for author in authors])
             self._write(
                 LogLevel.warn,
-                f"member {self._label(source)!r} reported that entries from {listed}"
-                " expired before this node could fetch them; live streams have been"
-                " told that something may be missing",
+                f"member {neighbor!r} reported that entries from {listed}"
+                f" expired before this node could fetch them{origin}; live streams have"
+                " been told that something may be missing",
             )
 
     def _label(self, key: AuthorKey) -> str:

@@ -252,10 +252,17 @@ def test_notice_of_expiry_is_logged_with_the_neighbor_that_reported_it() -> None
     source = AuthorKey(b"m" * 32)
     clock = Clock()
     event_log = EventLog(clock.seconds, clock.callLater, {source: "mallory"}.get)
-    missed = ExpiredEntries(feed=FeedId(author, 1), last=9, order_key=0, source=source)
+    missed = ExpiredEntries(
+        feed=FeedId(author, 1),
+        last=9,
+        order_key=0,
+        source=source,
+        earlier_sources=(AuthorKey(b"b" * 32),),
+    )
 
     with capturedLogs() as logged:
         event_log.write(ExpiryNoticed((missed,)))
 
     (line,) = logged
     assert "'mallory' reported that entries from '61616161' expired" in line["text"]
+    assert "it heard this through '62626262'" in line["text"]
