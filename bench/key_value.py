@@ -15,13 +15,18 @@ The parts are:
               The rate includes the time until a second node has the last write.
     watch     The time from the start of a write until the watchers on all three nodes
               have it. There are 20 ms between writes.
+    owners    The time from a program's failure until the watchers on all three nodes
+              have seen its key go. The program is a fourth member with an owned value,
+              or a client with etcd's shortest lease. It is killed, or its host seems to
+              vanish. The latter needs nft, and either root or user namespaces.
     cutoff    Two nodes are frozen, so that the third hears nothing from them, as in a
               partition. Its program then tries each kind of call.
     load      The time from a new member's start until its store is loaded, before and
               after many changes to the same keys. It excludes starting Python.
     churn     Memory and disk use while new keys with a ttl of one second come and go.
+    idle      The busiest member's CPU use, without and with 1,000 idle owned keys.
 
-The last two parts measure only gossipchat. Making the million changes takes minutes,
+The last three parts measure only gossipchat. Making the million changes takes minutes,
 so lower --changes for a quicker run.
 
 Examples:
@@ -32,8 +37,10 @@ Examples:
 
 import json
 import os
+import random
 import signal
 import statistics
+import sys
 import time
 from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
@@ -43,7 +50,7 @@ from typing import Any, NamedTuple
 if not __package__:
     from _launcher import prepare
 
-    prepare()
+    prepare(needs_namespaces=True)
 
 from bench.harness import options
 from bench.harness.kv_client import TIMEOUT, WORKING_SET
@@ -51,12 +58,16 @@ from bench.harness.kv_stores import GOSSIPCHAT, STORES, Node, Store, start_membe
 from bench.harness.progress import ProgressBar
 from bench.harness.results import markdown_table, print_report, save_results
 from bench.harness.stats import group_by, percentile
-from bench.harness.usage import resident_bytes
+from bench.harness.usage import cpu_seconds, resident_bytes
+from bench.harness.vanishing import vanished
 from testbed.lab.waiting import wait_until
 from testbed.network.cleanup import exit_on_termination_signals
+from testbed.network.namespaces import namespaces_unavailable_reason
 
 WATCH_PAUSE = 0.02
 """Seconds between watched writes, so that none waits behind another."""
+
+IDLE_KEYS = 1000
 
 CHURN_RATE = 2000
 """Most keys per second in the ``churn`` part."""
@@ -170,6 +181,38 @@ def _watch(store: Store, nodes: Sequence[Node], args: Namespace) -> Iterator[Row
     }
 
 
+def _owners(store: Store, nodes: Sequence[Node], args: Namespace) -> Iterator[Row]:
+    if store.start_owner is None:
+        return
+    for fault in args.faults:
+        if fault == "vanished" and (reason := namespaces_unavailable_reason()):
+            print(f"Skipped the vanished owner: {reason}", file=sys.stderr)
+            continue
+        times = []
+        for number in range(args.owners):
+            key = f"{fault}.{number}"
+            with ExitStack() as stack:
+                owner = store.start_owner(stack, nodes[0])
+                kind = owner.call("own", [key])
+                _wait_for_key(nodes, key)
+                for node in nodes:
+                    node.client.call("watch_removal", key)
+                # The fault must come at any phase of the probes and the renewals.
+                time.sleep(args.settle * random.uniform(2, 6))
+                failed_at = time.monotonic()
+                if fault == "killed":
+                    owner.process.kill()
+                else:
+                    stack.enter_context(vanished(owner.process.pid))
+                gone_at = max(node.client.call("arrivals")[key] for node in nodes)
+            times.append(gone_at - failed_at)
+        yield {
+            "label": f"{kind}, {fault}",
+            "median_s": statistics.median(times),
+            "max_s": max(times),
+        }
+
+
 def _cutoff(store: Store, nodes: Sequence[Node], args: Namespace) -> Iterator[Row]:
     survivor, *majority = nodes
     with _frozen(majority):
@@ -213,6 +256,22 @@ def _churn(store: Store, nodes: Sequence[Node], args: Namespace) -> Iterator[Row
     for sample in range(1, CHURN_SAMPLES + 1):
         nodes[0].client.call("churn", keys, CHURN_RATE, CHURN_TTL)
         yield {"label": f"after {sample * keys:,} keys", **_footprint(nodes)}
+
+
+def _idle(store: Store, nodes: Sequence[Node], args: Namespace) -> Iterator[Row]:
+    yield {"label": "no keys", "cpu": _highest_cpu_share(nodes, args.idle)}
+    keys = [f"owned.{number}" for number in range(IDLE_KEYS)]
+    nodes[0].client.call("own", keys)
+    _wait_for_key(nodes, keys[-1])
+    time.sleep(args.settle)
+    label = f"{IDLE_KEYS:,} owned keys"
+    yield {"label": label, "cpu": _highest_cpu_share(nodes, args.idle)}
+
+
+def _highest_cpu_share(nodes: Sequence[Node], seconds: float) -> float:
+    before = {node.pid: cpu_seconds(node.pid) for node in nodes}
+    time.sleep(seconds)
+    return max(cpu_seconds(pid) - used for pid, used in before.items()) / seconds
 
 
 @contextmanager
@@ -264,6 +323,11 @@ PARTS = {
         subject="Until every watcher has a write",
         columns=_LATENCY_COLUMNS,
     ),
+    "owners": Part(
+        measure=_owners,
+        subject="Until a failed program's key is gone everywhere",
+        columns={"Median (s)": "{median_s:.2f}", "Slowest (s)": "{max_s:.2f}"},
+    ),
     "cutoff": Part(
         measure=_cutoff,
         subject="Cut off from the majority",
@@ -283,6 +347,12 @@ PARTS = {
         measure=_churn,
         subject="Keys with a ttl come and go",
         columns=_FOOTPRINT_COLUMNS,
+        is_comparison=False,
+    ),
+    "idle": Part(
+        measure=_idle,
+        subject="An idle member",
+        columns={"Share of a core": "{cpu:.2%}"},
         is_comparison=False,
     ),
 }
@@ -321,7 +391,15 @@ def parse_args(argv: Sequence[str] | None) -> Namespace:
         help="seconds without the majority before the calls of the 'cutoff' part"
         " (default: %(default)s)",
     )
+    options.add_list(parser, "--faults", ("killed", "vanished"), "faults of an owner")
+    parser.add_argument(
+        "--idle",
+        type=options.number(0.1),
+        default=15.0,
+        help="seconds of each measurement in the 'idle' part (default: %(default)s)",
+    )
     for flag, default, description in (
+        ("--owners", 5, "programs that fail in each way, one after another"),
         ("--keys", 10_000, "keys in the 'load' part"),
         ("--changes", 1_000_000, "changes in the 'load' part"),
         ("--newcomers", 3, "members that load the store, one after another"),

@@ -81,6 +81,11 @@ class Member:
         """Write to this member's disk."""
         await self.store.put(key, value)
 
+    async def put_owned(self, key: str, value: bytes) -> str:
+        """Write a value that ends with this program, and say what kind it is."""
+        await self.store.put(key, value, owned=True)
+        return "owned value"
+
     async def put_and_flush(self, key: str, value: bytes) -> None:
         """Write to this member's disk and to another's."""
         await self.store.put(key, value)
@@ -98,12 +103,13 @@ class Member:
 class EtcdClient:
     """A gRPC connection to one etcd server."""
 
-    async def open(self, port: str) -> None:
-        """Connect to the server."""
+    async def open(self, port: str) -> dict[str, Any]:
+        """Connect to the server, and say which it is."""
         import aetcd
 
         self._client = aetcd.Client(HOST, int(port))
         await self._client.connect()
+        return {"port": port}
 
     async def get(self, key: str) -> bytes | None:
         """Make a linearizable read, which a majority has to confirm."""
@@ -118,6 +124,19 @@ class EtcdClient:
     async def put(self, key: str, value: bytes) -> None:
         """Write to a majority."""
         await self._client.put(key.encode(), value)
+
+    async def put_owned(self, key: str, value: bytes) -> str:
+        """Write a value with the shortest lease, keep that alive, and describe it."""
+        lease = await self._client.lease(1)  # The server raises this to its minimum.
+
+        async def keep_alive() -> None:
+            while True:
+                await asyncio.sleep(lease.ttl / 3)  # This is what etcd's client does.
+                await lease.refresh()
+
+        self._keeping_alive = asyncio.create_task(keep_alive())
+        await self._client.put(key.encode(), value, lease=lease)
+        return f"lease of {lease.ttl} s"
 
     async def flush(self) -> None:
         """Do nothing, because a majority has every acknowledged write."""
@@ -228,6 +247,25 @@ class Commands:
         """Wait for all watched writes, and return when each arrived."""
         assert self._watching is not None
         return await asyncio.wait_for(self._watching, TIMEOUT)
+
+    async def own(self, keys: list[str]) -> str:
+        """Write keys that end with this program, and say how the store does that."""
+        assert isinstance(self._store, Member | EtcdClient)
+        writes = [self._store.put_owned(key, self._new_value()) for key in keys]
+        return (await asyncio.gather(*writes))[0]
+
+    async def watch_removal(self, key: str) -> None:
+        """Start to note when a key loses its value. ``arrivals`` gives the time."""
+        changes = await self._store.watch(key)
+
+        async def note_removal() -> dict[str, float]:
+            while True:
+                await anext(changes)
+                changed_at = time.monotonic()
+                if not await self.has(key):
+                    return {key: changed_at}
+
+        self._watching = asyncio.create_task(note_removal())
 
     async def try_calls(
         self, reads: list[str], writes: list[str], seconds: float

@@ -74,6 +74,8 @@ class Store(NamedTuple):
     """What the store has stored when it acknowledges a write, and what a read sees."""
     program: str = sys.executable
     client_module: str = "gossipchat"
+    start_owner: Callable[[ExitStack, Node], Client] | None = None
+    """Starts another program that uses a node, if keys can end with their writer."""
 
     @property
     def is_installed(self) -> bool:
@@ -92,6 +94,15 @@ def start_member(stack: ExitStack, data_dir: Path, seed: Node | None = None) -> 
     seeds = [] if seed is None else [seed.client.greeting["address"]]
     client = Client(stack, "gossipchat", data_dir, *seeds)
     return Node(client=client, pid=client.process.pid, data_dir=data_dir)
+
+
+def _start_owning_member(stack: ExitStack, seed: Node) -> Client:
+    data_dir = Path(stack.enter_context(TemporaryDirectory()))
+    return start_member(stack, data_dir, seed).client
+
+
+def _start_etcd_client(stack: ExitStack, server: Node) -> Client:
+    return Client(stack, "etcd", server.client.greeting["port"])
 
 
 def _start_members(home: Path, stack: ExitStack) -> list[Node]:
@@ -169,6 +180,7 @@ def _connect_clients(
 GOSSIPCHAT = Store(
     name="gossipchat",
     start=_start_members,
+    start_owner=_start_owning_member,
     reads={"get": "read"},
     writes={"put": "write", "put_and_flush": "write and flush"},
     guarantee=(
@@ -179,6 +191,7 @@ GOSSIPCHAT = Store(
 ETCD = Store(
     name="etcd",
     start=_start_etcd,
+    start_owner=_start_etcd_client,
     reads={"get": "linearizable read", "get_serializable": "serializable read"},
     writes={"put": "write"},
     guarantee=(

@@ -40,3 +40,12 @@ def test_loading_and_churn_are_measured() -> None:
 
     assert {row["part"] for row in rows} == {"load", "churn"}
     assert all(row["memory_mb"] > 0 and row["disk_mb"] > 0 for row in rows)
+
+
+def test_killed_owner_and_idle_keys_are_measured() -> None:
+    sizes = ("--owners=1", "--faults=killed", "--idle=0.1")
+
+    rows = run("gossipchat", "--parts=owners,idle", *sizes)
+
+    labels = [row["label"] for row in rows]
+    assert labels == ["owned value, killed", "no keys", "1,000 owned keys"]
