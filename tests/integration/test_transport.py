@@ -319,6 +319,21 @@ class PacketTests(TransportTestCase):
 
 
 class StreamTests(TransportTestCase):
+    def test_costly_requests_that_arrive_together_are_spread_over_turns(self) -> None:
+        bob = self.start_transport()
+
+        def take_a_while(event: StreamReceived) -> None:
+            self.reactor.now += 0.3
+
+        bob.handlers[StreamReceived] = take_a_while
+        clients = [RawClient(bob) for _ in range(8)]
+        self.reactor.run_until(lambda: all(client.transport for client in clients))
+        for client in clients:
+            client.transport.getHandle().sendall(encode_stream(PING))
+
+        self.assertLess(len(bob.wait_for(StreamReceived)), len(clients))
+        bob.wait_for(StreamReceived, len(clients))
+
     def test_refused_connection_is_distinguished_from_a_timeout(self) -> None:
         """Only a refused connection is evidence that the peer's process has exited."""
         alice = self.start_transport()

@@ -203,9 +203,10 @@ class MessageStream(TcpConnection):
 
         if self._dialed:
             self.transport.loseConnection()
+        must_wait = not self._dialed and not self.net.has_time_for_request()
         decoded = self._run_codec(
             self._decode,
-            is_expensive=reader.is_expensive,
+            is_expensive=reader.is_expensive or must_wait,
             is_large=self._bytes_received >= LARGE_STREAM_BYTES,
         )
         decoded.addBoth(self.settle)
