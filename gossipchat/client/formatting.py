@@ -514,7 +514,7 @@ def format_member_change(member: schema.MemberInfo) -> str:
     name = _member_label(member)
     status = _status_label(member.status)
     location = "(relayed)" if member.relayed else f"at {member.address}"
-    time = f"{format_time(member.time)} " if member.time else ""
+    time = f"{format_time(member.time, with_seconds=True)} " if member.time else ""
     line = f"{time}{name} {location}: {status}"
     tags = format_tags(member.tags)
     return f"{line} ({escape_controls(tags)})" if tags else line
@@ -702,7 +702,9 @@ def _format_payload(payload: bytes) -> str:
 # --- Text layout ----------------------------------------------------------------------
 
 
-def format_time(iso_time: str, today: datetime | None = None) -> str:
+def format_time(
+    iso_time: str, today: datetime | None = None, *, with_seconds: bool = False
+) -> str:
     """Format an ISO 8601 time in the local zone, omitting the date if it is today."""
     # Without a zone, each time gets the offset of its own date instead of today's.
     now = today or datetime.now()
@@ -711,7 +713,8 @@ def format_time(iso_time: str, today: datetime | None = None) -> str:
     except (ValueError, OverflowError):
         return escape_controls(iso_time)
     is_today = local_time.date() == now.date()
-    return local_time.strftime("%H:%M" if is_today else "%Y-%m-%d %H:%M")
+    clock = "%H:%M:%S" if with_seconds else "%H:%M"
+    return local_time.strftime(clock if is_today else f"%Y-%m-%d {clock}")
 
 
 def format_table(header: Sequence[str], rows: Iterable[Sequence[str]]) -> list[str]:

@@ -18,6 +18,7 @@ from contextlib import ExitStack
 from typing import NamedTuple, Self
 
 from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS
+from gossipchat.apps.tui.member_notices import NOTICE_POLL_INTERVAL
 from gossipchat.apps.tui.notices import notice
 from gossipchat.apps.tui.outbox import now_ms
 from gossipchat.apps.tui.plain_session import PlainSession
@@ -222,6 +223,8 @@ class PlainApp:
             timeout = min(timeout or COMMAND_TIMEOUT, COMMAND_TIMEOUT)
         elif self._session.transfers.is_active:
             timeout = TRANSFER_POLL_INTERVAL
+        elif self._session.member_notices.is_waiting and timeout is None:
+            timeout = NOTICE_POLL_INTERVAL
         readable = self._poll(PING_INTERVAL if timeout is None else timeout)
         self._session.poll_transfers()
         if not readable and self._session.typeahead:
@@ -229,6 +232,7 @@ class PlainApp:
         if self._client.fileno() in readable:
             self._read_responses()
         self._read_input(readable)
+        self._session.show_member_changes(time.monotonic())
         self._ping_if_due()
         self._retry_if_due()
         self._handle_queued_lines()

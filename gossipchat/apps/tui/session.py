@@ -13,6 +13,7 @@ for. A command such as ``/query bob`` takes effect only when the node responds, 
 
 from __future__ import annotations
 
+import time
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable
@@ -23,6 +24,7 @@ from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import VI_QUIT_COMMANDS, strip_invisible
 from gossipchat.apps.tui.delivery import Deliveries
 from gossipchat.apps.tui.drafts import Draft, ReplyTarget
+from gossipchat.apps.tui.member_notices import MemberNotices
 from gossipchat.apps.tui.network import NetworkSummary
 from gossipchat.apps.tui.notices import RECONNECTED, RECONNECTING, ErrorNotice, notice
 from gossipchat.apps.tui.outbox import InputQueue, Outgoing, now_ms
@@ -86,6 +88,8 @@ class ChatSession(ABC):
             sent or the conversation was switched.
         transfers: The uploads and downloads. The caller gives it a way to connect, and
             calls ``poll_transfers`` regularly while it is active.
+        member_notices: The failures and recoveries that have not been shown. The caller
+            calls ``show_member_changes`` regularly while any are waiting.
     """
 
     sorts_messages = True
@@ -110,6 +114,7 @@ class ChatSession(ABC):
             self.requests, self._handle_result, self._handle_refusal
         )
         self.members: dict[str, schema.MemberInfo] = {}
+        self.member_notices = MemberNotices()
         self.node_status: schema.NodeStatus | None = None
         self._team: schema.TeamInfo | None = None
         self._network: NetworkSummary | None = None
@@ -203,6 +208,7 @@ class ChatSession(ABC):
         if warning and not self.sorts_messages:
             self.show(notice(warning))
         self.members.clear()
+        self.member_notices.handle_reconnect()
         self.people.handle_reconnect()
         self._network = None
         self.requests.discard(self._message_subscription)
@@ -248,7 +254,7 @@ class ChatSession(ABC):
                 self.members.values(),
                 self.people.by_id.values(),
                 self._team.servers if self._team else (),
-                is_team=bool(self._team and self._team.id),
+                is_team=self._is_team,
                 partitioned={
                     name
                     for warning in self.warnings
@@ -257,6 +263,10 @@ class ChatSession(ABC):
                 },
             )
         return self._network
+
+    @property
+    def _is_team(self) -> bool:
+        return bool(self._team and self._team.id)
 
     @property
     def is_current(self) -> bool:
@@ -329,12 +339,24 @@ class ChatSession(ABC):
     def handle_person(self, person: schema.PersonInfo) -> None:
         """Record a person's details, and show a notice about what has changed."""
         self._network = None
-        self._show_all(self.people.handle_update(person, self.current))
+        lines = self.people.handle_update(person, self.current)
+        # A restarted node reports that its sessions have ended. "Went offline" would
+        # contradict the notice that it is back.
+        if person.online or self._is_team or not self.member_notices.is_about(person):
+            self._show_all(lines)
 
     def handle_member(self, member: schema.MemberInfo) -> None:
         """Record a member's current state."""
         self.members[member.name] = member
+        self.member_notices.record(member, time.monotonic())
         self._network = None
+
+    def show_member_changes(self, now: float) -> None:
+        """Say which members have failed or are back."""
+        lines = self.member_notices.take(now)
+        # A team's laptops come and go all day.
+        if not self._is_team:
+            self._show_all(map(notice, lines))
 
     def refresh_members(self) -> None:
         """Reload the members. The stream omits new latencies and forgotten members."""

@@ -33,6 +33,7 @@ from gossipchat.team.person import PersonId
 
 ALIVE = "alive"
 SUSPECT = "suspect"
+DEAD = "dead"
 LEFT = "left"
 
 NOT_IN_TEAM = "is no longer in the team."

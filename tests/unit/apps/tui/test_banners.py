@@ -1,5 +1,6 @@
 """Tests for how the terminal reports the state of the network and the team."""
 
+from math import inf
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -174,6 +175,19 @@ def report_members(node: FakeNode, status: Status, **keys: AuthorKey) -> None:
     for name, key in keys.items():
         member = node.make_member(name, status)
         node.update_member(replace(member, key=key, changed_at=changed_at))
+
+
+def test_device_that_fails_and_returns_gets_no_line_in_a_team() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.add_server("hub")
+    ui = SessionDriver(node_with_server(team, "bert"))
+    for status in (Status.ALIVE, Status.DEAD, Status.ALIVE):
+        report_members(ui.node, status, anna=team.device("anna"))
+        ui.refresh()
+
+    ui.session.show_member_changes(inf)
+
+    assert ui.session.take_output() == []
 
 
 def test_server_is_not_reported_offline_until_the_node_has_had_time_to_find_it() -> (

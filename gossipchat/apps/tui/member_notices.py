@@ -1,0 +1,78 @@
+"""Say when members of a cluster fail, and when they are back."""
+
+from gossipchat.api import schema
+from gossipchat.apps.tui.views import ALIVE, DEAD, SUSPECT
+from gossipchat.base.wording import list_names
+
+QUIET_SECONDS = 1.0
+"""How long a notice waits for further changes. The members behind a partition are
+declared dead one after another, and a line that has been printed cannot be extended."""
+
+MAX_DELAY_SECONDS = 5.0
+"""The longest that a notice waits, because a large cluster may never be quiet."""
+
+NOTICE_POLL_INTERVAL = 0.25
+"""Seconds between checks while a notice is waiting."""
+
+
+class MemberNotices:
+    """Collect failures and recoveries, and describe simultaneous ones in one line."""
+
+    def __init__(self) -> None:
+        self._statuses: dict[str, str] = {}
+        self._changed: dict[str, schema.MemberInfo] = {}
+        self._first_change_at = 0.0
+        self._due_at = 0.0
+        self._lines: list[str] = []
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether there are changes that ``take`` has yet to describe."""
+        return bool(self._changed)
+
+    def is_about(self, person: schema.PersonInfo) -> bool:
+        """Return whether a notice about one of a person's devices is waiting."""
+        return any(device.name in self._changed for device in person.devices)
+
+    def record(self, member: schema.MemberInfo, now: float) -> None:
+        """Record a member's current state."""
+        previous = self._statuses.get(member.name)
+        self._statuses[member.name] = member.status
+        has_failed = previous in (ALIVE, SUSPECT) and member.status == DEAD
+        is_back = previous == DEAD and member.status in (ALIVE, SUSPECT)
+        if not (has_failed or is_back):
+            return
+        if member.name in self._changed:
+            self._describe_changes()  # This keeps each member's changes in order.
+        if not self._changed:
+            self._first_change_at = now
+        self._changed[member.name] = member
+        self._due_at = min(
+            now + QUIET_SECONDS, self._first_change_at + MAX_DELAY_SECONDS
+        )
+
+    def handle_reconnect(self) -> None:
+        """Forget who was live, because a restarted node has not seen them fail."""
+        self._statuses = {
+            name: status for name, status in self._statuses.items() if status == DEAD
+        }
+
+    def take(self, now: float) -> list[str]:
+        """Return the lines that are due."""
+        if now >= self._due_at:
+            self._describe_changes()
+        lines = self._lines
+        self._lines = []
+        return lines
+
+    def _describe_changes(self) -> None:
+        failed = [each for each in self._changed.values() if each.status == DEAD]
+        back = [each for each in self._changed.values() if each.status != DEAD]
+        self._changed.clear()
+        if failed:
+            text = f"{list_names(each.name for each in failed)} failed"
+            is_certain = all(each.cause == "crashed" for each in failed)
+            self._lines.append(text if is_certain else f"{text} or became unreachable")
+        if back:
+            verb = "is" if len(back) == 1 else "are"
+            self._lines.append(f"{list_names(each.name for each in back)} {verb} back")

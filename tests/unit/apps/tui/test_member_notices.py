@@ -1,0 +1,77 @@
+"""Tests for the lines that say when members fail and when they are back."""
+
+from math import inf
+from types import SimpleNamespace
+from typing import cast
+
+import pytest
+from msgspec.structs import replace
+
+from gossipchat.api import schema
+from gossipchat.apps.tui.member_notices import MemberNotices
+from gossipchat.gossip.membership.events import Status
+from tests.unit.apps.tui.session_driver import SessionDriver
+
+
+def member(name: str, status: str, cause: str = "crashed") -> schema.MemberInfo:
+    fields = SimpleNamespace(name=name, status=status, cause=cause)
+    return cast(schema.MemberInfo, fields)
+
+
+@pytest.mark.parametrize(
+    ("statuses", "expected"),
+    [
+        ("alive suspect alive", []),
+        ("alive left alive", []),
+        ("dead dead left", []),
+        ("dead alive", ["web is back"]),
+        ("alive suspect dead dead", ["web failed"]),
+        ("alive dead alive dead", ["web failed", "web is back", "web failed"]),
+    ],
+)
+def test_only_failures_and_recoveries_are_announced_and_in_order(
+    statuses: str, expected: list[str]
+) -> None:
+    notices = MemberNotices()
+    for status in statuses.split():
+        notices.record(member("web", status), now=0)
+
+    assert notices.take(inf) == expected
+
+
+def test_steady_failures_get_one_short_line_without_waiting_for_their_end() -> None:
+    notices = MemberNotices()
+    lines = []
+    for number in range(1000):
+        now = number / 100
+        notices.record(member(f"w{number:03}", "alive"), now)
+        notices.record(member(f"w{number:03}", "dead", "unresponsive"), now)
+        lines += notices.take(now)
+
+    assert lines == ["w000, w001, w002, w003 and 497 more failed or became unreachable"]
+
+
+def test_restart_of_the_local_node_is_not_announced_as_a_failure_of_others() -> None:
+    notices = MemberNotices()
+    notices.record(member("web", "alive"), now=0)
+
+    notices.handle_reconnect()
+    notices.record(member("web", "dead"), now=1)
+
+    assert notices.take(inf) == []
+
+
+def test_restarted_member_is_not_also_said_to_have_gone_offline() -> None:
+    """The others learn only from the restarted node that its sessions have ended."""
+    ui = SessionDriver()
+    ui.node.add_user("bob", "web", "lobby")
+    for status in (Status.ALIVE, Status.DEAD, Status.ALIVE):
+        ui.node.update_member(ui.node.make_member("web", status))
+        ui.refresh()
+    (bob,) = ui.session.people.others
+    assert bob.online
+
+    ui.session.handle_person(replace(bob, online=False))
+    ui.session.show_member_changes(inf)
+
+    assert ui.refresh() == ["-- web failed or became unreachable", "-- web is back"]
