@@ -30,6 +30,9 @@ MAX_MESSAGES = 100
 STARTUP_POLL_INTERVAL = 0.05
 """Seconds between checks of whether a node has finished starting."""
 
+PARENTS_POLL_INTERVAL = 0.25
+"""Seconds between requests for a node's parents, whose changes no stream reports."""
+
 HIGHLIGHT_SECONDS = 1.5
 """How long a message counts as new after it arrives at a node."""
 
@@ -45,6 +48,8 @@ class NodeView:
 
     Attributes:
         members: The status of each member, by name.
+        linked: The members to which the node has a link, or None until it has said.
+        parents: The neighbor through which the node gets each member's messages.
         messages: The most recent messages in the room, in history order.
         partitions: The notices that the node has shown after partitions, by ID.
     """
@@ -52,6 +57,11 @@ class NodeView:
     def __init__(self, client: Client) -> None:
         self.client = client
         self.members: dict[str, str] = {}
+        self.linked: tuple[str, ...] | None = None
+        self.parents: dict[str, str | None] = {}
+        self._status_request = client.send(schema.WatchStatusRequest())
+        self._parents_request: int | None = None
+        self._parents_due_at = 0.0
         self.messages: list[schema.Message] = []
         self.is_current = False
         """Whether the room is unchanged since its history was last requested."""
@@ -71,6 +81,23 @@ class NodeView:
         age = time.monotonic() - self._arrival_times[message.id]
         return age < HIGHLIGHT_SECONDS
 
+    def lacks_link_to(self, name: str) -> bool:
+        """Return whether the node lists a member as alive, but has no link to it."""
+        is_alive = self.members.get(name) == "alive"
+        return is_alive and self.linked is not None and name not in self.linked
+
+    def detour_from(self, name: str) -> str | None:
+        """Return the neighbor that forwards the messages of a member without a link."""
+        parent = self.parents.get(name)
+        return parent if self.lacks_link_to(name) and parent != name else None
+
+    def poll_parents(self) -> None:
+        """Request the node's parents, unless they were requested very recently."""
+        now = time.monotonic()
+        if self._parents_request is None and now >= self._parents_due_at:
+            self._parents_due_at = now + PARENTS_POLL_INTERVAL
+            self._parents_request = self.client.send(schema.MembersRequest())
+
     def read(self) -> None:
         """
         Process the responses that have arrived from the node.
@@ -84,6 +111,10 @@ class NodeView:
             request_id = response.request_id
             if request_id == self._members_request and item:
                 self.members[item.name] = item.status
+            elif request_id == self._status_request and item:
+                self.linked = item.linked
+            elif request_id == self._parents_request:
+                self._handle_parent(item)
             elif request_id == self._partitions_request and item:
                 self.partitions[item.id] = item
             elif request_id == self._tail_request:
@@ -92,6 +123,12 @@ class NodeView:
                 self._partial_history.append(item)
             elif request_id == self._history_request:
                 self._finish_history()
+
+    def _handle_parent(self, member: schema.MemberInfo | None) -> None:
+        if member is None:
+            self._parents_request = None
+        else:
+            self.parents[member.name] = member.parent
 
     def _handle_room_change(self) -> None:
         # A late message can belong in the middle of the history, so fetch it again.
@@ -125,6 +162,8 @@ class TimelineKind(Enum):
     """Something that was done to the cluster, such as killing a node."""
     NOTE = auto()
     """An observation, such as how long the cluster took to react."""
+    ROUTE = auto()
+    """The way that messages take around a cut connection."""
     CHAT = auto()
     """A chat message, as it was sent or as a node prints it."""
 
@@ -187,6 +226,34 @@ class Experiment:
     def is_partitioned(self) -> bool:
         """Whether the network is currently partitioned."""
         return len({node.side for node in self.nodes}) > 1
+
+    @property
+    def cut_nodes(self) -> list[DemoNode]:
+        """The two nodes whose connection is cut, if any."""
+        return [node for node in self.nodes if node.cut_from is not None]
+
+    def neighbor_of(self, node: DemoNode) -> DemoNode | None:
+        """Return the first node to which a node has a working link, if there is one."""
+        view = self.views.get(node.name)
+        if view is None or not view.linked or not node.is_running:
+            return None
+        for other in self._running_nodes():
+            if other.name in view.linked and other.side == node.side:
+                return other
+        return None
+
+    def describe_cut(self) -> list[str]:
+        """Describe what each end of the cut connection reports about the other."""
+        lines = []
+        for node in self._running_nodes():
+            view = self.views.get(node.name)
+            if view and node.cut_from and view.lacks_link_to(node.cut_from.name):
+                other = node.cut_from.name
+                line = f"{node.name} has no link to {other}"
+                if detour := view.detour_from(other):
+                    line += f", and gets {other}'s messages through {detour}"
+                lines.append(line)
+        return lines
 
     def report(self, text: str, kind: TimelineKind = TimelineKind.NOTE) -> None:
         """Add an entry to the timeline."""
@@ -257,8 +324,34 @@ class Experiment:
             Expectation("All nodes have the same history", self.histories_match),
         )
 
+    def cut(self, first: DemoNode, second: DemoNode) -> None:
+        """Cut the connection between two nodes."""
+        for view in self.views.values():
+            view.parents.clear()  # They were last requested during an earlier cut.
+        self.cluster.cut(first, second)
+        if self._can_reach(first, second):
+            outcome = Expectation(
+                f"{first.name} and {second.name} have no link, but both stay alive",
+                lambda: len(self.describe_cut()) == 2,
+            )
+        else:
+            outcome = Expectation(
+                "No other node connects them", self.membership_has_converged
+            )
+        self._record_action(
+            f"Cutting the connection between {first.name} and {second.name}", outcome
+        )
+
+    def reconnect(self) -> None:
+        """Restore the connection that was cut."""
+        names = join_with_and([node.name for node in self.cut_nodes])
+        self.cluster.reconnect()
+        self._record_action(f"Restoring the connection between {names}")
+
     def restore_all(self) -> None:
-        """Resume frozen nodes, restart killed nodes, and heal any partition."""
+        """Resume frozen nodes, restart killed nodes, and repair the network."""
+        if self.cut_nodes:
+            self.reconnect()
         for node in self.nodes:
             if node.state is ProcessState.FROZEN:
                 self.resume(node)
@@ -376,12 +469,17 @@ class Experiment:
     def _running_nodes(self) -> list[DemoNode]:
         return [node for node in self.nodes if node.is_running]
 
+    def _can_reach(self, observer: DemoNode, member: DemoNode) -> bool:
+        side = [node for node in self._running_nodes() if node.side == observer.side]
+        has_path = observer.cut_from is not member or len(side) > 2
+        return member in side and has_path
+
     def _has_correct_status(self, observer: DemoNode, member: DemoNode) -> bool:
         view = self.views.get(observer.name)
         if view is None:
             return False
         status = view.members.get(member.name)
-        is_reachable = member.is_running and member.side == observer.side
+        is_reachable = self._can_reach(observer, member)
         return status == "alive" if is_reachable else status in ABSENT_STATUSES
 
     def _has_message(self, node: DemoNode, text: str) -> bool:
@@ -410,11 +508,18 @@ class Experiment:
                 timeout = min(timeout, STARTUP_POLL_INTERVAL)
                 if node.has_started:
                     self._connect(node)
+        self._poll_parents()
         self._read_views(timeout)
         while self.pending and self.pending[0].is_met():
             expectation = self.pending.pop(0)
             duration = time.monotonic() - self._last_action_at
             self.report(f"{expectation.description} ({duration:.1f} s)")
+
+    def _poll_parents(self) -> None:
+        for node in self.cut_nodes:
+            if node.is_running and node.name in self.views:
+                with suppress(NodeStoppedError):  # Reading notices the exit.
+                    self.views[node.name].poll_parents()
 
     def _read_views(self, timeout: float) -> None:
         clients = [view.client for view in self.views.values()]

@@ -37,7 +37,13 @@ CHATTER = ("coffee?", "yes!", "me too", "black?", "milk", "build?", "green", "sh
 PARTITION_CHATTER = ("hello?", "I'm here", "anyone?", "still up")
 
 KEY_HELP = (
-    {"1-9": "Select node", "k": "Kill/restart", "f": "Freeze/resume", "c": "Isolate"},
+    {
+        "1-9": "Select node",
+        "k": "Kill/restart",
+        "f": "Freeze/resume",
+        "x": "Cut link",
+        "c": "Isolate",
+    },
     {
         "s": "Partition",
         "h": "Heal",
@@ -124,6 +130,7 @@ class InteractiveDemo:
         fault_actions = {
             "k": self._kill_or_restart,
             "f": self._freeze_or_resume,
+            "x": self._cut_or_reconnect,
             "c": self._isolate_selected,
             "s": self._partition_in_half,
             "h": self._experiment.restore_all,
@@ -152,6 +159,16 @@ class InteractiveDemo:
         elif self._selected.state is ProcessState.FROZEN:
             self._experiment.resume(self._selected)
 
+    def _cut_or_reconnect(self) -> None:
+        experiment = self._experiment
+        neighbor = experiment.neighbor_of(self._selected)
+        if experiment.cut_nodes:
+            experiment.reconnect()
+        elif neighbor is None:
+            experiment.report(f"{self._selected.name} has no working link to cut")
+        else:
+            experiment.cut(self._selected, neighbor)
+
     def _isolate_selected(self) -> None:
         others = [node for node in self._experiment.nodes if node is not self._selected]
         self._experiment.partition(others, [self._selected])
@@ -162,8 +179,8 @@ class InteractiveDemo:
         self._experiment.partition(nodes[:half], nodes[half:])
 
     def _add_to_timeline(self, entry: TimelineEntry) -> None:
-        # Chat messages already appear in the nodes' columns.
-        if entry.kind is not TimelineKind.CHAT:
+        # Messages and routes have their own places on the screen.
+        if entry.kind not in (TimelineKind.CHAT, TimelineKind.ROUTE):
             self._timeline.append(entry)
 
     def _hint(self) -> str:
@@ -181,7 +198,9 @@ class InteractiveDemo:
         )
         if is_any_down or is_any_frozen:
             return "Press h to bring every node back. They will catch up automatically."
-        return "Press s to partition the network. Both sides will keep chatting."
+        if experiment.cut_nodes:
+            return "Kill the node that forwards their messages, or press h to heal."
+        return "Press x to cut a link, or s to partition the network. The chat goes on."
 
     def _advance_tour(self, tour: TourRunner) -> None:
         try:
@@ -215,7 +234,8 @@ class InteractiveDemo:
         """
         Send a canned chat message from the next running node.
 
-        During a partition, the sides take turns sending.
+        During a partition, the sides take turns sending. So do the two ends of a cut
+        connection, because only their messages need another route.
         """
         experiment = self._experiment
         # Stay quiet while the cluster settles, to show that nodes catch up without
@@ -230,7 +250,8 @@ class InteractiveDemo:
             return
         sides = list(nodes_by_side.values())
         turn, side_index = divmod(next(self._chatter_counter), len(sides))
-        senders = sides[side_index]
+        side = sides[side_index]
+        senders = [node for node in side if node.cut_from in side] or side
         texts = PARTITION_CHATTER if experiment.is_partitioned else CHATTER
         experiment.send_message(senders[turn % len(senders)], texts[turn % len(texts)])
         self._next_chatter_at = time.monotonic() + CHATTER_INTERVAL

@@ -39,6 +39,7 @@ STYLES = {
     "dead": "dark red",
     "left": "dark red",
     "partition": "dark red,bold",
+    "detour": "dark magenta,bold",
     "selected": "default,standout",
     "new": "default,bold",
     "action": "dark cyan,bold",
@@ -56,6 +57,8 @@ STATE_LABELS = {
 """The text that replaces the member list of a node that cannot report one."""
 
 PARTITION_MARK = "┃"
+
+NO_LINK_MARK = "✗"
 
 MIN_MESSAGE_WIDTH = 13
 """If the columns are narrower than this, all nodes on a side share a message column."""
@@ -100,7 +103,9 @@ def render_screen(
     terminal_width, height = size
     width = terminal_width - 1  # Writing to the last column scrolls some terminals.
     nodes = experiment.nodes
-    spare_height = max(0, height - len(nodes) - len(footer) - HEADING_ROWS)
+    cut_rows = [[("detour", _fit(line, width))] for line in experiment.describe_cut()]
+    fixed_height = len(nodes) + len(cut_rows) + len(footer) + HEADING_ROWS
+    spare_height = max(0, height - fixed_height)
     timeline_height = max(MIN_TIMELINE_HEIGHT, spare_height // 3)
     message_height = spare_height - timeline_height
 
@@ -110,6 +115,7 @@ def render_screen(
     return [
         [("title", _fit(title, width))],
         *_join_columns(member_columns, width, height=len(nodes) + 1),
+        *cut_rows,
         _labeled_rule("─ #lobby ", width, nodes),
         *_join_columns(message_columns, width, height=message_height),
         [("muted", "─" * width)],
@@ -132,7 +138,11 @@ def _member_column(
         for member in experiment.nodes:
             status = view.members.get(member.name, "")
             icon = STATUS_ICONS.get(status, " ")
-            cells.append((status, f"{icon} {member.name}") if status else BLANK)
+            label = f"{icon} {member.name}"
+            if member is node.cut_from and view.lacks_link_to(member.name):
+                cells.append(("detour", f"{label} {NO_LINK_MARK}"))
+            else:
+                cells.append((status, label) if status else BLANK)
     return _Column(side=node.side, cells=cells)
 
 

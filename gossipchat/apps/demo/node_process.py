@@ -3,8 +3,9 @@ Run a node that the demo can partition from other nodes.
 
 Usage: ``python -m gossipchat.apps.demo.node_process PORT [NODE OPTIONS]``
 
-Each line on standard input replaces the list of blocked nodes, given by their ports,
-and an empty line clears it. The process is killed when standard input closes.
+Each line on standard input replaces the filter's rules. It is a JSON object that lists
+the ports of the ``blocked`` nodes, and of those among them whose connection is ``cut``.
+The process is killed when standard input closes.
 
 Unlike a firewall rule, the filter in this module is portable and needs no privileges.
 It is part of the reactor, so the node itself is unaware of it. It imitates a network
@@ -12,10 +13,14 @@ that drops packets: datagrams from a blocked node are lost, open connections to 
 until the partition ends, and new ones are never answered. Only incoming traffic is
 filtered, but the demo updates every node, so traffic stops in both directions.
 
+A cut also resets the open connections. On a real network they would time out, but here
+the kernel keeps acknowledging their data.
+
 All nodes share 127.0.0.1, the only loopback address on macOS, so the filter recognizes
 them by their ports. See ``nodes.PORT_STRIDE``.
 """
 
+import json
 import os
 import socket
 import subprocess
@@ -60,13 +65,16 @@ class FilteringReactor(SelectReactor):
         self._port = port
         self._blocked: set[int] = set()
         """The blocked nodes' ports, modulo ``PORT_STRIDE``."""
+        self._cut: set[int] = set()
+        """Those of them whose connections are reset instead of stalled."""
         self._stalled: set[IReadDescriptor] = set()
         """The connections that the node wants to read, but that are blocked."""
         super().__init__()
 
-    def set_blocked_ports(self, ports: Iterable[int]) -> None:
+    def set_blocked_ports(self, ports: Iterable[int], cut: Iterable[int]) -> None:
         """Replace the list of blocked nodes, given by the ports that they listen on."""
         self._blocked = {port % PORT_STRIDE for port in ports}
+        self._cut = {port % PORT_STRIDE for port in cut}
         readers = self.getReaders()  # type: ignore[no-untyped-call]
         for reader in [*self._stalled, *readers]:
             if isinstance(reader, tcp.Connection):
@@ -82,7 +90,7 @@ class FilteringReactor(SelectReactor):
         if isinstance(reader, UdpPort):
             reader.on_datagram = partial(self._filter_datagram, reader.on_datagram)
         if self._leads_to_blocked_node(reader):
-            self._stalled.add(reader)
+            self._block(reader)
         else:
             super().addReader(reader)  # type: ignore[no-untyped-call]
 
@@ -111,6 +119,12 @@ class FilteringReactor(SelectReactor):
             isinstance(reader, tcp.Server) and reader.server.port == self._port
         )
         return is_cluster_connection and self.is_blocked(reader.getPeer().port)
+
+    def _block(self, connection: Any) -> None:
+        if connection.getPeer().port % PORT_STRIDE in self._cut:
+            connection.abortConnection()
+        else:
+            self._stalled.add(connection)
 
     def _filter_datagram(
         self, deliver: Callable[[bytes, Any], None], datagram: bytes, source: Any
@@ -198,7 +212,8 @@ class BlocklistReader:
         """Apply the latest list of blocked ports, or stop reading at end-of-file."""
         *lines, _ = os.read(STDIN_FD, 65536).decode("ascii").split("\n")
         if lines:
-            self._reactor.set_blocked_ports(map(int, lines[-1].split()))
+            rules = json.loads(lines[-1])
+            self._reactor.set_blocked_ports(rules["blocked"], rules["cut"])
         else:
             self._reactor.removeReader(self)
 

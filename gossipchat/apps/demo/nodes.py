@@ -9,6 +9,7 @@ open but never write to, so it reaches end-of-file when the last of them has exi
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 import socket
@@ -71,6 +72,7 @@ class DemoNode:
     Attributes:
         side: A number that identifies which side of a network partition the node is on.
             Nodes can reach each other only if they are on the same side.
+        cut_from: The node with which this one cannot exchange packets directly, if any.
     """
 
     def __init__(self, *, name: str, port: int, parent_dir: Path) -> None:
@@ -79,6 +81,7 @@ class DemoNode:
         self.address = f"{HOST}:{port}"
         self.data_dir = parent_dir / name
         self.side = 0
+        self.cut_from: DemoNode | None = None
         self._is_frozen = False
         self._process: subprocess.Popen[bytes] | None = None
         self._log_path = parent_dir / f"{name}.log"
@@ -150,12 +153,14 @@ class DemoNode:
         self._is_frozen = False
 
     def set_blocked_nodes(self, nodes: Iterable[DemoNode]) -> None:
-        """Drop all packets from the given nodes, and unblock every other node."""
+        """Drop all packets from the given nodes and ``cut_from``, and no others."""
         pipe = self._process.stdin if self._process is not None else None
         if pipe is not None and not pipe.closed:
-            ports = " ".join(str(node.port) for node in nodes)
+            cut = [self.cut_from.port] if self.cut_from else []
+            blocked = [node.port for node in nodes] + cut
+            rules = json.dumps({"blocked": blocked, "cut": cut})
             with suppress(BrokenPipeError):  # The process has exited.
-                os.write(pipe.fileno(), f"{ports}\n".encode("ascii"))
+                os.write(pipe.fileno(), f"{rules}\n".encode("ascii"))
 
     def exit_reason(self) -> str:
         """Return the last line that the process logged, which is usually an error."""
@@ -221,6 +226,19 @@ class DemoCluster:
     def heal(self) -> None:
         """Remove the partition."""
         self.partition(self.nodes)
+
+    def cut(self, first: DemoNode, second: DemoNode) -> None:
+        """Stop all traffic between two nodes, but not between them and the others."""
+        first.cut_from = second
+        second.cut_from = first
+        self._apply_partition(first)
+        self._apply_partition(second)
+
+    def reconnect(self) -> None:
+        """Undo ``cut``."""
+        for node in self.nodes:
+            node.cut_from = None
+            self._apply_partition(node)
 
     def close(self) -> None:
         """Kill every node, and wait until the temporary directory has been deleted."""

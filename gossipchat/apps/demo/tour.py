@@ -8,7 +8,8 @@ demo can both run it from their own event loops.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from itertools import cycle, permutations
 
 from msgspec.structs import replace
 
@@ -32,6 +33,13 @@ READING_PAUSE = 0.9
 
 PARTITION_PAUSE = 8.5
 """Seconds for which the partition goes on. Nodes do not announce a short delay."""
+
+DETOUR_PAUSE = 3.0
+"""Seconds for which the routes around a cut connection stay on the screen."""
+
+DETOUR_MESSAGES = ("hear me?", "I do", "still?", "yes", "and now?", "sure")
+"""The two ends of a cut connection take turns with these until each reports a route. A
+message that a slow node fetches as history does not show one."""
 
 
 class TourError(GossipChatError):
@@ -72,7 +80,7 @@ class TourRunner:
 
 def tour_steps(experiment: Experiment) -> Iterator[Expectation]:
     """
-    Kill and restart a node, partition and heal the network, and compare the histories.
+    Kill a node, cut a link and partition the network, and then compare the histories.
 
     Yields:
         Expectations that must be met before the generator is resumed.
@@ -105,6 +113,8 @@ def tour_steps(experiment: Experiment) -> Iterator[Expectation]:
     yield experiment.settled()
     yield experiment.pause(READING_PAUSE)
 
+    yield from _cut_link(experiment, last, send)
+
     ids_before_partition = _message_ids(experiment, first)
     experiment.partition(*sides)
     yield experiment.settled()
@@ -134,6 +144,38 @@ def tour_steps(experiment: Experiment) -> Iterator[Expectation]:
     )
     for line in history:
         experiment.report(line, TimelineKind.CHAT)
+
+
+def _cut_link(
+    experiment: Experiment,
+    node: DemoNode,
+    send: Callable[[DemoNode, str], Iterator[Expectation]],
+) -> Iterator[Expectation]:
+    """Cut one of a node's links, and check that messages take another route."""
+    while (neighbor := experiment.neighbor_of(node)) is None:
+        yield Expectation(
+            f"{node.name} has a link", lambda: bool(experiment.neighbor_of(node))
+        )
+    experiment.cut(node, neighbor)
+    yield experiment.settled()
+
+    rerouted = Expectation(
+        f"{node.name} and {neighbor.name} get each other's messages through others",
+        lambda: all(
+            _view(experiment, receiver).detour_from(sender.name)
+            for receiver, sender in permutations(experiment.cut_nodes)
+        ),
+    )
+    for sender, text in zip(cycle((node, neighbor)), DETOUR_MESSAGES):
+        yield from send(sender, text)
+        if sender is neighbor and rerouted.is_met():
+            break
+    yield rerouted
+    for line in experiment.describe_cut():
+        experiment.report(line, TimelineKind.ROUTE)
+    yield experiment.pause(DETOUR_PAUSE)
+    experiment.reconnect()
+    yield experiment.pause(READING_PAUSE)
 
 
 def _check_isolated(

@@ -22,10 +22,11 @@ def child_pids_once_started(lab: Lab, demo_pid: int) -> list[int]:
 
 
 def test_scripted_demo_passes_all_of_its_checks(lab: Lab) -> None:
-    """The tour itself verifies the outcome of a crash, a partition and a heal."""
+    """The tour itself verifies the outcome of a crash, a cut link and a partition."""
     result = lab.run("gossipchat", "demo", "--script")
 
     assert result.returncode == 0, result
+    assert result.stdout.count("'s messages through ") == 2, result
     assert "across the partition" not in result.stdout
     assert result.stdout.endswith("All checks passed.\n"), result
     assert demo_directories(lab) == []

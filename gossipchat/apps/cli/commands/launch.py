@@ -108,7 +108,8 @@ def demo(nodes: int, script: bool, keep: Path | None) -> None:
     Break a local cluster and watch it recover.
 
     This starts several real nodes on this host, which you can kill, freeze and
-    partition. Everything is cleaned up when the demo ends.
+    partition. You can also cut the link between two of them, and see which neighbor
+    then forwards their messages. Everything is cleaned up when the demo ends.
 
     Without a terminal, the demo runs as with --script, which exits with status 1 if the
     nodes do not behave as described. It does not need root, and is not supported on

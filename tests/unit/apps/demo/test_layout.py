@@ -23,12 +23,13 @@ WIDE_MESSAGES = [
 WIDE_MESSAGES.append(api_message("eve", "a\u302e\U0001d165" * 9))
 
 
-def partitioned_experiment(node_count: int) -> Experiment:
+def partitioned_experiment(node_count: int, *cut_lines: str) -> Experiment:
     """Build a fake experiment in which the first node is isolated from the others."""
     nodes = [
         SimpleNamespace(
             name=name,
             side=0 if index == 0 else 1,
+            cut_from=None,
             is_running=True,
             state=ProcessState.RUNNING,
         )
@@ -45,7 +46,8 @@ def partitioned_experiment(node_count: int) -> Experiment:
         )
         for node in nodes
     }
-    return cast(Experiment, SimpleNamespace(nodes=nodes, views=views))
+    fake = SimpleNamespace(nodes=nodes, views=views, describe_cut=lambda: cut_lines)
+    return cast(Experiment, fake)
 
 
 def plain_text(rows: list[Row]) -> list[str]:
@@ -61,7 +63,7 @@ def test_screen_fills_the_terminal_without_overflowing(
     width, height = size
 
     rows = render_screen(
-        partitioned_experiment(node_count),
+        partitioned_experiment(node_count, LONG_ENTRY.text, LONG_ENTRY.text),
         timeline=[LONG_ENTRY] * 30,
         selected=None,
         footer=[[("", "keys")]],
