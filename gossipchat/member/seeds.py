@@ -89,6 +89,8 @@ class Seeds(Struct):
     """Decides whether to retry a lost seed, which other members are retrying too."""
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. ``member_seen`` clears this set."""
+    advice: Mapping[str, str] = field(default_factory=dict)
+    """What to do if the node cannot join through a particular seed."""
     _errors: dict[str, str] = field(default_factory=dict)
     """Describes the latest failure of each seed that is unreachable."""
     _pending: dict[Address, _Attempt] = field(default_factory=dict)
@@ -321,7 +323,8 @@ class Seeds(Struct):
                 f"seed {seed} is unavailable, but this node has already joined: {error}"
             )
         else:
-            self._errors[seed] = f"cannot join through seed {seed}: {error}"
+            advice = f"; {self.advice[seed]}" if seed in self.advice else ""
+            self._errors[seed] = f"cannot join through seed {seed}: {error}{advice}"
 
     def _retry_delays(self) -> Iterator[float]:
         delay = MIN_RETRY_DELAY

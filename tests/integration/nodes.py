@@ -34,6 +34,7 @@ class FakeProcess:
 
     is_attended = True
     is_daemon = False
+    prints_to_terminal = False
     is_stop_requested = False
     idle_timeout = None
     awaits_team = False

@@ -138,7 +138,8 @@ class AcceptRequest(
 
     code: str
     nick: str | None = None
-    """The nick to have in the team. The default is your current one."""
+    """The nick to have in the team. The default is the one that you have chosen, or
+    else your login name."""
     leave_team: bool = False
     preview: bool = False
     """Only say what the code would do, without using it."""

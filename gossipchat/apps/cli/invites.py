@@ -27,6 +27,7 @@ from gossipchat.base.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.base.system.platforms import login_name
 from gossipchat.base.wording import join_with_and
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import escape_controls, format_time
@@ -199,7 +200,9 @@ def _ask_for_name(client: Client, *, has_nick: bool) -> None:
         words = re.findall(r"[^\s,!@*?~#&:]+", name.lower())
         nick = None
         if words and not has_nick and person.handle.lower() not in words:
-            nick = _prompt(f"Your nick, for mentions [{words[0]}]", default=words[0])
+            login = login_name().lower()
+            offer = login if login in words else words[0]
+            nick = _prompt(f"Your nick, for mentions [{offer}]", default=offer)
         try:
             person = client.request(schema.NickRequest(nick=nick, name=name))
         except UsageError as exc:

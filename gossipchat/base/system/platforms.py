@@ -9,6 +9,7 @@ instead of ``IS_WINDOWS`` to guard a name that does not exist everywhere.
 """
 
 import errno
+import getpass
 import os
 import select
 import shlex
@@ -93,6 +94,14 @@ def user_data_dir() -> Path:
     except RuntimeError:
         home = Path("/")
     return home / ".local" / "share" / "gossipchat"
+
+
+def login_name() -> str:
+    """Return the user's login name, or an empty string if the user has none."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):
+        return ""
 
 
 def shell_command(arguments: Sequence[str]) -> str:

@@ -1,15 +1,10 @@
 """The Twisted service that runs a node with chat."""
 
-import shlex
-import shutil
-import sys
-from pathlib import Path
-
-from gossipchat.base.system.platforms import default_data_dir
 from gossipchat.member.async_utils import CoalescedCall
 from gossipchat.member.config.settings import NodeSettings
 from gossipchat.member.saved_state import MemberStorage
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.daemon.next_steps import client_command, next_steps
 from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.team.enrollment import OwnerServices
@@ -89,18 +84,23 @@ class ChatService(MemberService):
         elif self.member.settings.log_format == "plain":
             self._greet()
         else:
+            super()._show_next_step()
             self._show_sign_in_link()
 
     def _greet(self) -> None:
         """Tell the person who has started the node how to use it."""
         show = self._process.show
+        is_daemon = self._process.is_daemon
         show("\ngossipchat is running. Press Ctrl-C to stop it.\n")
         if self._process.prints_to_terminal:
             self._show_sign_in_link()
         elif self.node.web_url is not None:
             # The output may be a log, so it must not contain the link's secret.
-            show(f"To open the web UI, run: {self._client_command('web')}")
-        show(f"To chat in another terminal, run: {self._client_command('chat')}\n")
+            web = client_command(self.member.settings, "web", is_daemon=is_daemon)
+            show(f"To open the web UI, run: {web}")
+        for line in next_steps(self.member, is_daemon=is_daemon):
+            show(line)
+        show("")
 
     def _show_sign_in_link(self) -> None:
         node = self.node
@@ -108,14 +108,6 @@ class ChatService(MemberService):
             secret = node.accounts.create_sign_in_link(node.people.owner)
             link = f"{self.member.frontends['web']}#{secret}"
             self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")
-
-    def _client_command(self, name: str) -> str:
-        """Return a command for this node that needs no active virtual environment."""
-        program = shutil.which("gossipchat", path=Path(sys.executable).parent)
-        words = [program or "gossipchat", name]
-        if self.member.settings.data != default_data_dir():
-            words += ["--data", str(self.member.settings.data)]
-        return shlex.join(words)
 
     def _show_server_code(self, server: NewServer) -> None:
         """Print the code. On a terminal, repeat it whenever log lines have followed."""

@@ -1,7 +1,6 @@
 """Choose the handle of a node's owner when ``--nick`` is not given."""
 
-import getpass
-
+from gossipchat.base.system.platforms import login_name
 from gossipchat.base.types import AuthorKey
 from gossipchat.team.identity.handles import MAX_HANDLE_CHARACTERS, suggest_handle
 
@@ -16,36 +15,35 @@ SHARED_LOGINS = frozenset(
 
 def personal_login() -> str | None:
     """Return the login name as a handle, or None if it does not identify a person."""
-    try:
-        login = suggest_handle(getpass.getuser())
-    except (KeyError, OSError):
-        return None
+    login = suggest_handle(login_name() or "nobody")
     return None if login.lower() in SHARED_LOGINS else login
 
 
-def default_handle(
-    *,
-    login: str | None,
-    is_main_node: bool,
-    node_name: str,
-    is_name_chosen: bool,
-    key: AuthorKey,
-) -> str:
+def default_handle(node_name: str) -> str:
     """
-    Return a handle that other nodes are unlikely to choose.
+    Return the handle for a node outside a team.
 
-    Nodes that share a handle look like impostors to each other, so the plain login name
-    is reserved for the one node in a user's standard data directory.
+    One person often starts such nodes on many hosts, and nodes that share a handle look
+    like impostors to each other. The node's name is unique, and says which host it is.
+    """
+    # Long names usually differ at the end.
+    return suggest_handle(node_name[-MAX_HANDLE_CHARACTERS:])
+
+
+def login_handle(
+    *, login: str | None, is_main_node: bool, is_name_chosen: bool, key: AuthorKey
+) -> str | None:
+    """
+    Return the handle that replaces the default one in a team, or None to keep it.
+
+    The plain login name is reserved for the node in a user's standard data directory.
 
     Args:
         login: The result of ``personal_login``.
         is_main_node: Whether the node uses the user's standard data directory.
-        node_name: The node's name, which is unique in the cluster.
-        is_name_chosen: Whether that name was configured instead of generated.
+        is_name_chosen: Whether the node's name was configured instead of generated.
         key: The node's key.
     """
-    if login and is_main_node:
+    if login is None or is_main_node:
         return login
-    text = f"{login}-{key.hex()[:4]}" if login and not is_name_chosen else node_name
-    # Long names usually differ at the end.
-    return suggest_handle(text[-MAX_HANDLE_CHARACTERS:])
+    return None if is_name_chosen else default_handle(f"{login}-{key.hex()[:4]}")

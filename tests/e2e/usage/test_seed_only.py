@@ -7,16 +7,18 @@ daemon, so the tests see only what a user would see.
 
 import json
 import os
+import re
 import shlex
 import signal
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 
 from testbed.lab import TRACEBACK, UP_LINE, CommandResult, NodeProcess, Row, is_running
 from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.serf import SerfAgent, random_key
+from testbed.lab.terminal import PtyProcess
 from testbed.network.interfaces import HOST_INTERFACE
 
 pytestmark = pytest.mark.processes
@@ -39,10 +41,17 @@ class Host:
 
     def run(self, command: str) -> CommandResult:
         """Run a shell command in the home directory."""
+        return self.lab.run(*self._shell(command))
+
+    def terminal(self, command: str) -> closing[PtyProcess]:
+        """Start a shell command on a terminal."""
+        return closing(PtyProcess(self.lab, *self._shell(f"exec {command}")))
+
+    def _shell(self, command: str) -> tuple[str, ...]:
         home = shlex.quote(str(self.home))
-        script = f"cd {home} && mount --bind hosts /etc/hosts && HOME={home} {command}"
+        setup = f"cd {home} && mount --bind hosts /etc/hosts && export HOME={home}"
         prefix = self.lab.command_prefix(self.name)
-        return self.lab.run(*prefix, "unshare", "--mount", "sh", "-c", script)
+        return (*prefix, "unshare", "--mount", "sh", "-c", f"{setup} && {command}")
 
     def check(self, command: str) -> CommandResult:
         """Run a shell command that must succeed."""
@@ -140,6 +149,57 @@ def test_node_joins_a_node_on_another_host_and_they_exchange_messages(
     wired.wait_for(lambda: seed.member(name)["rtt_ms"], "the node acks a probe")
     wired.assert_holds(lambda: seed.status_of(name) != "dead", "it is not dead", 6)
     seed.wait_for_status(name, "alive")
+
+
+def test_printed_commands_join_a_second_host_and_show_its_failure_and_return(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    """Both hosts have the same login, and the seed's port is not the default one."""
+    command = f"twistd gossipchat --seed {laptop.ip}:9000"
+    with laptop.terminal(command) as terminal:
+        assert terminal.wait_for_exit() == 0
+        chat_command, watch_command, next_command = re.findall(
+            "run: (.+)", terminal.text
+        )
+    assert next_command == command
+
+    with ExitStack() as stack:
+        desk = stack.enter_context(closing(Host(wired, "desk")))
+        started = desk.check(command)
+        assert len(started.stdout.splitlines()) == 1  # This is not a terminal.
+        name, address = up_line(started)
+        laptop.wait_until_healthy_with(f"{laptop.ip}:9000", address)
+        chat = stack.enter_context(laptop.terminal(chat_command))
+        watch = stack.enter_context(laptop.terminal(watch_command))
+        desk.check("gossipchat say lobby hello")
+        chat.wait_for(f"{name[-20:]}> hello")  # A nick cannot hold a long host name.
+        watch.wait_for(name)
+
+        os.kill(int((desk.home / "twistd.pid").read_text()), signal.SIGKILL)
+        chat.wait_for(f"{name} failed")
+        watch.wait_for(": dead")
+        assert re.search(rf"\d\d:\d\d:\d\d {name} at", watch.text)
+        desk.check(command)
+        chat.wait_for(f"{name} is back")
+
+
+def test_team_replaces_the_default_nick_with_the_login(
+    wired: NamespaceLab, laptop: Host
+) -> None:
+    def own_nick(host: Host) -> str:
+        people = host.check("gossipchat people --json").rows
+        return next(str(person["nick"]) for person in people if person["is_self"])
+
+    name, _ = up_line(laptop.start())
+    assert name.endswith(own_nick(laptop))
+
+    code = laptop.check("gossipchat invite --yes").stdout.split()[-1]
+
+    assert own_nick(laptop) == "lab"
+    with closing(Host(wired, "desk")) as desk:
+        desk.check("LOGNAME=sam twistd gossipchat")
+        desk.check(f"echo {code} | gossipchat accept --yes --no-open")
+        assert own_nick(desk) == "sam"
 
 
 def test_node_joins_a_serf_agent_on_another_host(

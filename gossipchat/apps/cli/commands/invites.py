@@ -129,7 +129,8 @@ def invites(session: NodeSession, revoke: str | None) -> None:
     "--nick",
     metavar="NICK",
     callback=clean_text,
-    help="Your nick in the team. The default is your current one.",
+    help="Your nick in the team. The default is the one that you have chosen, or else"
+    " your login name.",
 )
 @click.option(
     "--no-open",

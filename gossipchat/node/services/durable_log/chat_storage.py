@@ -50,7 +50,7 @@ from gossipchat.member.net.transport import Transport
 from gossipchat.member.running import RunningMember
 from gossipchat.member.saved_state import LogMachines, Remembered, StorageReport
 from gossipchat.member.state_files import StateFiles
-from gossipchat.node.datadir.default_handle import default_handle, personal_login
+from gossipchat.node.datadir.default_handle import default_handle
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.node.services.durable_log.maintenance import StoreMaintenance
@@ -179,7 +179,7 @@ class ChatStorage:
             has_person=has_person,
         )
         if has_person:
-            _name_owner(chat.people, settings, name, transport.key)
+            _name_owner(chat.people, settings, name)
         files = FileTransfers(TransferRoutes(routing.state), secrets.token_bytes(32))
         return LogMachines(replication=replication, chat=chat, files=files)
 
@@ -415,17 +415,8 @@ class ChatStorage:
         return self._peer.name_of(author) or f"node {author.hex()[:8]}"
 
 
-def _name_owner(
-    people: People, settings: NodeSettings, name: NodeName, key: AuthorKey
-) -> None:
+def _name_owner(people: People, settings: NodeSettings, name: NodeName) -> None:
     if settings.nick is not None:
         people.local.name_owner(validate_handle(settings.nick))
-        return
-    handle = default_handle(
-        login=personal_login(),
-        is_main_node=settings.is_main_node,
-        node_name=name,
-        is_name_chosen=settings.name is not None,
-        key=key,
-    )
-    people.local.name_owner(handle, is_default=True)
+    else:
+        people.local.name_owner(default_handle(name), is_default=True)

@@ -46,6 +46,7 @@ from gossipchat.base.types import (
     split_host_port,
 )
 from gossipchat.member.async_utils import Signal, deferred
+from gossipchat.member.bootstrap import key_suffix
 from gossipchat.member.config.settings import (
     ALL_INTERFACES,
     NodeSettings,
@@ -56,6 +57,11 @@ from gossipchat.member.net.addresses import canonical_ip
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.running import RunningMember
 from gossipchat.node.datadir.data_switch import commit_switch, next_former_directory
+from gossipchat.node.datadir.default_handle import (
+    default_handle,
+    login_handle,
+    personal_login,
+)
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.datadir.team_files import encode_team
 from gossipchat.node.services.people.revocations import Revocations
@@ -188,7 +194,7 @@ class Enrollment:
         Restore the name that the node's owner had before joining or leaving a team.
 
         Joining and leaving both start a new database, so the name is carried across the
-        restart in a file.
+        restart in a file. Creating a team uses the file to replace a default handle.
         """
         name = self._node.files.read(OWNER_FILE, OwnerName)
         if name is None:
@@ -221,7 +227,8 @@ class Enrollment:
         if admission_mode_of(node) is AdmissionMode.TEAM:
             raise RefusedError(f"this node is already in the team {self._team_name}")
         refuse_with_live_keys(node)
-        handle = self._owner_name().handle
+        owner = self._owner_name()
+        handle = self._handle_for_team()
         name = validate_display_name(name) or f"{handle}'s team"
         if len(name) > MAX_NAME_CHARACTERS:
             raise UsageError(
@@ -239,6 +246,8 @@ class Enrollment:
                 TEAM_STATE_FILE: encode_team(stored),
                 **self._network_settings(needs_ipv6=False),
             }
+            if handle != owner.handle:
+                contents[OWNER_FILE] = replace(owner, handle=handle)
             await self._switch(contents)
         return name
 
@@ -278,7 +287,7 @@ class Enrollment:
 
         Args:
             text: The invite code.
-            handle: The handle to ask for, or None for the owner's current one.
+            handle: The handle to ask for, or None for the owner's own or the login.
             may_leave: Whether to leave the current team first. This is possible only if
                 this device is its only device, or has been removed from it.
             on_waiting: Called with an explanation while the inviter does not respond.
@@ -293,7 +302,7 @@ class Enrollment:
                 or the node cannot join a team.
         """
         code = JoinCode.parse(text)
-        handle = validate_handle(handle or self._owner_name().handle)
+        handle = validate_handle(handle or self._handle_for_team())
         self._require_free_to_join(code, may_leave=may_leave)
         transport = self._node.transport
         key = derive_device_key(transport.identity, code)
@@ -469,6 +478,27 @@ class Enrollment:
             return OwnerName(handle=node.settings.nick or suggest_handle(node.name))
         owner = self._chat.people.table.get(self._chat.people.owner)
         return OwnerName(handle=owner.handle, display_name=owner.name)
+
+    def _handle_for_team(self) -> str:
+        """Return the handle that the owner has chosen, or else suggest the login."""
+        node = self._node
+        settings = node.settings
+        owner = self._owner_name()
+        if self._chat is None or settings.nick or node.peer.team is not None:
+            return owner.handle
+        # The host may have been renamed since the handle was generated.
+        is_generated = owner.handle.endswith(key_suffix(node.key))
+        # A person who has entered their name has also been asked about the handle.
+        is_node_name = owner.handle == default_handle(node.name)
+        if not (is_generated or (is_node_name and not owner.display_name)):
+            return owner.handle
+        login = login_handle(
+            login=personal_login(),
+            is_main_node=settings.is_main_node,
+            is_name_chosen=settings.name is not None,
+            key=node.key,
+        )
+        return login or owner.handle
 
     def _owner_files(
         self, person: PersonId, name: OwnerName | None

@@ -1,5 +1,7 @@
 """Tests for choosing the listen address of a node that has no ``--listen``."""
 
+import socket
+from dataclasses import replace
 from pathlib import Path
 from threading import Event
 from typing import Any
@@ -13,6 +15,7 @@ from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings
 from gossipchat.member.net.addresses import canonical_ip
 from gossipchat.node.datadir.auto_listen import (
     ListenPlan,
+    local_seed_advice,
     plan_listen_address,
     save_listen_address,
     track_advertise_option,
@@ -24,6 +27,7 @@ DNS = {
     "ipv4.example": ["10.0.0.1"],
     "ipv6.example": ["fd00::1"],
     "dual.example": ["fd00::1", "10.0.0.1"],
+    "own.example": ["127.0.0.1"],
     "this-host": ["127.0.1.1"],
 }
 
@@ -161,3 +165,54 @@ def test_warning_about_omitted_advertise_option_lasts_until_saved_value_is_delet
 
     (tmp_path / ADVERTISE_FILE).unlink()
     assert track_advertise_option(plain, files) is None
+
+
+@pytest.fixture
+def free_port() -> int:
+    with socket.create_server((ALL_INTERFACES, 0)) as listener:
+        return int(listener.getsockname()[1])
+
+
+def port_and_advice(
+    data_dir: Path, *seeds: str, is_main_node: bool = True, **options: str
+) -> tuple[int, str]:
+    command_line = {"data": str(data_dir), "seed": list(seeds), **options}
+    settings = replace(build_settings(command_line, {}), is_main_node=is_main_node)
+    result = plan_listen_address(settings, inline_files(data_dir), fake_resolve)
+    assert result is not None
+    return result.address.port, "".join(local_seed_advice(settings, result).values())
+
+
+@pytest.mark.parametrize("options", [{}, {"advertise": "192.0.2.1:443"}])
+def test_node_takes_and_keeps_the_port_of_the_first_seed_that_is_this_host(
+    tmp_path: Path, free_port: int, options: dict[str, Any]
+) -> None:
+    seeds = (
+        "203.0.113.9:1",
+        "localhost:2",
+        f"own.example:{free_port}",
+        "own.example:3",
+    )
+    assert port_and_advice(tmp_path, *seeds, **options) == (free_port, "")
+
+    save_listen_address(inline_files(tmp_path), Address(ALL_INTERFACES, free_port))
+    assert port_and_advice(tmp_path, *seeds, **options) == (free_port, "")
+
+
+def test_node_that_may_not_take_its_seeds_port_names_the_option_that_would(
+    tmp_path: Path, free_port: int
+) -> None:
+    seed = f"own.example:{free_port}"
+    port, advice = port_and_advice(tmp_path, f"localhost:{free_port}")
+    assert port == 7946
+    assert f"`--listen 127.0.0.1:{free_port}`" in advice
+
+    port, advice = port_and_advice(tmp_path, seed, is_main_node=False)
+    assert port == 7946
+    assert f"`--listen 0.0.0.0:{free_port} --open`" in advice
+
+    with socket.create_server((ALL_INTERFACES, free_port)):
+        assert port_and_advice(tmp_path, seed) == (7946, advice)
+
+    save_listen_address(inline_files(tmp_path), Address(ALL_INTERFACES, 4000))
+    assert port_and_advice(tmp_path, seed) == (4000, advice)

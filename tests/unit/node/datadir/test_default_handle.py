@@ -3,7 +3,11 @@
 import pytest
 
 from gossipchat.base.types import AuthorKey
-from gossipchat.node.datadir.default_handle import default_handle, personal_login
+from gossipchat.node.datadir.default_handle import (
+    default_handle,
+    login_handle,
+    personal_login,
+)
 
 KEY = AuthorKey(b"\x1a\x2b" * 16)
 
@@ -20,17 +24,16 @@ KEY = AuthorKey(b"\x1a\x2b" * 16)
         (None, True, "x" * 40 + "-7", "x" * 30 + "-7"),
     ],
 )
-def test_default_handle_is_the_login_name_only_on_a_persons_main_node(
+def test_handle_in_a_team_is_the_login_name_only_on_a_persons_main_node(
     login: str | None, is_main_node: bool, name: str | None, expected: str
 ) -> None:
-    handle = default_handle(
+    handle = login_handle(
         login=login,
         is_main_node=is_main_node,
-        node_name=name or "host-1a2b",
         is_name_chosen=name is not None,
         key=KEY,
     )
-    assert handle == expected
+    assert (handle or default_handle(name or "host-1a2b")) == expected
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,80 @@
+"""The commands that a node suggests to the person who has just started it."""
+
+import shutil
+import sys
+from pathlib import Path
+
+from gossipchat.base.errors import UsageError
+from gossipchat.base.system.platforms import default_data_dir, shell_command
+from gossipchat.base.types import Address
+from gossipchat.member.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
+from gossipchat.member.net.addresses import choose_advertise_address
+from gossipchat.member.running import RunningMember
+from gossipchat.node.datadir.auto_listen import may_be_remote
+
+
+def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
+    """Say how to chat, how to watch the members, and what to run on the next host."""
+    settings = member.settings
+    lines = []
+    if not settings.no_chat:
+        where = "" if is_daemon else " in another terminal"
+        chat = client_command(settings, "chat", is_daemon=is_daemon)
+        lines.append(f"To chat{where}, run: {chat}")
+    watch = client_command(settings, "members --follow", is_daemon=is_daemon)
+    lines.append(f"To watch the members, run: {watch}")
+    if member.peer.team is not None:
+        invite = client_command(settings, "invite", is_daemon=is_daemon)
+        lines.append(f"To add someone, an admin runs: {invite}")
+    elif not is_loopback(member.bound.host):
+        lines.append(_how_to_join(member))
+    elif settings.auto_listen and not settings.seeds:
+        lines += _how_to_leave_loopback(member.bound.port)
+    return lines
+
+
+def client_command(settings: NodeSettings, command: str, *, is_daemon: bool) -> str:
+    """
+    Return a command for this node that works as it is printed.
+
+    A daemon returns to the shell that started it. Otherwise the user needs another
+    terminal, in which the virtual environment may not be active.
+    """
+    program = shutil.which("gossipchat", path=Path(sys.executable).parent)
+    if program is None or (is_daemon and program == shutil.which("gossipchat")):
+        program = "gossipchat"
+    words = [program, *command.split()]
+    if settings.data != default_data_dir():
+        words += ["--data", str(settings.data)]
+    return shell_command(words)
+
+
+def _how_to_join(member: RunningMember) -> str:
+    settings = member.settings
+    # This node may be behind NAT, whereas its seed is meant to be reachable.
+    seeds = [str(Address(*seed)) for seed in settings.seeds if may_be_remote(seed[0])]
+    # A seed with advice is on this host, where nobody may be listening on its port.
+    usable = (seed for seed in seeds if seed not in member.joining.seeds.advice)
+    words = ["twistd", "gossipchat", "--seed", next(usable, str(member.address))]
+    if settings.label:
+        words += ["--label", settings.label]
+    if settings.profile != NodeSettings.profile:
+        words += ["--profile", settings.profile]
+    if settings.no_chat:
+        words.append("--no-chat")
+    if settings.keyring_file is None:
+        return f"On the next host, run: {shell_command(words)}"
+    words += ["--keyring", settings.keyring_file.name]
+    return (
+        f"Copy {settings.keyring_file} to the next host, and run:"
+        f" {shell_command(words)}"
+    )
+
+
+def _how_to_leave_loopback(port: int) -> list[str]:
+    try:
+        address = choose_advertise_address(Address(ALL_INTERFACES, port))
+    except UsageError:
+        return []  # This host has no network.
+    option = shell_command(["--seed", str(address)])
+    return [f"To let other hosts join, restart this node with: {option}"]
