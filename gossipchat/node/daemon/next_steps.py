@@ -27,7 +27,7 @@ def next_steps(member: RunningMember, *, is_daemon: bool) -> list[str]:
         invite = client_command(settings, "invite", is_daemon=is_daemon)
         lines.append(f"To add someone, an admin runs: {invite}")
     elif not is_loopback(member.bound.host):
-        lines.append(_how_to_join(member))
+        lines.append(_how_to_join(member, is_daemon=is_daemon))
     elif settings.auto_listen and not settings.seeds:
         lines += _how_to_leave_loopback(member.bound.port)
     return lines
@@ -49,13 +49,14 @@ def client_command(settings: NodeSettings, command: str, *, is_daemon: bool) -> 
     return shell_command(words)
 
 
-def _how_to_join(member: RunningMember) -> str:
+def _how_to_join(member: RunningMember, *, is_daemon: bool) -> str:
     settings = member.settings
     # This node may be behind NAT, whereas its seed is meant to be reachable.
     seeds = [str(Address(*seed)) for seed in settings.seeds if may_be_remote(seed[0])]
     # A seed with advice is on this host, where nobody may be listening on its port.
     usable = (seed for seed in seeds if seed not in member.joining.seeds.advice)
-    words = ["twistd", "gossipchat", "--seed", next(usable, str(member.address))]
+    words = ["twistd", "gossipchat"] if is_daemon else ["gossipchat", "node"]
+    words += ["--seed", next(usable, str(member.address))]
     if settings.label:
         words += ["--label", settings.label]
     if settings.profile != NodeSettings.profile:
