@@ -97,6 +97,8 @@ class Seeds(Struct):
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _untried: set[str | Address] = field(default_factory=set)
     """The seeds in their first lookup, and the addresses in their first join."""
+    _first_remembered: set[Address] = field(default_factory=set)
+    """The remembered addresses of the first attempt that have yet to answer or fail."""
     _has_joined: bool = False
     _is_stopped: bool = False
 
@@ -109,6 +111,13 @@ class Seeds(Struct):
     def is_first_attempt(self) -> bool:
         """Whether any seed has neither responded nor failed yet."""
         return bool(self._untried)
+
+    @property
+    def is_rejoining(self) -> bool:
+        """Whether the first attempt to reach remembered members may yet succeed."""
+        return not self._has_joined and not self._first_remembered.isdisjoint(
+            self._pending
+        )
 
     @property
     def includes_own_address(self) -> bool:
@@ -160,6 +169,7 @@ class Seeds(Struct):
             if address in addresses:
                 self._update_warning(seed, addresses, error)
         self._untried.discard(address)
+        self._first_remembered.discard(address)
         pending = self._pending.pop(address, None)
         if pending is not None:
             pending.result.fire(error)
@@ -225,6 +235,7 @@ class Seeds(Struct):
         per_attempt = min(REMEMBERED_PER_ATTEMPT, len(names))
         candidates = cycle(names)
         untried = len(names)
+        self._first_remembered = set(islice(names, per_attempt))
         while names and not self._has_joined:
             for address in islice(candidates, per_attempt):
                 is_seed = self.is_seed(address)

@@ -127,6 +127,20 @@ class ReadingAndWritingTests(KeyValueTestCase):
             await member.kv(0.01, require=["key"])
         self.assertIs(await store.delete("key"), False)
 
+    @pytest.mark.full
+    async def test_restarted_member_without_seeds_opens_with_owned_values(self) -> None:
+        """The worker has no data directory, so it is remembered as having left."""
+        data = self.make_directory()
+        founder = await self.start_member("founder", data=data)
+        _, store = await self.open_store("worker", founder)
+        await store.put("key", b"", owned=True)
+        await founder.leave()
+
+        founder = await self.restart("founder", data)
+        copy = await founder.kv()
+
+        self.assertEqual(copy.items(), [("key", b"")])
+
     async def test_value_expires_on_time_while_the_reactor_is_blocked(self) -> None:
         _, store = await self.open_store("alice")
         await store.put("key", b"value", ttl=0.02)

@@ -82,18 +82,18 @@ class Unconfirmed:
         else:
             self._oldest[stored.key] = max(oldest, stored.order_key + 1)
 
-    def includes_up_to(self, order_key: int) -> bool:
+    def includes_up_to(self, order_key: int, *, with_owned: bool = True) -> bool:
         """Return whether a write up to an order key is unconfirmed and unexpired."""
         return any(
-            oldest <= order_key and not self._has_expired(key)
+            oldest <= order_key and self._needs_copy(key, with_owned=with_owned)
             for key, oldest in self._oldest.items()
         )
 
-    def _has_expired(self, key: str) -> bool:
+    def _needs_copy(self, key: str, *, with_owned: bool) -> bool:
         row = self._table.get(key)
-        if row is None:
-            return True
-        return row.value is not None and not self._table.is_readable(row)
+        if row is None or (row.is_owned and not with_owned):
+            return False
+        return row.value is None or self._table.is_readable(row)
 
 
 class _Missing(Struct, kw_only=True):

@@ -180,3 +180,18 @@ def test_event_handler_gets_the_same_input_from_a_node_as_from_an_agent(
     assert len(wait_for_event("member-leave.*third")) == 1
     node.run_json("cluster", "forget", "third")
     assert len(wait_for_event("member-reap.*third")) == 1
+
+
+def test_agent_learns_the_new_run_of_a_node_that_restarts_at_once(lab: Lab) -> None:
+    agent = SerfAgent(lab, "agent")
+    node = lab.start("node", "--no-chat", seeds=[agent])
+    lab.wait_for(lambda: agent.status_of("node") == "alive")
+    old_tags = agent.member_details()["node"]["tags"]
+
+    node.kill()
+    node.restart()
+
+    new_tags = node.member("node")["tags"]
+    assert new_tags["gc-run"] != old_tags["gc-run"]
+    lab.wait_for(lambda: agent.member_details()["node"]["tags"] == new_tags)
+    lab.wait_for(lambda: agent.status_of("node") == "alive")

@@ -107,6 +107,16 @@ def test_isolated_node_needs_stale_and_its_only_copy_survives_in_a_backup(
     assert kv(lab.start("copy", "--no-chat"), "list") == "flag\ton\n"
 
 
+def test_node_does_not_warn_that_it_has_the_only_copy_of_an_owned_value(
+    lab: Lab,
+) -> None:
+    agent = lab.start("agent", "--no-chat", "--seed=127.0.0.1:1")
+    kv(agent, "put", "--owned", "--stale", "service", "here")
+
+    assert "key-value store" not in agent.run_in_process("stop").stderr
+    assert not agent.log_lines("latest writes")
+
+
 def test_watcher_that_does_not_read_skips_to_the_last_values(lab: Lab) -> None:
     """The values are several times what the buffers and the client's window hold."""
     agent = lab.start("agent", "--no-chat")

@@ -11,6 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from gossipchat.base.types import NodeName
+from gossipchat.gossip.kv.owners import LiveRuns
 from gossipchat.gossip.kv.rows import merge
 from gossipchat.gossip.kv.table import Table
 from gossipchat.gossip.wire.frames import FOREVER, Row
@@ -56,6 +58,21 @@ def test_other_thread_reads_a_prefix_while_earlier_keys_come_and_go() -> None:
         sys.setswitchinterval(interval)
 
     assert reading.result() == {(row("b/1"), row("b/2"))}
+
+
+def test_owned_value_stays_while_its_run_is_listed_under_any_name() -> None:
+    table = Table()
+    owned = replace(row(), is_owned=True)
+    table.store(owned)
+    runs = LiveRuns(table)
+
+    runs.update(NodeName("web-91c0"), owned.run)
+    runs.update(NodeName("web"), owned.run)
+    runs.update(NodeName("web-91c0"), None)
+    assert table.read("key", 0) == owned
+
+    runs.update(NodeName("web"), owned.run + 1)
+    assert table.read("key", 0) is None
 
 
 def test_unknown_fields_count_in_the_hashes_and_in_the_size() -> None:
