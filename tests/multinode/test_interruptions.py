@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.types import Address
+from gossipchat.base.types import Address, relayed_address
 from gossipchat.base.warnings import (
     CLOCKS_DISAGREE,
     DEVICE_ADDED,
@@ -35,6 +35,7 @@ FLAPPING = (
     "The server monitor keeps dropping out",
     "Alerts in #ops may be delayed or lost.",
 )
+PARTITIONED = "Lost contact with anna and the server monitor"
 UNROUTABLE = Address("fe80::1", 7946)
 
 
@@ -113,7 +114,7 @@ def test_lost_server_is_shown_after_seconds_and_notifies_once_after_a_minute(
         (4, 40, []),
         (4, 40, []),
         (4, 200, [LOST]),
-        (4, 70, []),
+        (4, 70, [LOST]),
         (64, 56, [LOST]),
     ]
     for recovery, seconds, expected in outages:
@@ -338,7 +339,7 @@ def test_quick_restart_of_a_relay_gives_no_warning_about_those_behind_it(
 ) -> None:
     anna, bert, hub, monitor = team.nodes.values()
     lose(bert, hub, at=100, crash_confirmed=True)
-    lose(bert, anna, monitor, at=103)
+    lose(bert, anna, monitor, at=103, address=relayed_address(anna.key))
 
     for returning in (hub, monitor, anna):
         for _ in range(int(SILENCE_SECONDS) - 1):
@@ -591,13 +592,119 @@ def test_loss_counts_if_a_witness_answers_only_after_the_verdict(
 def test_relay_that_keeps_crashing_explains_the_members_behind_it(
     team: InlineTeam,
 ) -> None:
-    anna, bert, hub, _ = team.nodes.values()
+    anna, bert, hub, monitor = team.nodes.values()
     for run in range(4):
         start_run(bert, hub, run)
+    (before,) = bert.member.warnings.list()
 
-    lose(bert, anna, hub, at=100)
+    lose(bert, hub, at=100, crash_confirmed=True)
+    lose(bert, anna, monitor, at=103, address=relayed_address(anna.key))
 
-    assert shown_later(bert) == [("server_unreachable", [])]
+    assert shown_later(bert) == [("server_unreachable", ["#ops"])]
+    assert [each.id for each in bert.member.warnings.list()] == [before.id]
+
+
+def summaries(node: TeamNode) -> list[str]:
+    return [each.summary for each in node.member.warnings.list()]
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_behind_nat", [False, True])
+@pytest.mark.parametrize("drops", [(), (5, 5), (20, 20, 20, 20), (70,), (70, 70, 70)])
+def test_uplink_that_stays_down_is_a_notified_partition_whatever_came_before(
+    team: InlineTeam, drops: tuple[int, ...], is_behind_nat: bool
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    phone = Phone(bert)
+    bert.member.answering.add(hub.name)
+    fields = {"address": relayed_address(anna.key)} if is_behind_nat else {}
+
+    def now() -> float:
+        return 1 + bert.clock.seconds()
+
+    for seconds in drops:
+        lose(bert, anna, monitor, at=now(), **fields)
+        phone.after(seconds)
+        return_at(bert, monitor, at=now())
+        return_at(bert, anna, at=now())
+        phone.after(3)
+    lose(bert, anna, monitor, at=now(), **fields)
+
+    phone.after(RESTART_SECONDS)
+    assert summaries(bert) == [PARTITIONED]
+    assert phone.after(45) == []
+    assert [title for title, _ in phone.after(10)] == [PARTITIONED]
+    report(bert, Status.ALIVE, anna, monitor)
+    assert phone.after(70) == []
+    assert shown(bert) == []
+
+
+def test_partition_names_a_member_that_had_no_time_to_return_between_two_drops(
+    team: InlineTeam,
+) -> None:
+    anna, bert, _, monitor = team.nodes.values()
+    lose(bert, anna, monitor, at=100)
+    return_at(bert, monitor, at=130)
+    lose(bert, monitor, at=135)
+
+    assert shown_later(bert) == [("partition", ["#ops"])]
+
+
+@pytest.mark.parametrize("first_crash_at", [98, 200])
+def test_server_that_keeps_crashing_does_not_hide_a_partition_elsewhere(
+    team: InlineTeam, first_crash_at: int
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    lose(bert, anna, monitor, at=100)
+
+    for at in range(first_crash_at, first_crash_at + 60, 20):
+        lose(bert, hub, at=at, crash_confirmed=True)
+        assert shown_later(bert) == [
+            ("partition", ["#ops"]),
+            ("server_unreachable", []),
+        ]
+        return_at(bert, hub, at=at + 10)
+        assert PARTITIONED in summaries(bert)
+
+
+@pytest.mark.full
+def test_crash_loop_with_slow_restarts_has_one_warning_and_its_end_is_notified(
+    team: InlineTeam,
+) -> None:
+    _, bert, _, monitor = team.nodes.values()
+    phone = Phone(bert)
+    changes: list[bool] = []
+    bert.member.warnings.changes.add(lambda each: changes.append(each.has_ended))
+    for run in range(4):
+        start_run(bert, monitor, run)
+
+    notified = []
+    for run in range(3, 12):
+        lose(bert, monitor, at=100, crash_confirmed=True, tags={RUN_TAG: str(run)})
+        notified += phone.after(15)
+        assert summaries(bert) == [LOST[0]]
+        start_run(bert, monitor, run + 1)
+        assert summaries(bert) == [FLAPPING[0]]
+    assert notified == [FLAPPING]
+
+    lose(bert, monitor, at=100, crash_confirmed=True)
+    assert phone.after(65) == [LOST]
+    assert phone.after(400) == []
+    assert not any(changes)
+
+
+def test_unstable_server_that_stays_away_does_not_hide_another_unstable_one(
+    team: InlineTeam,
+) -> None:
+    _, bert, hub, monitor = team.nodes.values()
+    for run in range(4):
+        start_run(bert, hub, run)
+        start_run(bert, monitor, run)
+
+    lose(bert, hub, at=100)
+
+    assert len(shown_later(bert)) == 2
+    assert FLAPPING[0] in summaries(bert)
 
 
 def test_computer_with_a_webhook_that_keeps_crashing_is_shown_in_its_room(
@@ -651,3 +758,6 @@ def test_problem_that_never_lasts_a_minute_but_keeps_returning_notifies_once(
     assert notified == [("It fails, on and off", "")]
     assert phone.after(50) == []
     assert shown(bert) == []
+
+    bert.warn(kind.problem("", summary="It fails"))
+    assert phone.after(65) == [("It fails", "")]

@@ -212,15 +212,20 @@ class WarningList:
     def problems(self) -> Sequence[Problem]:
         """Return the problems that have lasted long enough, and that none explains."""
         found = dict(self._added)
+        series: dict[str, Problem] = {}
         for source in self._sources:
-            found.update((problem.key, problem) for problem in source())
+            for problem in source():
+                table = found if problem.flapping_since is None else series
+                table[problem.key] = problem
         self._update_recurrences(found)
-        found.update((problem.key, problem) for problem in self._held_problems())
-        self._update_sightings(found.values())
-        lasting = [each for each in found.values() if self._age(each) >= each.delay]
+        problems = [*self._with_held(found), *series.values()]
+        self._update_sightings(problems)
+        lasting = [each for each in problems if self._age(each) >= each.delay]
         self._pending = []
         self._latest = []
-        for problem in found.values():
+        for problem in problems:
+            if _is_replaced(problem, lasting):
+                continue
             if _is_explained(problem, lasting):
                 # A consequence outlasts its cause for a moment, and must not flash up.
                 self._restart_delay(problem.failures)
@@ -271,9 +276,14 @@ class WarningList:
         described = [self.describe(problem, reader) for problem in self._latest]
         return tuple(sorted(filter(None, described), key=_rank))
 
-    def was_found(self, failure: str) -> bool:
-        """Return whether a failure was found last time, even if it is not listed."""
-        return failure in self._sightings
+    def found_since(self, failure: str) -> float | None:
+        """Return since when a failure has been found, listed or not, if it still is."""
+        sighting = self._sightings.get(failure)
+        return None if sighting is None else sighting.first_found_at
+
+    def was_listed(self, failure: str) -> bool:
+        """Return whether one of the latest ``problems`` covers a failure."""
+        return any(failure in each.failures for each in self._latest)
 
     def _update_recurrences(self, found: dict[str, Problem]) -> None:
         now = self._now()
@@ -291,13 +301,20 @@ class WarningList:
             if detector.has_forgotten(now):
                 del self._recurrences[key]
 
-    def _held_problems(self) -> Iterator[Problem]:
-        for recurrence in self._recurrences.values():
+    def _with_held(self, found: dict[str, Problem]) -> Iterator[Problem]:
+        """Yield the problems, and one more for each that keeps returning."""
+        held = set()
+        for key, recurrence in self._recurrences.items():
             since = recurrence.detector.flapping_since(self._now())
             if since is not None:
+                held.add(key)
                 problem = recurrence.problem
                 summary = f"{problem.summary}, on and off"
                 yield replace(problem, summary=summary, flapping_since=since)
+        for key, problem in found.items():
+            # The delay keeps the text steady while the failures are brief.
+            delay = warnings.RESTART_SECONDS if key in held else problem.delay
+            yield replace(problem, delay=delay)
 
     def _update_sightings(self, problems: Iterable[Problem]) -> None:
         now = self._now()
@@ -363,7 +380,8 @@ class WarningList:
                 self.changes.notify(WarningChange(warning=warning, has_ended=True))
 
     def _has_settled(self, problem: Problem) -> bool:
-        return problem.key in self._added or self._age(problem) >= SETTLING_TIME
+        is_known = problem.key in self._added or problem.key in self._reported
+        return is_known or self._age(problem) >= SETTLING_TIME
 
     def _remove_member(self, name: NodeName) -> None:
         self._added = {
@@ -371,6 +389,11 @@ class WarningList:
             for key, problem in self._added.items()
             if problem.member != name
         }
+
+
+def _is_replaced(problem: Problem, others: Iterable[Problem]) -> bool:
+    is_series = problem.flapping_since is not None
+    return is_series and any(other.replaces(problem) for other in others)
 
 
 def _is_explained(problem: Problem, others: Iterable[Problem]) -> bool:

@@ -12,11 +12,12 @@ from random import Random, randrange
 
 import pytest
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.member.monitoring.flapping import FLAP_COUNT, STEADY_SECONDS
 from testbed.lab import Row
 from testbed.lab.nat import NatLab
 from testbed.lab.push import PushService
-from tests.e2e.faults.ordinary_days import DEADLINE, Team, banners
+from tests.e2e.faults.ordinary_days import DEADLINE, Computer, Team, banners
 
 pytestmark = pytest.mark.processes
 
@@ -90,6 +91,59 @@ def check_failed_uplink(team: Team, deadline: float) -> None:
     team.wake(sleeper)
     team.wait_for(
         lambda: shows_outage(sleeper.screen.status), "the sleeper shows it", deadline
+    )
+
+
+def check_flapping_uplink(team: Team, deadline: float) -> None:
+    """Let the office's uplink drop until that is a warning, and then stay down."""
+    inside = [each for each in team.computers if each.place is team.office]
+    outside = [each for each in team.computers if each not in inside]
+    assert team.phone is not None
+    phone = team.phone
+
+    def missing(computer: Computer) -> set[str]:
+        return {each.name for each in (outside if computer in inside else inside)}
+
+    def is_cut_off(computer: Computer) -> bool:
+        return missing(computer) <= {*computer.screen.status["unreachable"]}
+
+    def names_the_missing(computer: Computer) -> bool:
+        shown = banners(computer.screen.status)
+        named = [{*each["members"]} for each in shown if each["is_separation"]]
+        return len(shown) == 1 and named == [missing(computer)]
+
+    def has_told(notifications: list[Row], computer: Computer) -> bool:
+        titles = {each["title"] for each in notifications}
+        return any(
+            each["summary"] in titles for each in banners(computer.screen.status)
+        )
+
+    team.watch(AWAKE_TIME)
+    team.expects_quiet = False
+    for _ in range(FLAP_COUNT):
+        team.office.go_offline()
+        team.wait_for(lambda: all(map(is_cut_off, team.computers)), "it is noticed")
+        team.watch(5)
+        team.office.go_online()
+        team.wait_for(
+            lambda: all(map(team.is_listed_as_alive, team.computers)), "it is back"
+        )
+        team.watch(3)
+    assert any("dropping out" in str(each.screen.status) for each in team.computers)
+
+    team.office.go_offline()
+    team.wait_for(
+        lambda: all(map(names_the_missing, team.computers)),
+        "every client names all who are missing",
+        deadline,
+    )
+    team.wait_for(
+        lambda: (
+            all(has_told(each.screen.notifications, each) for each in team.laptops)
+            and has_told(phone.notifications, team.servers[0])
+        ),
+        "everyone is notified of that",
+        ChatConfig().server_grace + deadline,
     )
 
 
@@ -171,6 +225,16 @@ def test_night_on_one_lan_is_quiet_and_a_failed_switch_is_stated_calmly(
 
 
 @pytest.mark.soak
+def test_meeting_is_quiet_and_a_flapping_uplink_that_stays_down_is_a_partition(
+    internet: NatLab,
+) -> None:
+    with team_with_servers(internet, Random(0), BRIEF_ABSENCES) as team:
+        team.meeting()
+        team.catch_up()
+        check_flapping_uplink(team, DEADLINE)
+
+
+@pytest.mark.soak
 def test_bad_wifi_is_quiet_and_a_crash_loop_is_not(internet: NatLab) -> None:
     with team_with_servers(internet, Random(0), BRIEF_ABSENCES) as team:
         for laptop in team.laptops[:2]:  # One is in the office, and one at home.
@@ -184,7 +248,9 @@ def test_ordinary_days_with_servers_are_quiet_and_an_outage_is_not(
     internet: NatLab,
 ) -> None:
     rng = soak_rng()
-    check_outage = rng.choice([check_failed_uplink, check_crash_loop])
+    check_outage = rng.choice(
+        [check_failed_uplink, check_flapping_uplink, check_crash_loop]
+    )
     with team_with_servers(internet, rng, ABSENCES) as team:
         team.live_for(60 * MINUTES)
         check_outage(team, OUTAGE_DEADLINE)
