@@ -31,7 +31,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.chat.model.markup.links import MESSAGE_LINK
 from gossipchat.node.services.messaging.conversation_names import NAME_PREFIXES
-from gossipchat.team.person import PersonId
+from gossipchat.team.person import PersonId, PersonKind
 
 EMPTY_ARGUMENT = '""'
 """What the user types to pass an empty string to a command, as in a shell."""
@@ -96,7 +96,7 @@ async def go(call: CommandCall) -> InputResult:
 async def part(call: CommandCall) -> InputResult:
     """Remove a conversation from the user's list, and switch away if they are in it."""
     caller = call.caller
-    room = await _named_or_current(call)
+    room = await _named_or_current(call, prefers_rooms=False)
     await conversations.part(caller, schema.PartRequest(room=room))
     if caller.view.names.resolve(room) != caller.view.names.resolve(call.room):
         return InputResult()
@@ -149,15 +149,23 @@ async def _enter(caller: Caller, request: schema.JoinRequest) -> InputResult:
     return InputResult(switch_to=joined, lines=tuple(lines))
 
 
-async def _named_or_current(call: CommandCall) -> str:
+async def _named_or_current(call: CommandCall, *, prefers_rooms: bool = True) -> str:
     if not call.arguments:
         return call.room
-    return await _find_conversation(call.caller, call.arguments)
+    return await _find_conversation(
+        call.caller, call.arguments, prefers_rooms=prefers_rooms
+    )
 
 
-async def _find_conversation(caller: Caller, text: str) -> str:
+async def _find_conversation(
+    caller: Caller, text: str, *, prefers_rooms: bool = True
+) -> str:
     """
     Find a conversation by its name, a prefix of its name or its position in the list.
+
+    A webhook's bot is often named after its room. With ``prefers_rooms``, a bot matches
+    only if nothing else does. A person's name stays ambiguous, because text that was
+    meant for them must not end up in a room.
 
     Raises:
         RefusedError: The text matches no conversation, or several.
@@ -178,6 +186,8 @@ async def _find_conversation(caller: Caller, text: str) -> str:
     matches = exact or {
         name for name in names if name[1:].casefold().startswith(wanted)
     }
+    if prefers_rooms:
+        matches = {name for name in matches if not _is_bot(caller, name)} or matches
     if len(matches) > 1:
         raise RefusedError(
             f"{text} is ambiguous; it could mean {' or '.join(sorted(matches))}"
@@ -188,6 +198,14 @@ async def _find_conversation(caller: Caller, text: str) -> str:
             " type its name with # or &"
         )
     return matches.pop()
+
+
+def _is_bot(caller: Caller, name: str) -> bool:
+    """Return whether a conversation's name is that of a bot."""
+    if not name.startswith("@"):
+        return False
+    person = caller.node.people.table.nicks.find(name[1:])
+    return person is not None and person.kind is PersonKind.BOT
 
 
 # --- Messages -------------------------------------------------------------------------
@@ -539,13 +557,15 @@ async def unarchive(call: CommandCall) -> InputResult:
 
 async def mute(call: CommandCall) -> InputResult:
     """Mute a room or a person."""
-    request = schema.MuteRequest(room=await _named_or_current(call))
+    room = await _named_or_current(call, prefers_rooms=False)
+    request = schema.MuteRequest(room=room)
     return _show_muted(await conversations.mute(call.caller, request))
 
 
 async def unmute(call: CommandCall) -> InputResult:
     """Unmute a room or a person."""
-    request = schema.UnmuteRequest(room=await _named_or_current(call))
+    room = await _named_or_current(call, prefers_rooms=False)
+    request = schema.UnmuteRequest(room=room)
     return _show_muted(await conversations.unmute(call.caller, request))
 
 

@@ -379,3 +379,16 @@ def test_read_command_dismisses_one_conversation_or_all(typist: Typist) -> None:
 
     typist.type("/read all")
     assert not typist.items_of("unread", room="ops")
+
+
+def test_bare_name_means_a_room_before_a_bot_but_not_before_a_person(
+    typist: Typist,
+) -> None:
+    typist.call("say", room="#alerts", text="disk full", nick="alerts")
+    typist.type("/join #bob")
+
+    assert typist.type("/go alerts")["switch_to"]["name"] == "#alerts"
+    assert typist.type("/go @alerts")["switch_to"]["name"] == "@alerts"
+    assert typist.type("/go ale")["switch_to"]["name"] == "#alerts"
+    assert "#bob or @bob" in typist.refused("/go bob")
+    assert "#alerts or @alerts" in typist.refused("/mute alerts")
