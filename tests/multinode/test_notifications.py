@@ -231,12 +231,20 @@ def test_person_who_is_added_during_a_partition_is_notified_when_it_heals(
 
 
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_corrected_mention_notifies_once(node: FakeNode, in_thread: bool) -> None:
+@pytest.mark.parametrize("was_read", [False, True])
+def test_corrected_mention_notifies_once(
+    node: FakeNode, in_thread: bool, was_read: bool
+) -> None:
     bob = InMemoryClient(node.remote("bob").node)
     phone = Phone(node)
     first = bob.call("say", room="ops", text="disk full")["id"]
     typo = bob.call("reply", target=first, text="@alcie lok", thread=in_thread)["id"]
     assert phone.after() == []
+    if was_read:
+        alice = InMemoryClient(node)
+        seen = [alice.call("message", target=id)["n"] for id in (first, typo)]
+        alice.call("read", room="ops", seen=seen)
+        node.clock.advance(ATTENTION_SPAN)
 
     bob.call("edit", target=typo, text="@alice lok")
     assert phone.after() == [("bob in #ops", "@alice lok")]

@@ -32,6 +32,9 @@ HANDLERS = Handlers()
 
 @HANDLERS.register
 async def _read(caller: Caller, request: schema.ReadRequest) -> schema.ReadResult:
+    if request.is_hidden:
+        caller.view.attention.handle_hidden(caller.client_id)
+        return schema.ReadResult(awaits_input=False, is_idle=True)
     conversation = caller.view.names.resolve(request.room)
     last_input = LastInput(
         age=request.idle_ms / 1000,

@@ -114,6 +114,9 @@ class ReadRequest(SingleRequest[ReadResult], frozen=True, kw_only=True, tag="rea
     """Dismiss all messages in the timeline up to this arrival number."""
     thread: MessageId | None = None
     """Apply ``n`` to the replies in this thread instead."""
+    is_hidden: bool = False
+    """Report only that the client has been locked or has lost the focus, so that its
+    own notifications stop waiting for input."""
 
 
 class ReadAllRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read_all"):

@@ -105,6 +105,8 @@ class Tick(Struct, frozen=True, kw_only=True):
     is_backfilling: bool
     attended: Set[Conversation] = frozenset()
     """The conversations in which the person has recently given input."""
+    hidden: Set[Conversation] = frozenset()
+    """Those whose last input was on the recipient, which no longer shows them."""
 
 
 class UnreadFound(Struct, frozen=True, kw_only=True):
@@ -328,6 +330,8 @@ class Notifier:
         """Note which conversations wait for input, and which messages have waited."""
         for conversation in self._changed.keys() & tick.attended:
             self._changed[conversation].is_attended = True
+        for conversation in self._changed.keys() & tick.hidden:
+            self._changed[conversation].is_attended = False
         self._recent_ticks.append((now, self._newest))
         while now - self._recent_ticks[0][0] >= INPUT_WAIT:
             _, self._overdue = self._recent_ticks.popleft()

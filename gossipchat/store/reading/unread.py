@@ -509,7 +509,11 @@ def unread_between(
 def mentioned_by_edits(
     reader: Reader, query: UnreadQuery, first: int, last: int
 ) -> list[ChatMessage]:
-    """Return the older unread messages to which these arrivals have added a mention."""
+    """
+    Return the older messages to which these arrivals have added a mention.
+
+    They need not be unread, because a screen reads other messages without any input.
+    """
 
     def mentioning(low: int, high: int) -> set[int]:
         entries = _mentioning_between(reader, query, low, high)
@@ -520,9 +524,11 @@ def mentioned_by_edits(
         return []
     # Correcting another word must not repeat the notification.
     edited -= mentioning(min(edited), first - 1)
+    as_if_unread = replace(query, bookmark=Bookmark())
+    messages = _select_by_arrival(reader, as_if_unread, edited)
     return [
         message
-        for message in _still_visible(reader, _select_by_arrival(reader, query, edited))
+        for message in _still_visible(reader, messages)
         if is_mention(message, query.person, is_member=query.is_member)
     ]
 

@@ -29,6 +29,7 @@ RECORD_REPORTS = """
     window.reported = new Set();
     const { send } = WebSocket.prototype;
     WebSocket.prototype.send = function (text) {
+        if (JSON.parse(text).is_hidden) reported.add("hidden");
         for (const n of JSON.parse(text).seen ?? []) reported.add(n);
         send.call(this, text);
     };
@@ -75,6 +76,7 @@ def test_alert_on_a_phone_outlasts_everything_but_input_in_its_room(lab: Lab) ->
         open_conversation(ui, "lobby")
 
         run(SET_FOCUS, False)
+        ui.wait_for(lambda: run("return reported.has('hidden')"), "the node is told")
         run(PASS_A_MINUTE)
         alert("lobby", "first")
         ui.wait_for(lambda: tray() == {"@anna first"}, "the first notification")
@@ -95,4 +97,8 @@ def test_alert_on_a_phone_outlasts_everything_but_input_in_its_room(lab: Lab) ->
         wait_until_reported("ops")
         run("history.back()")
         lab.wait_for(lambda: unread_rooms() == {"lobby"}, "the back gesture reads it")
+
+        assert "@anna first" in tray()
+        anna.request("read_all")
+        ui.wait_for(lambda: not tray(), "reading elsewhere closes the notification")
         assert not ui.console_errors()

@@ -137,6 +137,7 @@ class PersonNotifications:
             self._reactor,
             messages=self._messages,
             attended=partial(self._attention.attended, client),
+            hidden=partial(self._attention.hidden_by, client),
             find_unread=self._find_unread,
             deliver=deliver,
             on_progress=on_progress,
@@ -181,12 +182,14 @@ class PersonNotifications:
         last = request.last_in(info.conversation)
         # An edit changes a conversation without changing its newest message.
         has_changed = info.conversation in request.first or info.newest >= first
-        if not has_changed or not (info.unread or info.unread_threads):
+        if not has_changed:
             return []
         devices = self._access.devices
 
         def find(reader: Reader, query: UnreadQuery) -> list[ChatMessage]:
             edited = mentioned_by_edits(reader, query, first, last)
+            if not (info.unread or info.unread_threads):
+                return edited
             return edited + unread_between(
                 reader,
                 replace(query, devices=devices),
@@ -257,6 +260,7 @@ class Recipient:
         *,
         messages: MessageService,
         attended: Callable[[], Set[Conversation]],
+        hidden: Callable[[], Set[Conversation]],
         find_unread: Callable[[notifier.FindUnread], Deferred[notifier.UnreadFound]],
         deliver: Callable[[NotificationInfo], object],
         on_progress: Callable[[], object],
@@ -266,6 +270,7 @@ class Recipient:
         self._reactor = reactor
         self._messages = messages
         self._attended = attended
+        self._hidden = hidden
         self._find_unread = find_unread
         self._deliver = deliver
         self._on_progress = on_progress
@@ -320,7 +325,11 @@ class Recipient:
     def _handle_timer(self) -> None:
         is_backfilling = self._messages.last_backfill_at > self._last_backfill_at
         self.feed(
-            notifier.Tick(is_backfilling=is_backfilling, attended=self._attended())
+            notifier.Tick(
+                is_backfilling=is_backfilling,
+                attended=self._attended(),
+                hidden=self._hidden(),
+            )
         )
 
     def _handle_delivered(self, _: object) -> None:

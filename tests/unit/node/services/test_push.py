@@ -18,6 +18,7 @@ from gossipchat.node.services.web_push import (
     PushError,
     SubscriptionGoneError,
 )
+from gossipchat.node.services.messaging.attention import LastInput
 from testbed.deferreds import result_of
 from testbed.inline import InlineReactor
 from tests.fakes import FakeNode
@@ -106,3 +107,30 @@ def test_subscription_that_its_push_service_has_forgotten_is_not_used_again() ->
     assert browser.push.error_of(browser.session) == EXPIRED
     with pytest.raises(RefusedError, match="no push subscription"):
         result_of(browser.push.send_test(browser.session))
+
+
+@pytest.mark.parametrize(
+    ("screen", "waits"),
+    [("locked", False), ("locked later", False), ("open", True), ("elsewhere", True)],
+)
+def test_push_waits_for_its_own_browsers_input_only_while_that_shows_the_message(
+    screen: str, waits: bool
+) -> None:
+    browser = Browser()
+    browser.subscribe("phone")
+    node = browser.node
+    attention = node.owner.attention
+    client = "desk" if screen == "elsewhere" else browser.session
+    result_of(attention.report(node.owner.names.resolve("#lobby"), client))
+
+    message = node.receive_message("lobby", "bob", "@alice look")
+    if screen != "locked":
+        earlier = LastInput(newest=0)
+        result_of(attention.report(message.conversation, client, [message.n], earlier))
+    node.clock.pump([1] * 4)
+    if screen != "open":
+        attention.handle_hidden(client)
+    node.clock.pump([1] * 4)
+
+    assert isinstance(node.clock, SilentNetwork)
+    assert bool(node.clock.tcpClients) != waits

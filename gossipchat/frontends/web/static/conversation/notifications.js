@@ -7,6 +7,7 @@
 
 import { connectionState, follow, onConnect, refusal, request } from "../api/client.js";
 import { warnings } from "../network/state.js";
+import { conversations, unreadIn } from "../state/conversations.js";
 import { readingKeys } from "../state/navigation.js";
 import { preference } from "../state/preferences.js";
 import { updatePush } from "../state/push.js";
@@ -152,12 +153,15 @@ export async function showNotification(notification) {
   shownByPage.set(outage || conversation, shown);
 }
 
-/** @param {(notification: Notification) => boolean} shouldClose */
+/** @param {(notification: Notification) => boolean | Promise<boolean>} shouldClose */
 async function closeNotifications(shouldClose) {
   if (!supportsNotifications || Notification.permission !== "granted") return;
   const shownByWorker = (await (await workerRegistration())?.getNotifications()) ?? [];
-  for (const each of [...shownByPage.values(), ...shownByWorker])
-    if (shouldClose(each)) each.close();
+  for (const each of [...shownByPage.values(), ...shownByWorker]) {
+    if (!(await shouldClose(each))) continue;
+    each.close();
+    if (shownByPage.get(each.data) === each) shownByPage.delete(each.data);
+  }
 }
 
 function applySettings() {
@@ -192,3 +196,34 @@ effect(() => {
   // A list also comes into view with nobody there, as when the window gets the focus back.
   if (keys.length > 0 && followsInput()) closeNotifications(({ data }) => keys.includes(data));
 });
+
+/** @type {Map<string, ConversationInfo>} The conversations as they were last examined. */
+let examined = new Map();
+
+// A notification goes once its message has been read, on whichever device.
+effect(() => {
+  const before = examined;
+  examined = new Map(conversations.values().map((each) => [each.id, each]));
+  closeNotifications(({ tag, data: id }) => {
+    if (before.get(id) === examined.get(id)) return false;
+    return hasBeenRead(tag, before.get(id)).catch(() => false);
+  });
+});
+
+/**
+ * @param {string} id The ID of a message that has caused a notification.
+ * @param {ConversationInfo | undefined} before Its conversation before the latest change.
+ */
+async function hasBeenRead(id, before) {
+  const message = await request("message", { target: id });
+  const { n, thread = null, kind, edited, is_mention: isMention = false } = message;
+  const conversation = conversations.get(before?.id ?? message.conversation);
+  // A push can be ahead of the list.
+  if (!conversation || conversation.newest < n) return false;
+  if (kind === "invite") return conversation.is_open;
+  const unread = unreadIn(conversation, thread);
+  // An edit can add a mention to a message that had been read before.
+  if (edited && unread >= unreadIn(before, thread)) return false;
+  if (unread === 0) return true;
+  return !thread && (n <= conversation.read || (isMention && conversation.mentions === 0));
+}

@@ -126,6 +126,14 @@ onInput(() => {
   setTimeout(reportInput);
 });
 
+isWindowActive.subscribe((isActive) => {
+  const room = currentConversation.peek()?.id;
+  if (isActive || !room || connectionState.peek() !== "open") return;
+  const report = () => request("read", { room, is_hidden: true });
+  // If this fails, a notification comes late, and nobody is there to see an error message.
+  changes = changes.then(report).catch(() => {});
+});
+
 /** Tell the node in which conversation the user is active, so that its notifications wait. */
 function reportInput() {
   const room = currentConversation.peek()?.id;
