@@ -108,6 +108,9 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     """The neighbor through which this node gets the member's messages: its parent in
     that member's broadcast tree. None until a message has arrived over a link that is
     still open. A stream does not report changes of the parent."""
+    has_seen_go: bool = False
+    """Whether this node was running and awake when the member died or left. Otherwise,
+    ``since`` may tell only when it noticed."""
 
 
 class NodeInfo(Result, frozen=True, kw_only=True):
@@ -269,6 +272,8 @@ class MembersRequest(
     access = Access.SIGNED_IN
 
     follow: Stable[bool] = False
+    names: tuple[str, ...] | None = None
+    """Limit the initial list to these members."""
 
 
 class InfoRequest(SingleRequest[NodeInfo], frozen=True, kw_only=True, tag="info"):

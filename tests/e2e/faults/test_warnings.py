@@ -40,17 +40,8 @@ shows the last one in its status pill."""
 READ_BANNERS = """
     const slots = () => [...document.querySelectorAll(".banner-slot")];
     const slot = () => slots().findLast((each) => each.checkVisibility());
-    const next = () => slot()?.querySelector(".next-banner");
-    const count = 1 + parseInt(next()?.textContent ?? "0");
-    (async () => {
-        let text = "";
-        for (let step = 0; step < count; step += 1) {
-            text += slot()?.innerText;
-            next()?.click();
-            await new Promise((resolve) => setTimeout(resolve));
-        }
-        return text;
-    })().then(arguments[0]);
+    slot()?.querySelector(".more-banners[aria-expanded=false]")?.click();
+    setTimeout(() => arguments[0](slot()?.innerText ?? ""));
 """
 
 

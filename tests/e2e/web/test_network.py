@@ -51,7 +51,8 @@ def test_team_without_a_server_sees_calmly_who_went_offline_and_lacks_a_message(
     with open_browsers(anna) as (ui,):
         ui.wait_for_text("Connected 4 of 4 devices", ".status-pill")
         activate(ui, "Connected 4 of 4 devices")
-        wait_for_device(ui, "desk", "anna desk relayed")
+        wait_for_device(ui, "desk", "anna desk")
+        ui.wait_for(lambda: "relayed" not in device_row(ui, "desk"), "it has a link")
         assert len(ui.texts(".ring-device")) == 4
         ui.press(Keys.ESCAPE)
         ui.wait_for(lambda: ui.texts(".status-pill:focus"), "the focus has returned")
@@ -68,6 +69,9 @@ def test_team_without_a_server_sees_calmly_who_went_offline_and_lacks_a_message(
         assert "during" in text_of(ui, ".message-preview")
         wait_for_device(ui, "desk", "Delivered")
         wait_for_device(ui, "bert", "Offline Waiting")
+        rows = ui.texts(".device-table tbody tr")
+        assert ["Since" in row for row in rows] == [True, True, False, False]
+        assert {"bert", "cleo"} <= {*ui.texts(".ring-device .owner")}
         ui.wait_for_text("cleo went offline", ".listed-warning")
         ui.assert_accessible_in_all_layouts()
 
@@ -95,6 +99,20 @@ def test_team_without_a_server_sees_calmly_who_went_offline_and_lacks_a_message(
         click(ui, "People")
         ui.wait_for_text("Last seen", ".device-status")
         assert not ui.console_errors()
+
+
+def test_device_is_called_relayed_only_while_its_relay_works(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    (anna,) = lab.start_team(team, "anna")
+    team.install("bert", lab.home / "bert")
+    bert = lab.start("bert", "--reachable", "no", *WEB_UI_OPTIONS, seeds=[anna])
+
+    with open_browsers(bert) as (ui,):
+        ui.click(".status-pill")
+        wait_for_device(ui, "bert", "relayed")
+        anna.kill()
+        wait_for_device(ui, "anna", "Offline")
+        assert "relay" not in text_of(ui, ".device-table") + text_of(ui, ".ring")
 
 
 def test_web_ui_shows_delivery_and_backfill_progress_until_each_is_complete(

@@ -82,6 +82,7 @@ def test_alert_on_a_phone_outlasts_everything_but_input_in_its_room(lab: Lab) ->
         ui.wait_for(lambda: tray() == {"@anna first"}, "the first notification")
         alert("ops", "second")
         ui.wait_for(lambda: "@anna second" in tray(), "the second notification")
+        ui.wait_for(lambda: ui.texts(".unread-elsewhere") == ["1"], "#ops is counted")
 
         # Selecting a notification first brings up the page as it was left.
         run(SET_FOCUS, True)

@@ -406,7 +406,7 @@ def test_hostile_names_and_messages_stay_text_and_cannot_pose_as_a_colleague(
     assert_harmless(ui)
 
 
-def test_web_ui_of_a_shared_key_cluster_hides_team_features_and_shows_100_members(
+def test_web_ui_of_a_shared_key_cluster_hides_team_features_and_shows_200_members(
     lab: Lab, ui: Browser
 ) -> None:
     anna = lab.start("anna", "--open", *WEB_UI_OPTIONS)
@@ -418,9 +418,12 @@ def test_web_ui_of_a_shared_key_cluster_hides_team_features_and_shows_100_member
 
     ui.click(".status-pill")
     with FakeMember() as others:
-        agents = (others.node_state(f"db{number}", OUR_VSN) for number in range(99))
+        agents = (others.node_state(f"db{number}", OUR_VSN) for number in range(199))
         others.push_pull(anna.address, *agents)
-        ui.wait_for(lambda: len(ui.texts(".ring .dot")) == 100, "100 dots")
+        ui.wait_for_text("of 200", ".ring-center")
+        assert len(ui.texts(".ring .dot")) in (100, 101)
+        listed = anna.stream("members", names=["db42", "unknown"])
+        assert [member["name"] for member in listed] == ["db42"]
         assert len(ui.texts(".device-table tbody tr")) == 20
         fill(ui, "Filter devices", "DB42")
         ui.wait_for(lambda: ui.texts(".device-table bdi") == ["db42"], "one match")

@@ -45,8 +45,9 @@ def test_admin_adds_a_server_sees_its_warning_and_removes_it(lab: Lab) -> None:
         ui.wait_for_text("The server hub is unreachable", ".banner")
         assert ui.texts(".status-pill.warning") == ["Server unreachable"]
         assert len(ui.texts(".banner")) == 1
-        ui.click(".next-banner")
-        ui.wait_for_text("hub needs attention", ".banner")
+        ui.click(".more-banners")
+        ui.wait_for_text("hub needs attention", ".banner-list")
+        assert "The server hub is unreachable" in ui.texts(".banner")[0]
         click(ui, "Lab", "Servers")
         ui.wait_for_text("Address of a new server", "dialog")
         ui.assert_accessible()

@@ -11,6 +11,7 @@ from twisted.internet.defer import Deferred, execute
 from twisted.internet.testing import MemoryReactorClock
 
 from gossipchat.base.errors import RefusedError
+from gossipchat.node.services.messaging.attention import LastInput
 from gossipchat.node.services.push import EXPIRED, PushSubscription
 from gossipchat.node.services.web_push import (
     REQUEST_TIMEOUT,
@@ -18,7 +19,6 @@ from gossipchat.node.services.web_push import (
     PushError,
     SubscriptionGoneError,
 )
-from gossipchat.node.services.messaging.attention import LastInput
 from testbed.deferreds import result_of
 from testbed.inline import InlineReactor
 from tests.fakes import FakeNode

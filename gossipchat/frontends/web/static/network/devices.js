@@ -56,6 +56,7 @@ export function listDevices({ members, people, servers = [], localId, isTeam, pa
   }
 
   const devices = new Map(isTeam ? roster : []);
+  const cutOff = new Set(partitioned);
   const admitted = members.filter(({ id }) => !isTeam || id === localId || roster.has(id ?? ""));
   for (const member of admitted) {
     const key = member.id ?? `agent ${member.name}`;
@@ -69,10 +70,13 @@ export function listDevices({ members, people, servers = [], localId, isTeam, pa
       serverName: roster.get(key)?.serverName,
       member,
       isLocal: key === localId,
-      state: partitioned.includes(member.name) ? "unreachable" : stateOf(member),
+      state: cutOff.has(member.name) ? "unreachable" : stateOf(member),
     });
   }
-  return [...devices.values()].sort(compareDevices);
+  return [...devices.values()]
+    .map((device) => ({ device, key: sortKey(device) }))
+    .sort((a, b) => (a.key < b.key ? -1 : 1))
+    .map(({ device }) => device);
 }
 
 /** @param {Device} device */
@@ -87,14 +91,6 @@ export function isConnected({ state }) {
 function stateOf({ status }) {
   if (status === "alive") return "online";
   return status === "suspect" ? "slow" : "offline";
-}
-
-/**
- * @param {Device} a
- * @param {Device} b
- */
-function compareDevices(a, b) {
-  return sortKey(a) < sortKey(b) ? -1 : 1;
 }
 
 /** @param {Device} device */

@@ -12,7 +12,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/pr
 import { DEVICE_STATE_LABELS, isConnected } from "./devices.js";
 import { receiptOf, useReceiptPolling } from "./receipts.js";
 import { DeviceLabel, Ring, routeLabel } from "./ring.js";
-import { devices, isCurrent, nodeStatus, refreshMembers } from "./state.js";
+import { devices, isCurrent, nodeStatus, refreshMembers, relaysOf, separations } from "./state.js";
 import { WarningList } from "./warnings.js";
 
 /** @import { MemberInfo, Message, ReceiptInfo } from "../api/schema.js" */
@@ -33,12 +33,6 @@ export function NetworkPanel({ banner }) {
   const heading = useRef(/** @type {HTMLElement | null} */ (null));
   const message = inspectedMessage.value;
   useReceiptPolling(message);
-
-  useEffect(() => {
-    refreshMembers();
-    const timer = setInterval(refreshMembers, REFRESH_INTERVAL_MS);
-    return () => clearInterval(timer);
-  }, []);
 
   useLayoutEffect(() => {
     const opener = document.activeElement;
@@ -69,9 +63,8 @@ export function NetworkPanel({ banner }) {
     </div>
     ${banner}
     <div class="network-body">
-      <${WarningList} />
       ${message && html`<${MessagePreview} message=${message} />`}
-      ${isCurrent.value && devices.value.length > 0 && html`<${Overview} message=${message} />`}
+      ${isCurrent.value && devices.value.length > 0 ? html`<${Overview} message=${message} />` : html`<${WarningList} />`}
       ${!isCurrent.value && html`<p class="dim">You’ll see who is online once you’re connected again.</p>`}
       <${Backfill} />
     </div>
@@ -102,6 +95,8 @@ function Overview({ message }) {
   );
   const hasPhones = people.values().some((person) => person.devices?.some(({ host }) => host));
   return html`
+    <${DeviceTable} devices=${shown} receipt=${receipt} />
+    ${!message && html`<${WarningList} />`}
     <${Ring}
       devices=${shown}
       linked=${nodeStatus.value?.linked ?? []}
@@ -109,7 +104,7 @@ function Overview({ message }) {
       ...${centerText(shown, receipt)}
     />
     ${receipt && hasPhones && html`<p class="small dim">A phone is not counted: it shows what its server has, once it is connected.</p>`}
-    <${DeviceTable} devices=${shown} receipt=${receipt} />
+    ${message && html`<${WarningList} />`}
   `;
 }
 
@@ -129,11 +124,14 @@ function centerText(shown, receipt) {
 /** @param {{devices: Device[], receipt: ReceiptInfo | undefined}} props */
 function DeviceTable({ devices, receipt }) {
   const [filter, setFilter] = useState("");
-  const matches = devices.filter((device) => searchText(device).includes(filter.toLowerCase()));
+  const matches = devices.filter(
+    (device) => !filter || searchText(device).includes(filter.toLowerCase()),
+  );
   const connected = matches.filter(isConnected);
   const absent = matches.filter((device) => !isConnected(device));
-  // The ring does not name the absent devices, and a long table must not cut them off.
-  const rows = [...absent, ...connected];
+  const rows = [...absent.sort(compareAbsent), ...connected];
+  const shown = rows.slice(0, MAX_ROWS);
+  useMemberPolling(shown);
   const isLong = devices.length > MAX_ROWS;
   const filterField = html`<${SearchField}
     label="Filter devices"
@@ -147,13 +145,41 @@ function DeviceTable({ devices, receipt }) {
     ${(isLong || filter) && filterField}
     <table class="device-table">
       <thead>
-        <tr><th>Device</th><th>Latency</th>${receipt && html`<th>Message</th>`}</tr>
+        <tr><th>Device</th><th>Status</th>${receipt && html`<th>Message</th>`}</tr>
       </thead>
-      <tbody>${rows.slice(0, MAX_ROWS).map(row)}</tbody>
+      <tbody>${shown.map(row)}</tbody>
     </table>
     ${rows.length > MAX_ROWS && html`<p class="small dim">and ${rows.length - MAX_ROWS} more</p>`}
     ${rows.length === 0 && html`<p class="small dim">No matching devices.</p>`}
   `;
+}
+
+/**
+ * Sort the devices that a warning names first, and then those that went most recently.
+ *
+ * @param {Device} a
+ * @param {Device} b
+ */
+function compareAbsent(a, b) {
+  if (a.state !== b.state) return a.state === "unreachable" ? -1 : 1;
+  return minuteOfLoss(b) - minuteOfLoss(a);
+}
+
+/** @param {Device} device */
+function minuteOfLoss({ member }) {
+  return member ? Math.floor(Date.parse(member.since) / 60_000) : 0;
+}
+
+/** @param {Device[]} shown */
+function useMemberPolling(shown) {
+  const latest = useRef(shown);
+  latest.current = shown;
+  useEffect(() => {
+    const refresh = () => refreshMembers(latest.current.map(({ name }) => name));
+    refresh();
+    const timer = setInterval(refresh, REFRESH_INTERVAL_MS);
+    return () => clearInterval(timer);
+  }, []);
 }
 
 /** @param {{device: Device, receipt: ReceiptInfo | undefined}} props */
@@ -166,8 +192,9 @@ function DeviceRow({ device, receipt }) {
         <button type="button" aria-expanded=${isExpanded} onClick=${() => setExpanded(!isExpanded)}>
           <${DeviceLabel} device=${device} />${route && html` <span class="tag">${route}</span>`}
         </button>
+        ${!isConnected(device) && html`<div class="absence small dim">${describeAbsence(device)}</div>`}
       </td>
-      <td class=${tone}>${latencyText(device)}</td>
+      <td class=${tone}>${statusText(device)}</td>
       ${receipt && html`<td class=${tone}><${Delivery} device=${device} receipt=${receipt} /></td>`}
     </tr>
     ${
@@ -194,10 +221,21 @@ function Backfill() {
 }
 
 /** @param {Device} device */
-function latencyText({ state, isLocal, member }) {
+function statusText({ state, isLocal, member }) {
   if (isLocal) return "–";
   if (state !== "online" || !member?.rtt_ms) return DEVICE_STATE_LABELS[state];
   return member.rtt_ms < 1 ? "<1 ms" : `${Math.round(member.rtt_ms)} ms`;
+}
+
+/** @param {Device} device */
+function describeAbsence({ name, member }) {
+  if (!member) return "Not seen yet";
+  // A member can be alive, and yet out of reach for messages.
+  const warning = separations.value.find(({ members }) => members.includes(name));
+  if (warning && member.status === "alive") return `Since ${formatTime(warning.since_ms)}`;
+  // A member that is only remembered from the node's last run has incarnation 0.
+  if (member.incarnation === 0) return `Last seen: ${formatTime(member.since)}`;
+  return `Since ${formatTime(member.since)}${member.has_seen_go ? "" : " or earlier"}`;
 }
 
 /** @param {Device} device */
@@ -205,8 +243,8 @@ function detailsOf(device) {
   const { member, name } = device;
   if (!member) return [safeName(name), "Not seen since this node started."];
   const lines = [`${name} · ${member.relayed ? "accepts no connections" : member.address}`];
-  if (!isConnected(device)) lines.push(`Last seen: ${formatTime(member.since)}`);
-  if (member.via.length > 0) lines.push(`Relayed by ${member.via.map(labelOfMember).join(", ")}`);
+  const relays = relaysOf(device);
+  if (relays.length > 0) lines.push(`Relayed by ${relays.map(labelOfMember).join(", ")}`);
   if (nodeStatus.value?.linked.includes(name))
     lines.push(`Linked directly to ${nodeDescription.value}`);
   return [...lines, ...tagsOf(member)].map(safeName);

@@ -1,10 +1,11 @@
-/** The ring of devices in the network panel. Devices that are out of reach leave a gap in it. */
+/** The ring of devices in the network panel. It is broken where devices are out of reach. */
 
-import { safeName } from "../ui/format.js";
+import { formatNames, safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 import { isConnected } from "./devices.js";
 import { arcPath, chordPath, pointAt } from "./geometry.js";
+import { relaysOf } from "./state.js";
 
 /** @import { Device } from "./devices.js" */
 /** @typedef {{device: Device, angle: number}} Place */
@@ -13,6 +14,9 @@ const RADIUS = 88;
 
 /** Up to this many devices have an icon and a label. More are drawn as dots. */
 const MAX_LABELED = 11;
+
+/** Above this number of devices, each dot stands for several. */
+const MAX_DOTS = 100;
 
 /** Pixels from the center of a device to its label. */
 const LABEL_OFFSET = 25;
@@ -26,7 +30,7 @@ const LABEL_OFFSET = 25;
  * @param {string} props.caption The text below it.
  */
 export function Ring({ devices, linked, holders, figure, caption }) {
-  const places = arrange(devices);
+  const places = arrange(sample(devices));
   const isLabeled = devices.length <= MAX_LABELED;
   const step = 360 / places.length;
 
@@ -41,26 +45,44 @@ export function Ring({ devices, linked, holders, figure, caption }) {
       ({ angle }) => html`<path class="chord" d=${chordPath(RADIUS, 0, angle, RADIUS * 0.8)} />`,
     );
   const dotRadius = Math.max(1, Math.min(7, (RADIUS * 2.4) / places.length));
-  const dots = places
-    .filter(({ device }) => !isLabeled || !isConnected(device))
-    .map(({ device, angle }) => {
-      const { x, y } = pointAt(RADIUS, angle);
-      const isMissing = holders && !holders.has(device.name);
-      const className = `dot ${device.state} ${isMissing ? "missing" : ""}`;
-      return html`<circle class=${className} cx=${x} cy=${y} r=${dotRadius} />`;
-    });
-  const labeled = isLabeled ? places.filter(({ device }) => isConnected(device)) : [];
+  const dots = (isLabeled ? [] : places).map(({ device, angle }) => {
+    const { x, y } = pointAt(RADIUS, angle);
+    const isMissing = holders && !holders.has(device.name);
+    const className = `dot ${device.state} ${isMissing ? "missing" : ""}`;
+    return html`<circle class=${className} cx=${x} cy=${y} r=${dotRadius} />`;
+  });
+  const labeled = isLabeled ? places : [];
+  const unnamed = isLabeled ? [] : devices.filter((device) => !isConnected(device));
   const hasLabelBelow = labeled.some(({ angle }) => Math.abs(angle) > 170);
 
   return html`<div
     class="ring ${hasLabelBelow ? "tall" : ""}"
     role="img"
-    aria-label="${figure} ${caption}. The table below lists them."
+    aria-label="${figure} ${caption}. The table above lists them."
   >
     <svg viewBox="-100 -100 200 200">${links}${arcs}${dots}</svg>
-    <div class="ring-center"><b>${figure}</b>${caption}</div>
+    <div class="ring-center ${devices.length > MAX_DOTS ? "long" : ""}"><b>${figure}</b>${caption}</div>
     ${labeled.map((place) => html`<${RingDevice} ...${place} holders=${holders} />`)}
-  </div>`;
+  </div>
+  ${unnamed.length > 0 && html`<p class="ring-missing small dim">Missing: ${formatNames(unnamed.map(shortName))}</p>`}`;
+}
+
+/** @param {Device} device */
+function shortName({ serverName, person, name }) {
+  if (!person || person.nick === name) return safeName(serverName ?? name);
+  return safeName(`${person.nick}’s ${name}`);
+}
+
+/**
+ * Choose the devices to draw, so that the gap keeps its share of the ring and never vanishes.
+ *
+ * @param {Device[]} devices
+ */
+function sample(devices) {
+  if (devices.length <= MAX_DOTS) return devices;
+  const stride = Math.ceil(devices.length / MAX_DOTS);
+  const groups = [devices.filter(isConnected), devices.filter((device) => !isConnected(device))];
+  return groups.flatMap((group) => group.filter((_, index) => index % stride === 0));
 }
 
 /** @param {{device: Device, holders: Set<string> | null}} props */
@@ -88,9 +110,7 @@ export function DeviceLabel({ device }) {
  * @param {Device} device
  */
 export function routeLabel(device) {
-  if (!isConnected(device)) return null;
-  if (device.member?.route === "relay") return "via relay";
-  return device.member?.relayed ? "relayed" : null;
+  return relaysOf(device).length > 0 ? "relayed" : null;
 }
 
 /** @param {Place & {holders: Set<string> | null}} props */

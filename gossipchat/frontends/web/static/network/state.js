@@ -11,6 +11,10 @@ import { DEVICE_STATE_LABELS, isConnected, listDevices } from "./devices.js";
 
 /** @import { DeviceInfo, MemberInfo, PersonInfo, NodeStatus } from "../api/schema.js" */
 /** @import { Presence } from "../ui/avatar.js" */
+/** @import { Device } from "./devices.js" */
+
+/** The number of possibly forgotten members that one request asks about. */
+const MAX_DOUBTFUL = 200;
 
 /** @type {LiveMap<MemberInfo>} */
 const members = new LiveMap();
@@ -130,10 +134,35 @@ export function refreshVersions() {
   }, showBackgroundError);
 }
 
-/** Reload the members. The stream reports neither new latencies nor forgotten members. */
-export function refreshMembers() {
-  const unconfirmed = new Set(members.values().map(({ name }) => name));
-  const listing = follow("members", {}, (member) => {
+/**
+ * Name the relays that carry a device's traffic at the moment.
+ *
+ * @param {Device} device
+ */
+export function relaysOf({ state, member }) {
+  if (state !== "online" || member?.route !== "relay") return [];
+  return member.via.filter((name) => members.get(name)?.status === "alive");
+}
+
+/**
+ * Reload the members on the screen, and some that the node may have forgotten. The stream reports
+ * neither new latencies and routes nor forgotten members.
+ *
+ * @param {string[]} shown
+ */
+export function refreshMembers(shown) {
+  const dead = new Set(nodeStatus.value?.unreachable);
+  const doubtful = members
+    .values()
+    .filter(({ name, status }) => status === "dead" && !dead.has(name))
+    .slice(0, MAX_DOUBTFUL);
+  reloadMembers([...shown, ...doubtful.map(({ name }) => name)]);
+}
+
+/** @param {string[]} [names] The default is all members. */
+function reloadMembers(names) {
+  const unconfirmed = new Set(names ?? members.values().map(({ name }) => name));
+  const listing = follow("members", { names }, (member) => {
     unconfirmed.delete(member.name);
     members.set(member.name, member);
   });
@@ -146,7 +175,7 @@ export function refreshMembers() {
 }
 
 onConnect(() => {
-  if (members.size > 0) refreshMembers();
+  if (members.size > 0) reloadMembers();
   follow("members", { follow: true }, (member) => members.set(member.name, member));
   follow("watch_status", {}, (status) => {
     lastStatus.value = status;

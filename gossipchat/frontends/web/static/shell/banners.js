@@ -1,4 +1,4 @@
-/** Choose the one banner below the header. */
+/** Choose the banners below the header. */
 
 import { connectionState } from "../api/client.js";
 import { NotificationOffer } from "../conversation/notifications.js";
@@ -55,25 +55,25 @@ export function ProblemBanners({ otherwise }) {
 }
 
 /**
- * The most important banner, with a button that steps through any others.
+ * The most important banner, with a button that opens a list of any others.
  *
  * @param {{candidates: unknown[]}} props
  */
 function BannerSlot({ candidates }) {
-  const banners = candidates.filter(Boolean);
-  const count = banners.length;
-  const [choice, setChoice] = useState({ index: 0, count });
-  // When a banner comes or goes, the most important one is shown again.
-  if (choice.count !== count) setChoice({ index: 0, count });
-  const index = choice.count === count ? choice.index : 0;
-  if (count === 0) return null;
-  const next = html`<button
+  const [first, ...others] = candidates.filter(Boolean);
+  const [isOpen, setOpen] = useState(false);
+  if (isOpen && others.length === 0) setOpen(false);
+  if (!first) return null;
+  const toggle = html`<button
     type="button"
-    class="next-banner"
-    title="Show the next notice"
-    onClick=${() => setChoice({ index: (index + 1) % count, count })}
-  >${formatCount(count - 1, "more notice")}</button>`;
-  return html`<div class="banner-slot">${banners[index]}${count > 1 && next}</div>`;
+    class="more-banners"
+    aria-expanded=${isOpen}
+    onClick=${() => setOpen(!isOpen)}
+  >${isOpen ? "Show less" : formatCount(others.length, "more notice")}</button>`;
+  return html`<div class="banner-slot">
+    ${first}${others.length > 0 && toggle}
+    ${isOpen && html`<div class="banner-list">${others}</div>`}
+  </div>`;
 }
 
 /**

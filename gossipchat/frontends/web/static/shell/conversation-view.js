@@ -32,6 +32,7 @@ import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html, useLayoutEffect } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
+import { UnreadElsewhere } from "./sidebar.js";
 import { ThreadHeader } from "./threads.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */
@@ -87,6 +88,7 @@ function Header({ conversation }) {
 
   return html`<header class="sheet-header conversation-header">
     <${IconButton} icon="left" label="Back" class="back phone-only" onClick=${showConversationList} />
+    <${UnreadElsewhere} />
     <div class="conversation-title">
       <h1><${ConversationIcon} conversation=${conversation} /><${ConversationName} conversation=${conversation} /></h1>
       <${Menu} label="Conversation options" icon="down">

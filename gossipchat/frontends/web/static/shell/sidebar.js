@@ -39,6 +39,7 @@ import { ProblemBanners } from "./banners.js";
 import {
   listedDirectConversations,
   listedRooms,
+  unreadConversations,
   unreadForUser,
   unreadReplyCount,
 } from "./sections.js";
@@ -87,6 +88,17 @@ export function Sidebar() {
 export function MentionBadge() {
   const count = unreadForUser.value;
   return count > 0 && html`<${Badge} count=${count} isForYou meaning="unread for you" />`;
+}
+
+/** A phone's sign of unread messages in other conversations. It overlaps the button before it. */
+export function UnreadElsewhere() {
+  const others = unreadConversations.value.filter(({ id }) => id !== currentConversation.value?.id);
+  const forUser = others.reduce((sum, { mentions }) => sum + mentions, unreadReplyCount.value);
+  const count = forUser || others.reduce((sum, { unread }) => sum + unread, 0);
+  if (!isPhone.value || count === 0) return null;
+  return html`<span class="unread-elsewhere">
+    <${Badge} count=${count} isForYou=${forUser > 0} meaning="unread elsewhere" />
+  </span>`;
 }
 
 function ThreadsItem() {

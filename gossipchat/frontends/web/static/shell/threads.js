@@ -17,6 +17,7 @@ import { showBackgroundError, showError } from "../ui/toast.js";
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
 import { unreadReplyCount } from "./sections.js";
+import { UnreadElsewhere } from "./sidebar.js";
 
 /** @import { ConversationInfo, ThreadInfo } from "../api/schema.js" */
 
@@ -69,6 +70,7 @@ export function ThreadHeader({ conversation, thread, isBeside }) {
   />`;
   return html`<header class="sheet-header conversation-header">
     ${!isBeside && close}
+    <${UnreadElsewhere} />
     <${isBeside ? "h2" : "h1"} class="grow truncate">Thread <bdi class="thread-place">${conversation.kind === "direct" ? "with" : "in"} ${safeName(conversation.name)}</bdi><//>
     <${FollowButton} room=${conversation.id} target=${thread} />
     ${isBeside ? close : html`<div class="row desktop-only"><${StatusPill} /></div>`}
