@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
-from functools import lru_cache, wraps
+from functools import wraps
 from typing import Generic, NamedTuple, ParamSpec, TypeVar
 
 Key = TypeVar("Key", bound=Hashable)
@@ -23,6 +23,15 @@ Result = TypeVar("Result")
 KIB = 1024
 MIB = 1024 * KIB
 
+MEMBER_CACHE_BYTES = 6 * MIB
+"""Memory for one ``cache_per_member``, which is enough for 5,000 ordinary records."""
+
+CACHE_ENTRY_BYTES = 450
+"""Approximate memory for an entry of such a cache, without its variable parts."""
+
+MISSES_PER_RENEWAL = 4
+"""A full cache starts again after this many misses for each of its entries."""
+
 
 def text_size(text: str) -> int:
     """Return an upper bound on the memory used by a string's characters, in bytes."""
@@ -30,29 +39,46 @@ def text_size(text: str) -> int:
     return len(text) if text.isascii() else 4 * len(text)
 
 
-def cache_small(
-    max_entries: int, max_size: int, size_of: Callable[..., int]
+def cache_per_member(
+    size_of: Callable[..., int], max_bytes: int = MEMBER_CACHE_BYTES
 ) -> Callable[[Callable[Params, Result]], Callable[Params, Result]]:
     """
-    Return a decorator like ``lru_cache`` that caches only calls with small arguments.
+    Return a decorator that caches a function that is called for every member in turn.
 
-    A cache that is limited only by count can be filled with the largest valid input,
-    which is often ten times the size of what honest nodes send.
+    With one member too many, an LRU cache would evict each result just before it is
+    needed. This cache keeps what it has when it is full, so only the excess misses.
 
     Args:
-        max_entries: The number of results to keep.
-        max_size: The largest size of the arguments for which a result is kept.
-        size_of: Takes the function's arguments and returns their size.
+        size_of: Takes the function's arguments, which must be positional, and returns
+            their size. The result is assumed to be as large.
+        max_bytes: The approximate limit on the cache's memory.
     """
 
-    def decorate(function: Callable[Params, Result]) -> Callable[Params, Result]:
-        cached: Callable[..., Result] = lru_cache(max_entries)(function)
+    def decorate(function: Callable[..., Result]) -> Callable[..., Result]:
+        results: dict[object, Result] = {}
+        used = 0
+        misses = 0
 
+        # Threads can race here, which at worst miscounts an entry.
         @wraps(function)
-        def call(*args: Params.args, **kwargs: Params.kwargs) -> Result:
-            if size_of(*args, **kwargs) <= max_size:
-                return cached(*args, **kwargs)
-            return function(*args, **kwargs)
+        def call(*args: object) -> Result:
+            nonlocal used, misses
+            try:
+                return results[args]
+            except KeyError:
+                pass
+            result = function(*args)
+            if used < max_bytes:
+                results[args] = result
+                used += CACHE_ENTRY_BYTES + 2 * size_of(*args)
+            elif misses < MISSES_PER_RENEWAL * len(results):
+                misses += 1
+            else:
+                # The entries may describe members that have changed or gone.
+                results.clear()
+                used = 0
+                misses = 0
+            return result
 
         return call
 

@@ -18,6 +18,7 @@ from typing import NamedTuple, NewType, TypeVar
 from msgspec import Struct
 
 from gossipchat.base.errors import UsageError
+from gossipchat.base.memory import cache_per_member
 from gossipchat.base.stability import Stable, stable
 
 Key = TypeVar("Key", bound=Hashable)
@@ -138,7 +139,7 @@ class Address(NamedTuple):
         return f"{host}:{self.port}"
 
 
-@lru_cache(maxsize=4096)
+@cache_per_member(len)
 def _pack_host(host: str) -> bytes:
     return ipaddress.ip_address(host).packed
 
@@ -152,13 +153,13 @@ _PRIVATE_NETWORKS = tuple(
 )
 
 
-@lru_cache(maxsize=4096)
+@cache_per_member(len)
 def _is_private_host(host: str) -> bool:
     address = ipaddress.ip_address(host)
     return any(address in network for network in _PRIVATE_NETWORKS)
 
 
-@lru_cache(maxsize=4096)
+@cache_per_member(len)
 def relayed_address(key: AuthorKey) -> Address:
     """
     Return the address that a member advertises while it cannot accept connections.

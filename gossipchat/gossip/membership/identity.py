@@ -14,7 +14,7 @@ from functools import lru_cache
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.errors import DecodeError, UsageError
-from gossipchat.base.memory import cache_small, text_size
+from gossipchat.base.memory import cache_per_member, text_size
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.gossip.log.batch import is_valid_signature
 from gossipchat.gossip.wire.serf import decode_tags, encode_tags
@@ -131,8 +131,8 @@ def verified_key(meta: bytes, name: NodeName, label: bytes) -> AuthorKey | None:
 
 
 # Verifying a signature takes about 100 µs, and during a heal every member sends a new
-# alive message. The cache is therefore large enough for the default ``max_members``.
-@cache_small(10_240, 64, lambda value, name, label: text_size(name))
+# alive message.
+@cache_per_member(lambda value, name, label: text_size(name))
 def _verify_tag(value: str, name: NodeName, label: bytes) -> AuthorKey | None:
     decoded = urlsafe_b64decode(value.removeprefix(VERSION_PREFIX))
     key = AuthorKey(decoded[:KEY_BYTES])

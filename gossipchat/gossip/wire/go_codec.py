@@ -17,7 +17,7 @@ validates and converts the field's values in both directions.
 
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from functools import cache, lru_cache
+from functools import cache
 from ipaddress import ip_address
 from itertools import count
 from typing import Annotated, Any, NamedTuple, NoReturn, cast, get_args
@@ -27,6 +27,7 @@ from msgspec import Struct
 from msgspec.structs import astuple, fields
 
 from gossipchat.base.errors import DecodeError, UsageError, short_repr
+from gossipchat.base.memory import cache_per_member
 from gossipchat.base.types import Address, NodeName
 
 MAX_NAME_BYTES = 512
@@ -332,9 +333,15 @@ TEXT = string(0, MAX_SHORT_BYTES)
 NAME = string(0, MAX_NAME_BYTES)
 
 
-# Cached because the ipaddress module is slow.
-@lru_cache(maxsize=4096)
 def _format_host(packed: bytes) -> str:
+    if len(packed) == 4:
+        return "{}.{}.{}.{}".format(*packed)
+    return _format_ipv6_host(packed)
+
+
+# Cached because the ipaddress module is slow.
+@cache_per_member(len)
+def _format_ipv6_host(packed: bytes) -> str:
     return str(ip_address(packed))
 
 

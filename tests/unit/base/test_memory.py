@@ -3,7 +3,12 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.base.memory import LruCache, MemoryCap
+from gossipchat.base.memory import (
+    CACHE_ENTRY_BYTES,
+    LruCache,
+    MemoryCap,
+    cache_per_member,
+)
 
 
 def test_full_cache_evicts_its_least_recently_used_values() -> None:
@@ -67,3 +72,17 @@ def test_cap_is_reported_as_exhausted_only_while_usage_stays_high() -> None:
 
     cap.release("flooder")
     assert not cap.usage().is_exhausted
+
+
+def test_full_member_cache_misses_only_the_excess_and_follows_a_new_list() -> None:
+    computed: list[int] = []
+    cached = cache_per_member(lambda _: 0, 100 * CACHE_ENTRY_BYTES)(computed.append)
+
+    def misses(members: range) -> int:
+        computed.clear()
+        for member in members:
+            cached(member)
+        return len(computed)
+
+    assert [misses(range(110)) for _ in range(3)] == [110, 10, 10]
+    assert [misses(range(200, 300)) for _ in range(8)][-1] == 0
