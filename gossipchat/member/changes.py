@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from enum import Enum
 
@@ -9,7 +10,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.base.stability import Stable, stable_enum
-from gossipchat.base.types import NodeName
+from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.gossip.membership.events import Member, Status
 
 LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
@@ -78,6 +79,8 @@ class ChangeTracker:
     def __init__(self, report: Callable[[Change | MemberReaped], None]) -> None:
         self._report = report
         self._last_changes: dict[NodeName, Change] = {}
+        self._live_names: Counter[AuthorKey] = Counter()
+        """The number of names under which each key was last reported as live."""
 
     def member_updated(self, member: Member) -> None:
         """Report a member's new state, if it differs from the last reported one."""
@@ -85,8 +88,12 @@ class ChangeTracker:
         if last is not None and self._has_vanished(last.member, successor=member):
             # The successor took the name before the failure was detected.
             self.member_updated(replace(last.member, status=Status.DEAD))
-        kind = _classify(member, self._last_changes.get(member.name))
+            last = self._last_changes[member.name]
+        kind = _classify(member, last)
         if kind is not None:
+            if last is not None:
+                self._count_name(last.member, -1)
+            self._count_name(member, +1)
             change = Change(kind=kind, member=member)
             self._last_changes[member.name] = change
             self._report(change)
@@ -97,6 +104,7 @@ class ChangeTracker:
         if last_change is None:
             return
         member = last_change.member
+        self._count_name(member, -1)
         if member.status in LIVE_STATUSES:
             # A live member is forgotten when it gives up its fallback name.
             departed = replace(member, status=Status.LEFT)
@@ -108,11 +116,14 @@ class ChangeTracker:
         if member.status not in LIVE_STATUSES or member.key == successor.key:
             return False
         # The loser of a name conflict goes on under its fallback name.
-        return member.key is None or not any(
-            change.member.key == member.key and change.member.status in LIVE_STATUSES
-            for name, change in self._last_changes.items()
-            if name != member.name
-        )
+        return member.key is None or self._live_names[member.key] == 1
+
+    def _count_name(self, member: Member, change: int) -> None:
+        if member.key is None or member.status not in LIVE_STATUSES:
+            return
+        self._live_names[member.key] += change
+        if not self._live_names[member.key]:
+            del self._live_names[member.key]
 
 
 def _classify(member: Member, last: Change | None) -> ChangeKind | None:

@@ -1,10 +1,14 @@
 """A group of members that the overlay keeps connected, in the order of their keys."""
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from random import Random
 
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.replication.config import ReplicationConfig
+
+MAX_SCANNED = 256
+"""Size of a ring above which ``choose`` tries random members before it scans them."""
 
 
 class Ring:
@@ -48,6 +52,18 @@ class Ring:
         if peer in self._members:
             del self._members[peer]
             del self._sorted[bisect_left(self._sorted, peer)]
+
+    def choose(
+        self, rng: Random, where: Callable[[AuthorKey], bool]
+    ) -> AuthorKey | None:
+        """Return a random member that passes a filter, or None if there is none."""
+        if len(self) > MAX_SCANNED:
+            for _ in range(MAX_SCANNED):
+                peer = rng.choice(self._sorted)
+                if where(peer):
+                    return peer
+        candidates = list(filter(where, self))
+        return rng.choice(candidates) if candidates else None
 
     @property
     def is_full_mesh(self) -> bool:
