@@ -595,7 +595,7 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     if status.proxy:
         rows.append(("proxy", status.proxy))
     if status.unreachable:
-        rows.append(("unreachable", ", ".join(status.unreachable)))
+        rows.append(("unreachable", _format_unreachable(status.unreachable)))
     if status.healthy:
         is_alone = bool(status.unreachable) and status.members.get("alive", 0) <= 1
         state = "no one else is online" if is_alone else "messages are getting through"
@@ -609,6 +609,12 @@ def format_status(status: schema.NodeStatus) -> list[str]:
     uptime = format_duration(status.uptime_s)
     heading = f"{escape_controls(status.name)} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
+
+
+def _format_unreachable(names: Sequence[str], limit: int = 10) -> str:
+    if len(names) <= limit:
+        return ", ".join(names)
+    return f"{list_names(names)}; `gossipchat members` lists them"
 
 
 def _format_backfill(backfill: schema.BackfillProgress) -> str:

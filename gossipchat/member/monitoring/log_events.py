@@ -71,7 +71,7 @@ GROUP_PERIOD = 10.0
 SUMMARY_DELAY = 3.0
 """Seconds for which members are collected for one line."""
 
-MAX_SUMMARIZED_NAMES = 200
+MAX_SUMMARIZED_NAMES = 50
 """Maximum number of names in such a line."""
 
 MAX_RECENT = 512
@@ -111,6 +111,7 @@ class EventLog:
             status: deque(maxlen=MAX_LOGGED_SINGLY + 1) for status in Status
         }
         self._unlogged: dict[NodeName, Status] = {}
+        self._forgotten: list[NodeName] = []
         self._is_summary_due = False
         self._tokens = float(MAX_LINE_BURST)
         self._refilled_at = now()
@@ -124,8 +125,7 @@ class EventLog:
             case MemberChanged() if event.member.status is not event.previous_status:
                 self._log_status_change(event)
             case MemberForgotten(name):
-                self._unlogged.pop(name, None)
-                self._write(LogLevel.info, f"member {str(name)!r} was forgotten")
+                self._collect_forgotten(name)
             case Joined(address):
                 self._log_join(address)
             case JoinFailed(address, reason):
@@ -201,6 +201,21 @@ class EventLog:
         if change.reason:
             text += f" ({change.reason})"
         self._write(_level_of(member.status), text)
+
+    def _collect_forgotten(self, name: NodeName) -> None:
+        """Collect the members that died together, which are forgotten in one turn."""
+        self._unlogged.pop(name, None)
+        self._forgotten.append(name)
+        if len(self._forgotten) == 1:
+            self._call_later(0, self._log_forgotten)
+
+    def _log_forgotten(self) -> None:
+        listed = _list_names(self._forgotten)
+        if len(self._forgotten) == 1:
+            self._write(LogLevel.info, f"member {listed} was forgotten")
+        else:
+            self._write(LogLevel.info, f"members {listed} were forgotten")
+        self._forgotten.clear()
 
     def _summary_due(self) -> None:
         self._is_summary_due = False

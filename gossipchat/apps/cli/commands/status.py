@@ -17,6 +17,7 @@ from gossipchat.apps.cli.session import NodeSession, pass_session
 from gossipchat.base.errors import RefusedError
 from gossipchat.base.types import escape_invisible
 from gossipchat.base.warnings import INSTALLATION_CHANGED
+from gossipchat.base.wording import list_names
 from gossipchat.client.formatting import (
     escape_controls,
     format_health_problems,
@@ -178,7 +179,8 @@ def reachability(session: NodeSession) -> None:
         total = len(acked) + len(unresponsive)
         raise RefusedError(
             f"{len(unresponsive)} of {total} live members did not respond:"
-            f" {', '.join(unresponsive)}; check that UDP is allowed in both directions"
+            f" {list_names(result.unresponsive)}; check that UDP is allowed in both"
+            " directions"
         )
 
 

@@ -7,8 +7,10 @@ import stat
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
+from gossipchat.client.formatting import format_status
 from gossipchat.gossip.membership.events import QueryReply, Status
 from tests.fakes import FakeNode
 from tests.unit.apps.cli.builders import run, run_on, start_on
@@ -109,6 +111,18 @@ async def test_reachability_command_fails_if_a_member_does_not_respond(
     assert command.rows == [{"acked": ["alice"], "unresponsive": ["bob"]}]
     assert command.status == 1
     assert "1 of 2 live members did not respond: bob" in command.error_line
+
+
+async def test_status_stays_short_when_hundreds_of_members_are_dead(
+    served: ServedNode,
+) -> None:
+    status = await served.node.member.status()
+    names = tuple(NodeName(f"web-{number}") for number in range(500))
+
+    lines = format_status(replace(status, unreachable=names))
+
+    assert max(map(len, lines)) < 120
+    assert any("and 496 more" in line for line in lines)
 
 
 async def test_rtt_command_uses_the_local_node_if_the_second_member_is_omitted(

@@ -122,7 +122,7 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
             id="spoofed-senders",
         ),
         pytest.param(
-            [*[MemberForgotten(BOB)] * (MAX_LINE_BURST + 500), 0.2, BOB_DIED],
+            [*[MemberForgotten(BOB), 0.0] * (MAX_LINE_BURST + 500), 0.2, BOB_DIED],
             [
                 *["forgotten"] * MAX_LINE_BURST,
                 "500 log lines were suppressed",
@@ -266,3 +266,14 @@ def test_notice_of_expiry_is_logged_with_the_neighbor_that_reported_it() -> None
     (line,) = logged
     assert "'mallory' reported that entries from '61616161' expired" in line["text"]
     assert "it heard this through '62626262'" in line["text"]
+
+
+def test_thousands_of_dead_and_forgotten_members_take_a_few_short_lines() -> None:
+    names = [NodeName(f"web-{number}") for number in range(2500)]
+    deaths = [MemberChanged(Member(name, SEED, Status.DEAD, 1), None) for name in names]
+
+    lines, _ = play([*deaths, 60.0, *map(MemberForgotten, names), 60.0])
+
+    assert len(lines) == MAX_LOGGED_SINGLY + 2
+    assert max(map(len, lines)) < 1000
+    assert lines[-1].endswith("and 2450 others were forgotten")
