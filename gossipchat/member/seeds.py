@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import cycle, islice
+from random import Random
 from typing import Any
 
 from msgspec import Struct, field
@@ -44,6 +45,10 @@ MAX_RETRY_DELAY_WHEN_ALONE = 4.0
 members may know this node under an old address, or not at all, in which case only these
 attempts can end its isolation."""
 
+RETRY_JITTER = 0.5
+"""Largest share by which a newcomer shortens each delay at random. Newcomers that a
+seed has refused together would otherwise return together."""
+
 REMEMBERED_PER_ATTEMPT = 3
 """Number of members from the previous run that are contacted in each attempt."""
 
@@ -63,11 +68,11 @@ class _Attempt(Struct):
     expected: NodeName
     started_at: float
 
-    def serves(self, expected: NodeName, now: float) -> bool:
+    def serves(self, expected: NodeName, now: float, *, is_advancing: bool) -> bool:
         """Return whether another join can wait for this one instead of repeating it."""
         # An attempt that has outlasted its timeouts must not block retries forever.
         is_recent = now - self.started_at < MAX_RETRY_DELAY
-        return is_recent and self.expected in (expected, NO_NAME)
+        return (is_recent or is_advancing) and self.expected in (expected, NO_NAME)
 
 
 class Seeds(Struct):
@@ -87,6 +92,9 @@ class Seeds(Struct):
     """Called with the host and port of a seed that turns out to be this node."""
     is_our_turn: Callable[[Address], bool] = lambda address: True
     """Decides whether to retry a lost seed, which other members are retrying too."""
+    is_receiving_list: Callable[[], bool] = lambda: False
+    """Returns whether a member list is arriving or is being merged."""
+    random: Callable[[], float] = field(default_factory=lambda: Random().random)
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. ``member_seen`` clears this set."""
     advice: Mapping[str, str] = field(default_factory=dict)
@@ -151,7 +159,8 @@ class Seeds(Struct):
             return succeed(STOPPED_REASON)
         now = self.reactor.seconds()
         pending = self._pending.get(address)
-        if pending is not None and pending.serves(expected, now):
+        is_advancing = self.is_receiving_list()
+        if pending and pending.serves(expected, now, is_advancing=is_advancing):
             return pending.result.wait()
         signal = Signal[str | None]() if pending is None else pending.result
         self._pending[address] = _Attempt(
@@ -341,7 +350,10 @@ class Seeds(Struct):
         delay = MIN_RETRY_DELAY
         while True:
             limit = MAX_RETRY_DELAY if self.has_peers() else MAX_RETRY_DELAY_WHEN_ALONE
-            yield limit if self._has_joined else min(delay, limit)
+            if self._has_joined:
+                yield limit
+            else:
+                yield min(delay, limit) * (1 - RETRY_JITTER * self.random())
             delay = min(MAX_RETRY_DELAY, 2 * delay)
 
 

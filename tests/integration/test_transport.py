@@ -6,7 +6,7 @@ import select
 import socket
 import sys
 import tracemalloc
-from typing import cast
+from typing import Any, cast
 
 import pytest
 
@@ -23,6 +23,7 @@ from gossipchat.gossip.membership.events import (
 from gossipchat.gossip.replication.events import LinkEnded
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.memberlist import (
+    BUSY,
     Ack,
     Err,
     Message,
@@ -33,7 +34,9 @@ from gossipchat.gossip.wire.memberlist import (
 )
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.net.connections import MAX_REPORTS_PER_SECOND
+from gossipchat.member.net.newcomers import MAX_WAIT
 from gossipchat.member.net.reactor import INodeReactor
+from gossipchat.member.net.streams import PROGRESS_BYTES
 from gossipchat.member.net.transport import GUARANTEED_REPLIES, UdpPort
 from tests.integration.harness import (
     IPV4,
@@ -414,6 +417,90 @@ class StreamTests(TransportTestCase):
 
     def test_http_request_gets_an_error_response(self) -> None:
         self.assert_error_response_to(b"GET / HTTP/1.1\r\n\r\n")
+
+
+class NewcomerTests(TransportTestCase):
+    """The seed has room for two responses, and its encoder starts out busy."""
+
+    def start_seed(self, connections: int = 128) -> RecordingTransport:
+        seed = self.start_transport(
+            max_stream_buffer_bytes=1_000_000,
+            max_unauthenticated_connections=connections,
+        )
+        self.requests: list[StreamReceived] = []
+        response = push_pull(600)
+        self.encoded = encode_stream(response)
+
+        def respond(event: Any) -> None:
+            self.requests.append(event)
+            event.stream.respond(response)
+
+        seed.handlers[StreamReceived] = respond
+        seed.large_message_lock.acquire()
+        return seed
+
+    def ask(self, seed: RecordingTransport) -> RawClient:
+        """Send a request to join, and wait until the seed has read it."""
+        known = set(seed.stream_bytes_quota.usage)
+        client = RawClient(seed, encode_stream(push_pull(1)))
+        self.reactor.run_until(
+            lambda: client.is_closed or seed.stream_bytes_quota.usage.keys() - known
+        )
+        return client
+
+    def test_newcomers_whose_lists_exceed_the_quota_are_served_in_turn(self) -> None:
+        seed = self.start_seed()
+        clients = [self.ask(seed) for _ in range(20)]
+        self.assertEqual(len(self.requests), 2)
+
+        seed.large_message_lock.release()
+        self.reactor.run_until(lambda: all(each.is_closed for each in clients))
+
+        self.assertEqual({each.received for each in clients}, {self.encoded})
+
+    def test_excess_is_refused_without_work_and_the_rest_is_served(self) -> None:
+        seed = self.start_seed(connections=8)
+        clients = [self.ask(seed) for _ in range(20)]
+
+        seed.large_message_lock.release()
+        self.reactor.run_until(lambda: all(each.is_closed for each in clients))
+
+        expected = [self.encoded] * 8 + [encode_stream(Err(BUSY))] * 12
+        self.assertEqual([each.received for each in clients], expected)
+        self.assertEqual(len(self.requests), 8)
+
+    def test_newcomer_whose_turn_does_not_come_is_told_to_retry(self) -> None:
+        seed = self.start_seed()
+        *_, last = (self.ask(seed) for _ in range(3))
+
+        self.reactor.now += MAX_WAIT + 1
+        last.wait_until_closed()
+
+        self.assertEqual(last.received, encode_stream(Err(BUSY)))
+
+    def test_list_may_take_longer_than_the_timeout_while_it_advances(self) -> None:
+        newcomer = self.start_transport()
+        listener, _ = self.bind_socket(socket.SOCK_STREAM)
+        listener.listen()
+        open_stream(newcomer, Address(*listener.getsockname()), push_pull(1))
+        self.reactor.run_until(lambda: select.select([listener], [], [], 0)[0])
+        seed, _ = listener.accept()
+        self.addCleanup(seed.close)
+        encoded = encode_stream(push_pull(2000))
+        step = PROGRESS_BYTES // 4
+        sent = 0
+
+        while sent + step < len(encoded):
+            seed.sendall(encoded[sent : sent + step])
+            sent += step
+            self.reactor.run_until(
+                lambda: newcomer.stream_bytes_quota.usage.total() == sent  # noqa: B023
+            )
+            self.reactor.now += 2
+        seed.sendall(encoded[sent:])
+
+        (response,) = newcomer.wait_for(StreamResponseReceived)
+        self.assertEqual(response.message, push_pull(2000))
 
 
 class UnauthenticatedClientTests(TransportTestCase):

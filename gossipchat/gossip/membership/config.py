@@ -34,7 +34,7 @@ class MembershipConfig:
     just because its UDP traffic is blocked."""
 
     tcp_timeout: float = field(default=10.0, metadata={"least": 0.1})
-    """Seconds to wait for a push/pull to complete."""
+    """Seconds to wait for a push/pull that is making no progress."""
 
     suspicion_mult: int = field(default=4, metadata={"least": 1})
     """Multiplier for the minimum suspicion timeout. In a cluster of n members, that

@@ -35,6 +35,12 @@ MAX_NODES = 32_768
 is designed for. At memberlist's limit of 1,048,576, one malicious stream could make us
 allocate 300 MB."""
 
+LARGE_PUSH_PULL_MEMBERS = 512
+"""Number of members from which building or encoding a list can take 5 ms or more."""
+
+BUSY = "busy with other member lists"
+"""The error with which a seed asks a newcomer to try again."""
+
 USER = 8
 """The type byte of a user message."""
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Self
 
 from twisted.internet.defer import Deferred, execute
@@ -17,19 +18,26 @@ from gossipchat.base.errors import (
 )
 from gossipchat.base.types import Address
 from gossipchat.gossip.membership import events
-from gossipchat.gossip.wire.memberlist import Err, Message, PushPull
+from gossipchat.gossip.wire.memberlist import (
+    BUSY,
+    LARGE_PUSH_PULL_MEMBERS,
+    Err,
+    Message,
+    PushPull,
+)
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.net.connections import NetContext, TcpConnection
-
-LARGE_PUSH_PULL_MEMBERS = 512
-"""A push/pull with at least this many members is encoded in a thread, because encoding
-it can take 5 ms or more."""
+from gossipchat.member.net.newcomers import MAX_WAIT
 
 LARGE_STREAM_BYTES = 65_536
 """Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""
 
+PROGRESS_BYTES = 65_536
+"""Bytes of a response that restart its timeout. A member list grows with the cluster,
+so no fixed time is enough for every network."""
+
 NODE_STATE_BYTES = 100
-"""Approximate memory for each member in a push/pull that is waiting to be encoded."""
+"""Approximate memory for each member in a push/pull, without its name and tags."""
 
 MAX_ERROR_CHARACTERS = 200
 """Maximum length of a peer's error message that is quoted in ours."""
@@ -50,7 +58,9 @@ class MessageStream(TcpConnection):
     def __init__(self, net: NetContext, address: Address, *, dialed: bool) -> None:
         super().__init__(net, address)
         self._dialed = dialed
+        self._request: events.OpenStream | None = None
         self._encoded_request = b""
+        self._unsent = memoryview(b"")
         self._message_to_encode: Message | None = None
         self._reader: StreamReader | None = StreamReader(
             net.keyring, net.label, is_response=dialed
@@ -64,6 +74,7 @@ class MessageStream(TcpConnection):
 
     def send_request(self, request: events.OpenStream) -> None:
         """Send a request, then emit ``StreamResponseReceived`` or ``StreamFailed``."""
+        self._request = request
         self.set_timer(request.timeout, self._request_timed_out, request)
         self.outcome.addCallback(self._handle_response, request)
         self.outcome.addErrback(self._request_failed, request)
@@ -73,6 +84,16 @@ class MessageStream(TcpConnection):
     def _connect_and_send(self, encoded_request: bytes) -> None:
         self._encoded_request = encoded_request
         self.connect()
+
+    def _record_progress(self, request: events.OpenStream, size: int) -> None:
+        """Restart the timeout whenever a member list has advanced far enough."""
+        if not isinstance(request.message, PushPull):
+            return
+        self.net.arriving_lists.add(self)
+        if self._is_complete:
+            self._cancel_timer()  # The peer is not to blame for the time to decode.
+        elif self._bytes_received % PROGRESS_BYTES < size:
+            self.set_timer(request.timeout, self._request_timed_out, request)
 
     def _request_timed_out(self, request: events.OpenStream) -> None:
         self._is_silent = self.transport is not None and not self._bytes_received
@@ -110,6 +131,8 @@ class MessageStream(TcpConnection):
         """
         Wait for the peer's request and emit it as ``StreamReceived``.
 
+        A request to join first waits for its turn (see ``newcomers``).
+
         The event's ``stream`` is this object. The event handler must call ``respond``
         before it returns, or the stream is closed without a response.
         """
@@ -127,12 +150,23 @@ class MessageStream(TcpConnection):
         self._has_responded = True
         self.set_timer(self.net.config.stream_timeout, self.abort)
         if isinstance(message, PushPull):
-            waiting_bytes = NODE_STATE_BYTES * len(message.nodes)
-            waiting_bytes += len(message.user_state)
-            self.net.stream_bytes_quota.acquire(self, waiting_bytes)
-        sent = self._encode(message).addCallback(self._write_response)
-        sent.addErrback(Failure.trap, GossipChatError)
-        sent.addCallback(lambda _: self.transport.loseConnection())
+            self.net.stream_bytes_quota.acquire(self, _size_of(message))
+        encoded = self._encode(message).addErrback(_send_nothing)
+        encoded.addCallback(self._write_response)
+
+    def resumeProducing(self) -> None:
+        """Write the next part of the response, now that the last one has been sent."""
+        self.set_timer(self.net.config.stream_timeout, self.abort)
+        self.transport.write(bytes(self._unsent[:PROGRESS_BYTES]))
+        self._unsent = self._unsent[PROGRESS_BYTES:]
+        if not self._unsent:
+            self.stopProducing()
+            self.transport.unregisterProducer()
+            self.transport.loseConnection()
+
+    def stopProducing(self) -> None:
+        """Free the response."""
+        self._unsent = memoryview(b"")
 
     def _write_response(self, encoded: bytes) -> None:
         # A client that never reads makes us hold the response until the timeout.
@@ -141,9 +175,33 @@ class MessageStream(TcpConnection):
         if not self.closed.called:
             quota.acquire(self, len(encoded))
         if not self.is_ended:
-            self.transport.write(encoded)
+            self._unsent = memoryview(encoded)
+            self.transport.registerProducer(self, streaming=False)
 
     def _handle_request(self, message: Message) -> None:
+        if not isinstance(message, PushPull) or not message.join:
+            self._answer(message)
+        elif self.net.newcomers.is_full:
+            self._refuse_join()
+        else:
+            self.net.stream_bytes_quota.acquire(self, _size_of(message))
+            self.set_timer(MAX_WAIT, self._refuse_join)
+            self.net.newcomers.add(self, partial(self._answer_join, message))
+
+    def _refuse_join(self) -> None:
+        self.net.newcomers.remove(self)
+        self.respond(Err(error=BUSY))
+
+    def _answer_join(self, request: PushPull) -> None:
+        quota = self.net.stream_bytes_quota
+        quota.release(self)
+        self._answer(request)
+        if quota.usage[self] >= LARGE_STREAM_BYTES:
+            # Later arrivals would evict the oldest connection, and waste the work done
+            # for it. The quota for bytes admits only a few responses of this size.
+            self.net.connection_quota.release(self)
+
+    def _answer(self, message: Message) -> None:
         self.net.emit(
             events.StreamReceived(stream=self, source=self.address, message=message)
         )
@@ -165,7 +223,9 @@ class MessageStream(TcpConnection):
         """Fire ``outcome`` and free the receive buffer, which can hold megabytes."""
         # This also frees the buffer of a stream that is still queued for decoding.
         self._reader = None
+        self._request = None
         self.net.stream_bytes_quota.release(self)
+        self.net.arriving_lists.discard(self)
         super().settle(result)
 
     def unregister(self) -> None:
@@ -174,6 +234,7 @@ class MessageStream(TcpConnection):
         # the queue with large responses.
         self._message_to_encode = None
         super().unregister()
+        self.net.newcomers.remove(self)
 
     def connectionMade(self) -> None:
         """Send the request if this is an outgoing stream."""
@@ -198,6 +259,8 @@ class MessageStream(TcpConnection):
             self._is_complete = reader.feed(data)
         except DecodeError as exc:
             self.settle(Failure(exc))
+        if self._request is not None:
+            self._record_progress(self._request, len(data))
         if not self._is_complete:
             return
 
@@ -254,6 +317,8 @@ class MessageStream(TcpConnection):
         self._message_to_encode = None
         if message is None:
             return b""
+        if isinstance(message, PushPull) and message.join and not self._dialed:
+            return self.net.newcomers.encode(message)
         return encode_stream(
             message, self.net.keyring, self.net.label, is_response=not self._dialed
         )
@@ -271,3 +336,13 @@ class MessageStream(TcpConnection):
             exc.__context__ = None
             exc.__cause__ = None
             return Failure(exc.with_traceback(None))
+
+
+def _size_of(message: PushPull) -> int:
+    variable = sum(len(node.name) + len(node.meta) for node in message.nodes)
+    return NODE_STATE_BYTES * len(message.nodes) + variable + len(message.user_state)
+
+
+def _send_nothing(failure: Failure) -> bytes:
+    failure.trap(GossipChatError)
+    return b""

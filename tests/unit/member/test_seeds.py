@@ -52,6 +52,7 @@ class Harness(Clock):
             request_join=lambda request: self.attempts.append(request.address),
             is_live_at=lambda address: address in self.live,
             has_peers=lambda: bool(self.live),
+            random=lambda: 0.0,
         )
         Deferred.fromCoroutine(self.seeds.keep_trying("db1", 1))
         names = dict.fromkeys(remembered, NodeName("member"))
@@ -347,3 +348,27 @@ def test_host_on_two_networks_advertises_the_address_that_routes_to_members(
             advertised.member_contacted(host)
 
     assert changes == ([] if is_configured else expected_changes)
+
+
+def test_newcomers_that_were_refused_together_retry_at_different_times() -> None:
+    clock = Clock()
+    for _ in range(20):
+        seeds = Seeds(
+            reactor=clock,
+            resolve=lambda host, port: succeed([A]),
+            request_join=lambda request: None,
+            is_live_at=lambda address: False,
+            has_peers=lambda: False,
+        )
+        Deferred.fromCoroutine(seeds.keep_trying("db1", 1))
+
+    times = {call.getTime() for call in clock.getDelayedCalls()}
+    assert len(times) == 20
+    assert max(times) <= MIN_RETRY_DELAY
+
+
+def test_seed_is_not_asked_again_for_as_long_as_its_list_is_arriving() -> None:
+    harness = Harness([A])
+    harness.seeds.is_receiving_list = lambda: True
+
+    assert harness.retry(10) == []

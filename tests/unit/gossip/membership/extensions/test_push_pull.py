@@ -23,6 +23,7 @@ from gossipchat.gossip.membership.events import (
     UserEventReceived,
 )
 from gossipchat.gossip.membership.extensions.push_pull import (
+    LISTS_FOR_NEWCOMERS,
     LONG_STALL,
     MAX_CATCH_UPS,
     MEMBERS_CHECKED_PER_STEP,
@@ -32,11 +33,14 @@ from gossipchat.gossip.membership.extensions.push_pull import (
 from gossipchat.gossip.membership.swim.probe import MAX_BACKGROUND_PROBES
 from gossipchat.gossip.wire import serf as wire
 from gossipchat.gossip.wire.memberlist import (
+    BUSY,
+    LARGE_PUSH_PULL_MEMBERS,
     NO_NAME,
     Ack,
     Alive,
     Err,
     Message,
+    NodeState,
     Ping,
     PushPull,
     State,
@@ -356,7 +360,7 @@ def test_push_pull_is_dropped_while_the_work_queue_is_full() -> None:
     assert effects.counters() == ["dropped.push_pull_limit"]
     effects = join(node, PushPull(join=True, nodes=(), user_state=huge_state))
     (failure,) = effects.notified(events.JoinFailed)
-    assert "busy merging" in failure.reason
+    assert "this node is busy" in failure.reason
 
     # An empty queue accepts a push/pull of any size.
     node.advance(0)
@@ -658,3 +662,51 @@ def test_member_that_refutes_or_dies_while_it_waits_for_a_probe_is_skipped() -> 
     effects = node.receive(*(Ack(ping.seq_no) for ping in pings))
 
     assert [ping.node for ping in effects.sent(Ping)] == [silent]
+
+
+def ask_to_join(seed: Harness, newcomer: NodeState) -> b.Effects:
+    request = PushPull(join=True, nodes=(newcomer,))
+    return seed.handle(events.StreamReceived("stream", newcomer.address, request))
+
+
+def seed_that_is_merging_a_large_list() -> Harness:
+    seed = Harness().start()
+    names = b.numbered_names(LARGE_PUSH_PULL_MEMBERS + 1)
+    join(seed, PushPull(join=True, nodes=tuple(map(b.listed, names))))
+    return seed
+
+
+def test_seed_refuses_newcomers_while_it_has_only_a_part_of_the_list() -> None:
+    seed = seed_that_is_merging_a_large_list()
+
+    assert ask_to_join(seed, b.listed(EVE)) == [
+        events.RespondOnStream("stream", Err(BUSY))
+    ]
+
+    seed.advance(0)
+    response = response_in(ask_to_join(seed, b.listed(EVE)))
+    assert len(response.nodes) > LARGE_PUSH_PULL_MEMBERS
+
+
+def test_newcomers_of_one_moment_share_a_list_and_a_later_one_sees_them_all() -> None:
+    seed = seed_that_is_merging_a_large_list()
+    seed.advance(0)
+    names = [f"new{number}" for number in range(20)]
+
+    responses = [response_in(ask_to_join(seed, b.listed(name))) for name in names]
+    seed.advance(1 / LISTS_FOR_NEWCOMERS.per_second)
+    later = response_in(ask_to_join(seed, b.listed(EVE)))
+
+    assert len(set(map(id, responses))) == LISTS_FOR_NEWCOMERS.burst
+    assert {node.name for node in later.nodes} >= set(names)
+
+
+def test_shared_list_does_not_hide_that_a_newcomers_name_has_just_been_taken() -> None:
+    seed = seed_that_is_merging_a_large_list()
+    seed.advance(0)
+    for name in ("a", "b", "c", "d", EVE):
+        ask_to_join(seed, b.listed(name))
+
+    twin = replace(b.listed(EVE), address=b.address_of(BOB))
+
+    assert b.listed(EVE) in response_in(ask_to_join(seed, twin)).nodes
