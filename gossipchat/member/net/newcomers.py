@@ -7,16 +7,11 @@ response to make room for the next. A request therefore waits, before any work i
 for it, until there is room for its response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING
 
 from gossipchat.gossip.wire.memberlist import PushPull
 from gossipchat.gossip.wire.streams import encode_stream
-
-if TYPE_CHECKING:
-    from gossipchat.member.net.connections import NetContext, TcpConnection
+from gossipchat.member.net.connections import NetContext, TcpConnection
 
 MAX_WAIT = 5.0
 """Seconds after which a waiting request is refused. A Serf agent allows ten seconds for

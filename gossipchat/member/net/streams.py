@@ -27,7 +27,7 @@ from gossipchat.gossip.wire.memberlist import (
 )
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.net.connections import NetContext, TcpConnection
-from gossipchat.member.net.newcomers import MAX_WAIT
+from gossipchat.member.net.newcomers import MAX_WAIT, Newcomers
 
 LARGE_STREAM_BYTES = 65_536
 """Size from which an incoming stream counts as large. Decoding it can take 0.1 s."""
@@ -127,15 +127,16 @@ class MessageStream(TcpConnection):
 
     # --- Incoming streams -------------------------------------------------------------
 
-    def accept(self) -> Self:
+    def accept(self, newcomers: Newcomers) -> Self:
         """
         Wait for the peer's request and emit it as ``StreamReceived``.
 
-        A request to join first waits for its turn (see ``newcomers``).
+        A request to join first waits for its turn among the ``newcomers``.
 
         The event's ``stream`` is this object. The event handler must call ``respond``
         before it returns, or the stream is closed without a response.
         """
+        self._newcomers = newcomers
         self.net.connection_quota.acquire(self)
         timeout = self.net.config.stream_timeout
         timed_out = StalledError(f"stream still incomplete after {timeout:g} s")
@@ -181,15 +182,15 @@ class MessageStream(TcpConnection):
     def _handle_request(self, message: Message) -> None:
         if not isinstance(message, PushPull) or not message.join:
             self._answer(message)
-        elif self.net.newcomers.is_full:
+        elif self._newcomers.is_full:
             self._refuse_join()
         else:
             self.net.stream_bytes_quota.acquire(self, _size_of(message))
             self.set_timer(MAX_WAIT, self._refuse_join)
-            self.net.newcomers.add(self, partial(self._answer_join, message))
+            self._newcomers.add(self, partial(self._answer_join, message))
 
     def _refuse_join(self) -> None:
-        self.net.newcomers.remove(self)
+        self._newcomers.remove(self)
         self.respond(Err(error=BUSY))
 
     def _answer_join(self, request: PushPull) -> None:
@@ -234,7 +235,8 @@ class MessageStream(TcpConnection):
         # the queue with large responses.
         self._message_to_encode = None
         super().unregister()
-        self.net.newcomers.remove(self)
+        if not self._dialed:
+            self._newcomers.remove(self)
 
     def connectionMade(self) -> None:
         """Send the request if this is an outgoing stream."""
@@ -318,7 +320,7 @@ class MessageStream(TcpConnection):
         if message is None:
             return b""
         if isinstance(message, PushPull) and message.join and not self._dialed:
-            return self.net.newcomers.encode(message)
+            return self._newcomers.encode(message)
         return encode_stream(
             message, self.net.keyring, self.net.label, is_response=not self._dialed
         )
