@@ -116,17 +116,17 @@ def test_full_disk_rejects_writes_until_space_is_freed(small_disk: Path) -> None
         assert len(store.texts()) == batch.last
 
 
-def test_store_that_has_filled_its_disk_can_be_opened_again(small_disk: Path) -> None:
+def test_store_opens_repeatedly_on_a_disk_that_stays_full(small_disk: Path) -> None:
     with open_store(small_disk / "chat.db") as store:
-        with pytest.raises(StoreError, match="is full"):
-            while True:
-                store.put(store.ann.compose([make_entry()] * 64), is_local=True)
-        texts = store.texts()
+        store.put(store.ann.compose([make_entry()]), is_local=True)
 
-        for _ in range(3):
+        for number in range(10):
+            store.raw.close()
+            filler = small_disk / f"filler-{number}"
+            filler.write_bytes(bytes(shutil.disk_usage(small_disk).free))
             store.restart()
 
-        assert store.texts() == texts
+        assert len(store.texts()) == 1
 
 
 def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
