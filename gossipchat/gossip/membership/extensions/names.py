@@ -49,7 +49,10 @@ from gossipchat.gossip.membership.extensions.check_pings import (
 )
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, verified_key
 from gossipchat.gossip.membership.serf import queries
-from gossipchat.gossip.membership.serf.intents import broadcast_prune
+from gossipchat.gossip.membership.serf.intents import (
+    broadcast_prune,
+    repeat_intent_to_leave,
+)
 from gossipchat.gossip.membership.swim.refutation import (
     raise_incarnation,
     spread_own_claim,
@@ -329,6 +332,8 @@ def _resolve_conflict(state: MembershipState, rival: Alive, now: float) -> list[
             " data directory"
         )
         return state.warn_once(state.local.name, message, NAME_CONFLICT)
+    if state.local.is_leaving:
+        return []  # The rival is probably our successor, which waits for the name.
     if now - state.names.claimed_at < NEWCOMER_PERIOD:
         return _switch_to_fallback_name(state, rival, now)
     return queries.start_name_vote(state, rival, now)
@@ -353,6 +358,7 @@ def _switch_to_fallback_name(
     return [
         *_rename(state, new_name, identity_tag, now),
         Notify(WarningRaised(member=rival.node, message=message, kind=NAME_CONFLICT)),
+        *repeat_intent_to_leave(state),
         *raise_incarnation(state),
         *apply_alive(state, rival, now),
         _schedule_reclaim(state),
@@ -366,7 +372,7 @@ def _schedule_reclaim(state: MembershipState) -> Effect:
 
 def _try_to_reclaim_name(state: MembershipState, now: float) -> list[Effect]:
     name = state.names.preferred_name
-    if name is None or state.has_left:
+    if name is None or state.has_left or state.local.is_leaving:
         return []
     owner = state.members.get(name)
     if owner is None:
@@ -384,7 +390,7 @@ def _try_to_reclaim_name(state: MembershipState, now: float) -> list[Effect]:
 def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
     """Switch back to our preferred name, and ask the cluster to forget the fallback."""
     name = state.names.preferred_name
-    if name is None or state.has_left:
+    if name is None or state.has_left or state.local.is_leaving:
         return []
     state.names.preferred_name = None
 

@@ -52,13 +52,24 @@ def test_live_member_is_shown_a_leave_from_a_push_pull_at_once(
     assert effects.serf_sent(LeaveIntent) == [LEAVE]
 
 
+def test_long_drain_draws_no_packets_besides_the_probes() -> None:
+    node = node_with_bob()
+    node.receive(b.serf(LEAVE))
+
+    effects = node.advance(20)
+
+    assert len(effects.sent(Ping)) == len(node_with_bob().advance(20).sent(Ping))
+    assert node.membership.is_leaving(BOB)
+
+
 @pytest.mark.parametrize("has_left", [False, True])
 def test_member_is_shown_its_leave_until_it_has_left_or_refuted(has_left: bool) -> None:
     node = node_with_bob()
     node.receive(b.serf(LEAVE))
-    assert node.membership.is_leaving(BOB)
-    assert not node.advance(1.9).serf_sent(LeaveIntent)
-    assert node.advance(5).serf_sent(LeaveIntent) == [LEAVE] * 3
+    effects = node.advance(7)
+    probes = effects.sent(Ping, to=BOB)
+    assert probes
+    assert effects.serf_sent(LeaveIntent) == [LEAVE] * len(probes)
     assert node.membership.is_leaving(BOB)
 
     node.receive(dead(BOB, by=BOB) if has_left else b.serf(JoinIntent(6, BOB)))
