@@ -63,8 +63,9 @@ class ReadingAndWritingTests(KeyValueTestCase):
         self.assertEqual(copy.items("flags/b"), [("flags/b", b"on")])
         self.assertEqual(copy.get("flags/a", "default"), b"")
         self.assertEqual(copy.get("other", "default"), "default")
+        self.assertEqual(store.get("flags/b"), b"on")
         with self.raises(UsageError, "has stopped"):
-            store.get("flags/a")
+            await store.put("flags/a", b"late")
 
     async def test_watch_and_callback_get_values_changes_and_expiry(self) -> None:
         member, store = await self.open_store("alice")

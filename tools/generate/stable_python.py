@@ -147,8 +147,8 @@ def _result_of(function: Callable[..., Any]) -> str:
     # Whether an operation is written as a coroutine makes no difference to its caller.
     if inspect.iscoroutinefunction(original):
         return f"outcome of {result}"
-    if result.startswith("Deferred["):
-        return f"outcome of {result.removeprefix('Deferred[').removesuffix(']')}"
+    if result.startswith(("Deferred[", "Outcome[")):
+        return f"outcome of {result.partition('[')[2].removesuffix(']')}"
     return result
 
 
