@@ -49,12 +49,19 @@ class Deploy(NamedTuple):
     killed: frozenset[int]
     """The workers that are killed. The others leave."""
     slots: Sequence[int]
+    is_slow: bool = False
+    """Whether the workers first drain, until every member is right."""
 
     @classmethod
     def draw(cls, rng: Random, size: int) -> Self:
         slots = rng.sample(range(size), rng.choice([size, size, size // 2]))
         killed = rng.sample(slots, rng.choice([0, 0, 1, len(slots)]))
-        return cls(is_joint=rng.random() < 0.5, killed=frozenset(killed), slots=slots)
+        return cls(
+            is_joint=rng.random() < 0.5,
+            killed=frozenset(killed),
+            slots=slots,
+            is_slow=rng.random() < 0.5,
+        )
 
 
 class Run(Struct, frozen=True):
@@ -92,6 +99,10 @@ class Fleet(ABC):
         """Stop those of the workers that are running, then start all at once."""
 
     @abstractmethod
+    def drain(self, slots: Sequence[int]) -> list[str]:
+        """Have workers announce their leave and keep running. Return their names."""
+
+    @abstractmethod
     def views(self) -> list[View]:
         """Return the view of the seed and of each worker."""
 
@@ -104,20 +115,31 @@ class Fleet(ABC):
         self.release += 1
         groups = [deploy.slots] if deploy.is_joint else [[n] for n in deploy.slots]
         for slots in groups:
+            if deploy.is_slow:
+                self.assert_right(deploy)
+                self.assert_right(deploy, draining=self.drain(slots))
             self.restart(slots, deploy.killed)
-        is_right = self.wait_until(lambda: not self.mistakes())
-        assert is_right, f"release {self.release}, {deploy}: {self.mistakes()}"
+        self.assert_right(deploy)
+
+    def assert_right(self, when: object, draining: Sequence[str] = ()) -> None:
+        """Assert that every member is right in time, including those that drain."""
+        is_right = self.wait_until(lambda: not self.mistakes(draining))
+        assert is_right, f"release {self.release}, {when}: {self.mistakes(draining)}"
 
     def deploy_all(self) -> None:
         """Start or gracefully restart all of the workers together."""
         self.deploy(Deploy(is_joint=True, killed=frozenset(), slots=range(self.size)))
 
-    def mistakes(self) -> list[str]:
+    def mistakes(self, draining: Sequence[str] = ()) -> list[str]:
         """Describe each way in which a member's view differs from the truth."""
         views = self.views()
-        running = {view.name: view.live[view.name] for view in views}
+        running = {
+            view.name: view.live[view.name]
+            for view in views
+            if view.name not in draining
+        }
         workers = running.keys() - {SEED}
-        owners = [owner_of(job, workers) for job in JOBS]
+        owners = [owner_of(job, workers) for job in JOBS if workers]
         if self.style.has_agent:
             running[AGENT] = Run(key="", release="")
         keys = {name: run.key for name, run in running.items()}

@@ -48,6 +48,13 @@ class RealFleet(Fleet):
         self._workers |= successors
         self._start(list(successors.values()))
 
+    def drain(self, slots: Sequence[int]) -> list[str]:
+        workers = [self._workers[slot] for slot in slots]
+        for worker in workers:
+            worker.signal(signal.SIGUSR1)
+            worker.signal(signal.SIGTERM)
+        return [_latest_view(worker).name for worker in workers]
+
     def views(self) -> list[View]:
         return [_latest_view(each) for each in (self._seed, *self._workers.values())]
 

@@ -2,6 +2,7 @@
 A program that joins a cluster on SIGUSR1, and prints its view whenever that changes.
 
 Its arguments are the options of ``Cluster``, the workers' tags and the jobs, in JSON.
+After another SIGUSR1, it drains on the first SIGTERM, and exits only on the second.
 """
 
 import json
@@ -41,6 +42,19 @@ def main() -> None:
     cluster = Cluster(**options)
     cluster.subscribe(record)
     cluster.start().joined()
+    try:
+        print_views(cluster, joined, worker_tags, jobs)
+    finally:
+        if signal.SIGUSR1 in signal.sigpending():
+            print_views(cluster, joined, worker_tags, jobs)
+
+
+def print_views(
+    cluster: Cluster,
+    joined: dict[str, str],
+    worker_tags: dict[str, str],
+    jobs: list[str],
+) -> None:
     printed = None
     while True:
         try:
@@ -49,7 +63,7 @@ def main() -> None:
             owners = []
         view = {**describe_members(cluster), "joined": joined.copy(), "owners": owners}
         if view != printed:
-            print(json.dumps(view))
+            sys.stdout.write(json.dumps(view) + "\n")
             printed = view
         time.sleep(POLL_INTERVAL)
 

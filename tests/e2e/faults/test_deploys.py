@@ -13,12 +13,13 @@ pytestmark = [pytest.mark.processes, pytest.mark.promise("restarts")]
 PODS = Style(has_names=True, has_data=False, has_fixed_ports=False, has_agent=False)
 
 
-def test_members_agree_after_a_joint_leave_and_a_rolling_kill(lab: Lab) -> None:
+def test_members_agree_after_a_joint_leave_a_kill_and_a_slow_drain(lab: Lab) -> None:
     fleet = RealFleet(lab, PODS._replace(has_agent=True), size=2)
     fleet.deploy_all()
 
     fleet.deploy_all()
     fleet.deploy(Deploy(is_joint=False, killed=frozenset({0}), slots=[0]))
+    fleet.deploy(Deploy(is_joint=False, killed=frozenset(), slots=[1], is_slow=True))
 
 
 @pytest.mark.soak

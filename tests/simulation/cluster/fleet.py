@@ -78,7 +78,7 @@ class Program:
 
     def _as_seen(self, member: Member) -> Member:
         membership = self.node.running_peer.membership
-        if member.name != membership.name and membership.is_leaving(member.name):
+        if membership.is_leaving(member.name):
             return replace(member, status=Status.LEFT)
         return member
 
@@ -124,6 +124,17 @@ class SimulatedFleet(Fleet):
         for slot in slots:
             self.start_worker(slot)
             self.cluster.run(self._rng.uniform(0, spread / len(slots)))
+
+    def drain(self, slots: Sequence[int]) -> list[str]:
+        names: list[str] = []
+        for slot in slots:
+            node = self.workers[slot]
+            name = node.running_peer.membership.name
+            node.handle(events.AnnounceLeaveRequest())
+            self.programs[node.hostname].handle(events.LeaveIntentChanged(name))
+            names.append(name)
+        self.cluster.run(self._rng.choice([1, 10, 40]))
+        return names
 
     def start_worker(self, slot: int) -> None:
         """Start the next run of a worker."""
