@@ -16,7 +16,7 @@ from django.core.wsgi import get_wsgi_application
 from django.http import HttpRequest, JsonResponse
 from django.urls import path
 
-from gossipchat import Cluster
+from gossipchat import Cluster, RefusedError
 
 JOBS = [f"job-{number}" for number in range(100)]
 WORKER = {"role": "worker"}
@@ -25,13 +25,21 @@ settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
 cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
 
 
+def owners() -> dict[str, str]:
+    """Return each job's owner. There is none while the last workers are draining."""
+    try:
+        return {job: cluster.owner(job, WORKER) for job in JOBS}
+    except RefusedError:
+        return {}
+
+
 def jobs(request: HttpRequest) -> JsonResponse:
     """Report this worker's jobs, and the owner of every job as this worker sees it."""
     report = {
         "worker": cluster.name,
         "pid": os.getpid(),
         "jobs": [job for job in JOBS if cluster.owns(job, WORKER)],
-        "owners": {job: cluster.owner(job, WORKER) for job in JOBS},
+        "owners": owners(),
     }
     return JsonResponse(report)
 

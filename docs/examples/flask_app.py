@@ -12,13 +12,21 @@ import os
 
 from flask import Flask
 
-from gossipchat import Cluster
+from gossipchat import Cluster, RefusedError
 
 JOBS = [f"job-{number}" for number in range(100)]
 WORKER = {"role": "worker"}
 
 app = Flask(__name__)
 cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
+
+
+def owners() -> dict[str, str]:
+    """Return each job's owner. There is none while the last workers are draining."""
+    try:
+        return {job: cluster.owner(job, WORKER) for job in JOBS}
+    except RefusedError:
+        return {}
 
 
 @app.get("/jobs")
@@ -29,5 +37,5 @@ def jobs() -> dict[str, object]:
         "worker": cluster.name,
         "pid": os.getpid(),
         "jobs": [job for job in JOBS if cluster.owns(job, WORKER)],
-        "owners": {job: cluster.owner(job, WORKER) for job in JOBS},
+        "owners": owners(),
     }

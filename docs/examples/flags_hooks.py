@@ -1,0 +1,22 @@
+"""A gunicorn configuration that keeps a worker from serving until it has its flags."""
+
+from typing import Any
+
+
+def post_worker_init(worker: Any) -> None:
+    """Load the flags, however long that takes, unless the worker is told to stop."""
+    from feature_flags import load_flags
+    from flags_wsgi import app, cluster
+
+    from gossipchat import WaitTimeoutError, leave_on_sigterm
+
+    cluster.start()
+    leave_on_sigterm()
+    while worker.alive:
+        worker.notify()  # gunicorn replaces a worker that is silent for too long.
+        try:
+            app.config["STORE"] = load_flags(cluster, timeout=5).result()
+            return
+        except WaitTimeoutError as error:
+            # An exception from this hook would make gunicorn stop all of its workers.
+            worker.log.warning("%s; still waiting", error)
