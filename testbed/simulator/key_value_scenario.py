@@ -68,6 +68,7 @@ def run_key_value_scenario(seed: int, steps: int = 150) -> None:
     for _ in range(steps):
         scenario.step()
     scenario.finish()
+    scenario.outlast_leases()
 
 
 class _Model:
@@ -307,6 +308,17 @@ class _Scenario:
             assert store.is_loaded, f"{node.hostname} has not loaded the store"
             assert store.is_flushed, f"{node.hostname} cannot flush"
             assert not store.machine.stuck_since(node.moment.now)
+
+    def outlast_leases(self) -> None:
+        """Check that the surviving runs keep their keys as more time passes."""
+        for node in self._nodes:
+            self._register(node)
+        for skip_ms in (0, *SKIPS_MS):
+            for node in self._nodes:
+                node.clock_offset_ms += skip_ms
+            self._cluster.run(3)
+            for node in self._nodes:
+                self._model.check_registrations(node.store.values())
 
     def _start(self, node: SimulatedNode) -> None:
         seeds = [name for name in ("n0", "n1") if name != node.hostname]
