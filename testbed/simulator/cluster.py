@@ -77,7 +77,7 @@ from gossipchat.gossip.routing.events import Reachable, SendIfRoom
 from gossipchat.gossip.routing.machine import Routing
 from gossipchat.gossip.routing.transfers import TransferRoutes
 from gossipchat.gossip.wire.keyring import KeyRing, format_key
-from gossipchat.gossip.wire.memberlist import Message
+from gossipchat.gossip.wire.memberlist import Message, PushPull
 from gossipchat.gossip.wire.packets import PacketCodec
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.peer import Effect, Event, Peer
@@ -95,6 +95,7 @@ from testbed.simulator.disk import SimulatedDisk, StoredRules
 from testbed.simulator.encryption import encryption_key_for, seal_with
 from testbed.simulator.files import SimulatedFiles
 from testbed.simulator.host import Host, Process, Reply, Traffic
+from testbed.simulator.joining import SimulatedJoins
 from testbed.simulator.key_value import SimulatedStore
 from testbed.simulator.links import SimulatedLinks
 from testbed.simulator.network import Network, NetworkConditions
@@ -106,13 +107,6 @@ from testbed.simulator.work import work_for_effect, work_for_event
 
 EPOCH_MS = 1_790_000_000_000
 """The wall-clock time at virtual second 0, in Unix milliseconds."""
-
-INITIAL_JOIN_RETRY_DELAY = 0.5
-"""Seconds until a join is first retried. The delay doubles with each attempt."""
-
-MAX_JOIN_RETRY_DELAY = 15.0
-
-MAX_JOIN_RETRY_DELAY_WHEN_ALONE = 4.0
 
 DIAL_RETRY_DELAY = 1.0
 """Seconds between attempts to connect to a host that does not respond."""
@@ -299,15 +293,7 @@ class SimulatedCluster:
         self._nodes_by_address[node.site, node.address] = node
         node.store.set_seeds({self.nodes[seed].address for seed in seeds})
         node.start(silent=silent)
-        through_seeds = [
-            membership.JoinClusterRequest(self.nodes[seed].address) for seed in seeds
-        ]
-        through_stored = [
-            membership.JoinClusterRequest(member.address, expected=member.name)
-            for member in node.disk.members.values()
-            if not member.address.is_relayed
-        ]
-        _join(node, through_seeds, through_stored, INITIAL_JOIN_RETRY_DELAY)
+        node.joins.start([self.nodes[seed].address for seed in seeds])
         return node
 
     def add_node(self, name: str, hostname: str, secret: str = "") -> SimulatedNode:
@@ -476,6 +462,11 @@ class SimulatedCluster:
         self.record_action("partition_one_way", source, target)
         self.network.partition_one_way(source, target)
 
+    def drop_inbound(self, name: str) -> None:
+        """Silently drop all traffic to a node, which can still send."""
+        self.record_action("drop_inbound", name)
+        self.network.drop_inbound(name, sources=self.nodes.keys() - {name})
+
     def reject(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Partition two groups of nodes with a firewall that refuses connections."""
         side = list(side)
@@ -640,6 +631,7 @@ class SimulatedNode(Process):
         cpu: The host's CPU, or None if the node's work takes no time.
         files: The node's attachments.
         store: The node's key-value store.
+        joins: The current process's attempts to join the cluster.
         key_file: The contents of the keyring file, which is loaded at startup.
         team_file: The stored state of the node's team, or None if it has no team.
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
@@ -651,6 +643,7 @@ class SimulatedNode(Process):
         refusals: The reason for each rejected request, by request ID.
         responses: The responses to all other requests, oldest first.
         counters: The totals of the node's ``Count`` effects.
+        lists_received: The number of member lists that have arrived on streams.
     """
 
     def __init__(
@@ -679,6 +672,7 @@ class SimulatedNode(Process):
         self.disk = SimulatedDisk()
         self.files = SimulatedFiles(self, cluster.links)
         self.store = SimulatedStore(self)
+        self.joins = SimulatedJoins(self)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
@@ -697,6 +691,7 @@ class SimulatedNode(Process):
         self.refusals: dict[Hashable, str] = {}
         self.responses: list[RequestCompleted | membership.QueryReplyReceived] = []
         self.counters: Counter[str] = Counter()
+        self.lists_received = 0
 
         self._disk_busy_until = 0.0
         self._staged_team: TeamRevision | None = None
@@ -859,6 +854,7 @@ class SimulatedNode(Process):
         self.cluster.links.power_restored(self)
         self.cluster.links.power_restored(self.files)
         self.peer = peer
+        self.joins = SimulatedJoins(self)
         if self.cluster.kv_config is not None and team is None:
             self.store.start(peer, self.cluster.kv_config)
         self.has_left = False
@@ -1142,6 +1138,7 @@ class SimulatedNode(Process):
         elif isinstance(event, ReplicasChanged):
             self.files.replicas[event.file] = event.replicas
         elif isinstance(event, membership.Joined | membership.JoinFailed):
+            self.joins.join_finished(event)
             self.store.seed_tried(event.address)
         cluster = self.cluster
         cluster.notifications.append((cluster.scheduler.now, self.name, event))
@@ -1347,7 +1344,9 @@ class SimulatedNode(Process):
     def _decode_stream(self, data: bytes, *, is_response: bool) -> Message:
         reader = StreamReader(self.keyring, self.cluster.label, is_response=is_response)
         reader.feed(data)
-        return reader.finish()
+        message = reader.finish()
+        self.lists_received += isinstance(message, PushPull)
+        return message
 
     # --- Effects on links -------------------------------------------------------------
 
@@ -1474,34 +1473,6 @@ def _nth_address(number: int) -> Address:
 
 def _nth_router(number: int) -> str:
     return f"198.19.{number >> 8}.{number & 255}"
-
-
-def _join(
-    node: SimulatedNode,
-    seeds: list[membership.JoinClusterRequest],
-    stored: list[membership.JoinClusterRequest],
-    retry_delay: float,
-) -> None:
-    """
-    Try to join a cluster, and retry with backoff, as ``node.member.seeds`` does.
-
-    A seed is tried whenever it is not listed as alive. Members that were loaded from
-    disk are only tried until the node has found another live member.
-    """
-    members = node.running_peer.membership.members()
-    alive = {member.address for member in members if member.status is Status.ALIVE}
-    is_alone = len(alive) <= 1
-    # A node behind NAT is listed under its relayed address instead.
-    alive.add(node.address)
-    candidates = seeds + stored if is_alone else seeds
-    is_our_turn = node.running_peer.membership.is_our_turn_to_retry
-    for request in candidates:
-        if request.address not in alive and is_our_turn(request.address):
-            node.handle(request)
-    if candidates:
-        limit = MAX_JOIN_RETRY_DELAY_WHEN_ALONE if is_alone else MAX_JOIN_RETRY_DELAY
-        next_delay = min(limit, 2 * retry_delay)
-        node.call_later(retry_delay, partial(_join, node, seeds, stored, next_delay))
 
 
 def _fill_member_lists(nodes: Sequence[SimulatedNode], now: float) -> None:
