@@ -1,6 +1,9 @@
 """Tests for the benchmarks that measure how costs grow with the cluster."""
 
 import json
+import os
+import subprocess
+import sys
 from collections.abc import Sequence
 from dataclasses import asdict
 from math import inf
@@ -12,8 +15,9 @@ from bench import scale
 from bench.harness.cluster import ProcessCluster
 from bench.harness.members import Member
 from bench.harness.results import save_results
-from bench.harness.systems import GOSSIPCHAT, System
+from bench.harness.systems import GOSSIPCHAT, REPOSITORY_ROOT, System
 from bench.real.scale import ScaleResult, Trial, format_report
+from bench.simulated.scale import METRICS, summarize
 from testbed.network.config import NetworkConfig
 
 
@@ -62,24 +66,30 @@ def test_combined_runs_show_medians_and_timeouts_and_the_latest_of_each_column(
     assert "| Each partition | 0.50, 0.10, 0.20 | timeout, 2.00, timeout |" in report
 
 
-def test_scale_benchmark_simulates_startup() -> None:
-    metrics = scale.simulate(scale.Job(scenario="start", size=12, seed=0, idle_time=1))
-
-    assert 0 < metrics["half_joined"] <= metrics["joined"] < inf
-    assert metrics["false_positives"] == 0
-
-
 @pytest.mark.full
-def test_scale_benchmark_simulates_failures_and_the_recovery_from_a_partition() -> None:
-    job = scale.Job(scenario="faults", size=9, seed=0, idle_time=1)
+def test_simulated_scenarios_report_every_metric_and_do_not_affect_each_other(
+    tmp_path: Path,
+) -> None:
+    def run(*args: str) -> dict[str, dict[str, float]]:
+        # The benchmark forks, which is not safe among the threads of other tests.
+        subprocess.run(
+            [sys.executable, "-m", "bench.scale", "--sizes=9", "--seconds=1", *args],
+            cwd=REPOSITORY_ROOT,
+            env={**os.environ, "BENCH_RESULTS": str(tmp_path)},
+            check=True,
+        )
+        (result,) = json.loads((tmp_path / "scale.json").read_text("utf-8"))["runs"]
+        return dict(result["scenarios"])
 
-    metrics = scale.simulate(job)
+    metrics = summarize(run())
 
-    assert 0 < metrics["partition_healed"] < metrics["partition_detected"] < inf
-    assert metrics["detection_datagrams"] > 0
-    assert 0 < metrics["killed"] < metrics["vanished"] < inf
-    assert metrics["heal_frames"] > 0
-    assert metrics["false_positives"] == 0
+    assert metrics.keys() == METRICS.keys()
+    assert metrics.pop("false_deaths") == metrics.pop("revivals") == 0
+    assert all(0 < value < inf for value in metrics.values())
+    assert metrics["partition_healed"] < metrics["partition_detected"]
+    assert metrics["killed"] < metrics["vanished"]
+    alone = summarize(run("--scenarios=partition"))
+    assert alone["heal_kilobytes"] == metrics["heal_kilobytes"]
 
 
 @pytest.mark.processes
