@@ -6,7 +6,8 @@ Sizes are computed exactly, so a packet never exceeds its budget.
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterable, Sequence
 from math import ceil, log10
 from typing import NamedTuple
 
@@ -191,6 +192,7 @@ class Broadcasts:
         self.queries = BroadcastQueue(MAX_QUEUE_LENGTH)
         self.events = BroadcastQueue(MAX_QUEUE_LENGTH)
         self._queues = (self.claims, self.intents, self.queries, self.events)
+        self._turns = 0
 
     def __bool__(self) -> bool:
         """Return whether any message is waiting to be sent."""
@@ -236,15 +238,35 @@ class Broadcasts:
 
     def fill(self, *first: bytes) -> tuple[bytes, ...]:
         """Return the given messages, plus as much gossip as fits in the packet."""
+        return self._fill(first, self._queues)
+
+    def fill_in_turn(self, *first: bytes) -> tuple[bytes, ...]:
+        """
+        Fill a packet like ``fill``, but let the queues take turns at choosing first.
+
+        Thousands of claims take minutes to gossip. In memberlist's strict order, a
+        query would time out behind them, and events and intents would wait as long.
+        """
+        waiting = deque(queue for queue in self._queues if queue)
+        waiting.rotate(self._turns)
+        self._turns += 1
+        return self._fill(first, waiting)
+
+    def _fill(
+        self, first: Sequence[bytes], queues: Iterable[BroadcastQueue]
+    ) -> tuple[bytes, ...]:
         parts = list(first)
-        for queue in self._queues:
-            if queue:
-                parts += queue.take(
-                    room=self._room_after(parts),
-                    max_messages=MAX_PARTS - len(parts),
-                    max_transmits=self._max_transmits(),
-                )
-        return tuple(parts)
+        taken = {}
+        for queue in filter(None, queues):
+            taken[queue] = queue.take(
+                room=self._room_after(parts),
+                max_messages=MAX_PARTS - len(parts),
+                max_transmits=self._max_transmits(),
+            )
+            parts += taken[queue]
+        # The receiver should learn of a member before it reads that member's intent.
+        in_order = (body for queue in self._queues for body in taken.get(queue, ()))
+        return (*first, *in_order)
 
     def _max_transmits(self) -> int:
         """Return how many times to send a message so that it reaches all members."""

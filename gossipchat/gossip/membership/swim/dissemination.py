@@ -61,7 +61,7 @@ def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
     recipients = _choose_recipients(state, state.config.gossip_nodes)
     for member in recipients:
         guard = state.address_guard(member, now)
-        parts = state.broadcasts.fill(*guard)
+        parts = state.broadcasts.fill_in_turn(*guard)
         if len(parts) > len(guard):
             crc = member.supports_checksums
             effects.append(SendPacket(to=member.address, parts=parts, crc=crc))

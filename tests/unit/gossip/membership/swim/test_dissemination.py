@@ -176,3 +176,17 @@ def test_gossip_packet_is_filled_exactly_up_to_its_size_limit(
     parts = broadcasts.fill(*map(bytes, first_lengths))
 
     assert [len(part) for part in parts] == first_lengths + taken_lengths
+
+
+def test_backlog_of_claims_holds_up_no_other_kind_of_gossip() -> None:
+    node = Harness(NO_PROBES_CONFIG).start(*b.numbered_names(200))
+    broadcasts = node.membership.state.broadcasts
+    intent, query, event = (letter * 1000 for letter in (b"i", b"q", b"e"))
+    broadcasts.intents.put(intent)
+    broadcasts.queries.put(query)
+    broadcasts.events.put(event)
+
+    packets = node.advance(0.4).of(SendPacket)
+
+    sent = {part for packet in packets for part in packet.parts}
+    assert sent > {intent, query, event}
