@@ -208,7 +208,7 @@ class Seeds(Struct):
             for address in others:
                 if self.is_live_at(address):
                     self._update_warning(seed, addresses, error=None)
-                elif self.is_our_turn(address):
+                elif seed in self._untried or self.is_our_turn(address):
                     self.join(address)
             if seed in self._untried:
                 self._untried.remove(seed)

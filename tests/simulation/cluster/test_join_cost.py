@@ -1,7 +1,8 @@
 """Count what a join makes the other members do."""
 
-from gossipchat.gossip.membership.events import PersistMember
+from gossipchat.gossip.membership.events import Joined, PersistMember
 from gossipchat.member.peer import Effect
+from gossipchat.member.seeds import REMEMBERED_PER_ATTEMPT
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 
@@ -24,3 +25,15 @@ def test_restart_through_several_members_spreads_only_one_join_intent() -> None:
     assert cluster.membership_converged()
     # The member's return is saved with the time of its leave, and then of its join.
     assert len(saved_ltimes) <= 2
+
+
+def test_restarted_node_joins_through_only_a_few_remembered_members() -> None:
+    cluster = SimulatedCluster(1)
+    cluster.start_converged(8, with_chat=False)
+    cluster.crash("n7")
+
+    cluster.start("n7")
+    cluster.run(2)
+
+    assert cluster.membership_converged()
+    assert len(cluster.notifications_of(Joined)) == REMEMBERED_PER_ATTEMPT

@@ -12,8 +12,10 @@ from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
+from gossipchat.gossip.effects import LinkLost
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
@@ -119,6 +121,16 @@ def measure_life_cycle(size: int) -> dict[str, int]:
     # The ack carries a digest of the member list, which has just changed.
     ping = Ping(seq_no=1, node=node.name, source_node=name_of(0))
     work["pings"] = measure_event(node, packet(ping))
+
+    member = node.member(name_of(size - 1))
+    assert member is not None
+    assert member.key is not None
+    link_lost = LinkLost(member.key, reason=None)
+    membership = node.running_peer.membership
+    work["loses its link"] = count_lines(lambda: membership.handle(link_lost, now=0.0))
+    node.handle(packet(Suspect(1, node=name_of(0), by=name_of(1))))
+    ping = replace(ping, source=alive(0).address)
+    work["pings as a suspect"] = measure_event(node, packet(ping))
     return work
 
 

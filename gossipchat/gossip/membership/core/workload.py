@@ -73,11 +73,11 @@ class Pace(Struct):
         lag = self.lag * exp((self.stalled_at - now) / LAG_DECAY_TIME)
         return min(1 + lag, MAX_SLOWDOWN)
 
-    def allows(self, limit: Limit, now: float) -> bool:
+    def allows(self, limit: Limit, now: float, amount: float = 1.0) -> bool:
         """Return whether optional work may be done now, and count it if so."""
         if self.wait(limit, now) > 0:
             return False
-        self.count(limit, now)
+        self.count(limit, now, amount)
         return True
 
     def count(self, limit: Limit, now: float, amount: float = 1.0) -> None:

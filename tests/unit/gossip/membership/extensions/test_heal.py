@@ -489,17 +489,23 @@ def test_stored_members_are_restored_in_order_up_to_max_members() -> None:
     assert node.membership.names() == ["me", "n0", "n1", "n2", "n3"]
 
 
-def test_only_a_few_nodes_retry_a_seed_that_was_lost_with_a_group() -> None:
+def test_every_node_of_a_small_cluster_retries_a_lost_seed() -> None:
+    membership = node_with_bob_dead(*b.numbered_names(15)).membership
+
+    assert all(membership.is_our_turn_to_retry(b.address_of(BOB)) for _ in range(100))
+
+
+def test_only_a_few_nodes_retry_a_seed_and_fewer_if_it_was_lost_with_a_group() -> None:
     names = b.numbered_names(60)
     node = node_with_bob_dead(*names)
 
     def count_retries() -> int:
         seed = b.address_of(BOB)
-        return sum(node.membership.is_our_turn_to_retry(seed) for _ in range(100))
+        return sum(node.membership.is_our_turn_to_retry(seed) for _ in range(1000))
 
-    assert count_retries() == 100
+    assert 200 < count_retries() < 350
     node.receive(*(dead(name, by=ME) for name in names[:10]))
-    assert 0 < count_retries() < 25
+    assert 0 < count_retries() < 150
 
 
 def test_stranger_ignores_the_gossip_of_a_node_that_has_just_woken_up() -> None:

@@ -1,7 +1,13 @@
 """Tests for a large partition that ends while a node is still detecting it."""
 
+import pytest
+
+from gossipchat.base.types import batched
+from gossipchat.gossip.effects import SendOverLinks
 from gossipchat.gossip.membership.events import Status
-from gossipchat.gossip.wire.frames import ClaimKind
+from gossipchat.gossip.membership.extensions.claims import HEALS
+from gossipchat.gossip.membership.extensions.flood import short_alive
+from gossipchat.gossip.wire.frames import MAX_CLAIMS, ClaimKind, Claims
 from gossipchat.gossip.wire.memberlist import Ack, Ping
 from tests.unit.gossip.membership import builders as b
 from tests.unit.gossip.membership.builders import BOB, EVE, Effects, Harness
@@ -72,3 +78,33 @@ def test_ping_from_a_dead_member_is_no_contact_until_the_member_acks() -> None:
     assert "heals.contacts" not in effects.counters()
     [ping] = effects.sent(Ping, to=FAR_SIDE[0])
     assert "heals.contacts" in node.receive(Ack(ping.seq_no)).counters()
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("suspects", "is_forwarded"), [(6, True), (40, False)])
+def test_large_cluster_does_not_take_a_few_failures_for_a_partition(
+    suspects: int, is_forwarded: bool
+) -> None:
+    """A ping from one suspect must not hold up the detection of unrelated ones."""
+    node = Harness(CONFIG).start().add_nodes(BOB, EVE, *b.numbered_names(1000))
+    node.advance(60)
+    node.link_to(BOB, EVE)
+    report(node, ClaimKind.SUSPECT, *FAR_SIDE[:suspects])
+
+    receive_ping_from_far_side(node)
+
+    assert bool(node.advance(1).flooded(to=BOB)) == is_forwarded
+
+
+@pytest.mark.full
+def test_heal_is_forwarded_at_once_however_many_frames_it_takes() -> None:
+    names = b.numbered_names((HEALS.burst + 1) * MAX_CLAIMS)
+    node = Harness(CONFIG).start().add_nodes(BOB, EVE, *names).link_to(BOB, EVE)
+    members = node.membership.state.members.named(names)
+
+    for chunk in batched(members, MAX_CLAIMS):
+        claims = tuple(short_alive(member, incarnation=2) for member in chunk)
+        frame = Claims(short_claims=claims, is_heal=True)
+        effects = node.receive_frame(b.key_of(EVE), frame)
+
+        assert [each.frame for each in effects.of(SendOverLinks)] == [frame]
