@@ -77,7 +77,7 @@ from gossipchat.gossip.routing.events import Reachable, SendIfRoom
 from gossipchat.gossip.routing.machine import Routing
 from gossipchat.gossip.routing.transfers import TransferRoutes
 from gossipchat.gossip.wire.keyring import KeyRing, format_key
-from gossipchat.gossip.wire.memberlist import Message, PushPull
+from gossipchat.gossip.wire.memberlist import BUSY, Err, Message, PushPull
 from gossipchat.gossip.wire.packets import PacketCodec
 from gossipchat.gossip.wire.streams import StreamReader, encode_stream
 from gossipchat.member.peer import Effect, Event, Peer
@@ -1074,6 +1074,10 @@ class SimulatedNode(Process):
         except DecodeError as exc:
             self._report_invalid_input(sender, exc)
         else:
+            is_join = isinstance(request, PushPull) and request.join
+            if is_join and not self.joins.admit_newcomer():
+                respond(Err(error=BUSY))
+                return
             # The stream's ID is opaque to the state machine, which passes it back in
             # ``RespondOnStream``. The callback can therefore serve as the ID.
             self.handle(membership.StreamReceived(respond, sender, request))

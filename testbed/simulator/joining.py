@@ -5,20 +5,31 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterator, Sequence
 from functools import partial
+from random import Random
 from typing import TYPE_CHECKING
 
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.membership.events import JoinClusterRequest, Joined, JoinFailed
 from gossipchat.gossip.wire.memberlist import NO_NAME
+from gossipchat.member.net.config import NetConfig
+from gossipchat.member.net.newcomers import CONNECTION_SHARE
 from gossipchat.member.seeds import (
     MAX_RETRY_DELAY,
     MAX_RETRY_DELAY_WHEN_ALONE,
     MIN_RETRY_DELAY,
     REMEMBERED_PER_ATTEMPT,
+    RETRY_JITTER,
 )
 
 if TYPE_CHECKING:
     from testbed.simulator.cluster import SimulatedNode
+
+MAX_NEWCOMERS = int(CONNECTION_SHARE * NetConfig().max_unauthenticated_connections)
+"""Number of requests to join that a node takes at a time. It refuses any others."""
+
+SERVING_TIME = 0.1
+"""Seconds for which each of those requests counts. This is an estimate, and does not
+delay the response."""
 
 
 class SimulatedJoins:
@@ -34,6 +45,9 @@ class SimulatedJoins:
         self._has_joined = False
         self._started_at: dict[Address, float] = {}
         """When each join that is still in progress began."""
+        self._admitted_at: deque[float] = deque(maxlen=MAX_NEWCOMERS)
+        process = f"{node.cluster.seed}/{node.hostname}/{node.host.generation}"
+        self._rng = Random(f"{process}/joins")
 
     def start(self, seeds: Sequence[Address]) -> None:
         """Start trying the seeds, and the members on the node's disk."""
@@ -57,6 +71,15 @@ class SimulatedJoins:
         """Record the result of a join."""
         self._started_at.pop(result.address, None)
         self._has_joined |= isinstance(result, Joined)
+
+    def admit_newcomer(self) -> bool:
+        """Return whether there is room for another node's request to join."""
+        now = self._node.cluster.scheduler.now
+        recent = self._admitted_at
+        if len(recent) == MAX_NEWCOMERS and now < recent[0] + SERVING_TIME:
+            return False
+        recent.append(now)
+        return True
 
     def _try_seed(
         self, seed: Address, delays: Iterator[float], *, is_first: bool = False
@@ -106,5 +129,8 @@ class SimulatedJoins:
         while True:
             is_alone = members.live_count == 1
             limit = MAX_RETRY_DELAY_WHEN_ALONE if is_alone else MAX_RETRY_DELAY
-            yield limit if self._has_joined else min(delay, limit)
+            if self._has_joined:
+                yield limit
+            else:
+                yield min(delay, limit) * (1 - RETRY_JITTER * self._rng.random())
             delay = min(MAX_RETRY_DELAY, 2 * delay)

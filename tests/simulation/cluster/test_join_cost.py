@@ -1,9 +1,12 @@
 """Count what a join makes the other members do."""
 
-from gossipchat.gossip.membership.events import Joined, PersistMember
+import pytest
+
+from gossipchat.gossip.membership.events import Joined, JoinFailed, PersistMember
 from gossipchat.member.peer import Effect
 from gossipchat.member.seeds import REMEMBERED_PER_ATTEMPT
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.joining import MAX_NEWCOMERS
 
 
 def test_restart_through_several_members_spreads_only_one_join_intent() -> None:
@@ -37,3 +40,21 @@ def test_restarted_node_joins_through_only_a_few_remembered_members() -> None:
 
     assert cluster.membership_converged()
     assert len(cluster.notifications_of(Joined)) == REMEMBERED_PER_ATTEMPT
+
+
+@pytest.mark.full
+def test_newcomers_that_a_seed_refuses_retry_at_different_times_and_join() -> None:
+    cluster = SimulatedCluster(1)
+    cluster.membership_only = True
+    cluster.start("seed")
+    excess = 8
+    for number in range(MAX_NEWCOMERS + excess):
+        cluster.start(f"n{number}", seeds=["seed"])
+
+    cluster.run(0.7)
+
+    refused = {name for _, name, _ in cluster.notifications_of(JoinFailed)}
+    joins = cluster.notifications_of(Joined)
+    times = [time for time, name, _ in joins if name in refused]
+    assert len(times) == excess
+    assert max(times) - min(times) > 0.1
