@@ -154,6 +154,11 @@ class AnsweringSide:
             self._count_wait()
         self._checked_at = now
 
+    def excuse_silence(self) -> None:
+        """Keep a warning up for longer, because questions could not reach this node."""
+        if self.is_warning:
+            self._question_age = min(self._question_age, MAX_QUESTION_AGE)
+
     def end(self) -> None:
         """Stop waiting, because we lack none of the member's entries."""
         self.state = Answering.IDLE
