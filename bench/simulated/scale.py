@@ -87,13 +87,11 @@ def simulate(job: Job) -> dict[str, Metrics]:
     # visit all of them.
     gc.disable()
     try:
-        trial = _Trial(job)
-        if "start" in job.scenarios:
-            results["start"] = _in_fork(partial(trial.run, "start"))
-        others = [name for name in job.scenarios if name != "start"]
-        if others:
-            results["build"] = trial.build()
-        for name in others:
+        quiet = _Trial(job)
+        if job.scenarios != ("start",):
+            results["build"] = quiet.build()
+        for name in job.scenarios:
+            trial = _Trial(job) if name == "start" else quiet
             results[name] = _in_fork(partial(trial.run, name))
     finally:
         gc.enable()
