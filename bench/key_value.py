@@ -14,7 +14,7 @@ The parts are:
     writes    One or more tasks write those keys, and wait for each acknowledgment.
               The rate includes the time until a second node has the last write.
     watch     The time from the start of a write until the watchers on all three nodes
-              have it. There are 20 ms between writes.
+              have it. There are 50 ms between writes.
     owners    The time from a program's failure until the watchers on all three nodes
               have seen its key go. The program is a fourth member with an owned value,
               or a client with etcd's shortest lease. It is killed, or its host seems to
@@ -26,6 +26,7 @@ The parts are:
     churn     Memory and disk use while new keys with a ttl of one second come and go.
     idle      The busiest member's CPU use, without and with 1,000 idle owned keys.
 
+The first three parts are repeated on new clusters, and their tables have the medians.
 The last three parts measure only gossipchat. Making the million changes takes minutes,
 so lower --changes for a quicker run.
 
@@ -57,15 +58,15 @@ from bench.harness.kv_client import TIMEOUT, WORKING_SET
 from bench.harness.kv_stores import GOSSIPCHAT, STORES, Node, Store, start_member
 from bench.harness.progress import ProgressBar
 from bench.harness.results import markdown_table, print_report, save_results
-from bench.harness.stats import group_by, percentile
+from bench.harness.stats import group_by, median_row, percentile
 from bench.harness.usage import cpu_seconds, resident_bytes
 from bench.harness.vanishing import vanished
 from testbed.lab.waiting import wait_until
 from testbed.network.cleanup import exit_on_termination_signals
 from testbed.network.namespaces import namespaces_unavailable_reason
 
-WATCH_PAUSE = 0.02
-"""Seconds between watched writes, so that none waits behind another."""
+WATCH_PAUSE = 0.05
+"""Seconds between watched writes, so that each is a lone write."""
 
 IDLE_KEYS = 1000
 
@@ -89,6 +90,8 @@ class Part(NamedTuple):
     columns: dict[str, str]
     """The other headings, each with a template that is filled in from the row."""
     is_comparison: bool = True
+    is_repeated: bool = False
+    """Whether it runs several times, and its table has the medians."""
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -114,13 +117,16 @@ def measure(args: Namespace) -> Iterator[Row]:
     comparisons = [name for name in parts if PARTS[name].is_comparison]
     # The comparisons share a cluster, and the other parts each need an empty store.
     clusters = [(store, comparisons) for store in stores if comparisons]
+    # The stores take turns, because the machine's speed drifts.
+    repeated = [name for name in parts if PARTS[name].is_repeated]
+    clusters += [(store, repeated) for store in stores if repeated] * (args.runs - 1)
     if GOSSIPCHAT in stores:
         clusters += [(GOSSIPCHAT, [name]) for name in parts if name not in comparisons]
 
     progress = ProgressBar(stages=sum(len(names) for _, names in clusters))
     for store, names in clusters:
         with store.running() as nodes:
-            if names is comparisons:
+            if names[0] in comparisons:
                 nodes[0].client.call("fill", WORKING_SET, WORKING_SET)
             for name in names:
                 report_progress = progress.start_stage(f"{store.name} {name}")
@@ -136,7 +142,11 @@ def format_report(rows: Sequence[Row], stores: Sequence[Store]) -> str:
     for name, group in group_by(rows, lambda row: row["part"]).items():
         part = PARTS[name]
         templates = ["{store}: {label}", *part.columns.values()]
-        cells = [[template.format_map(row) for template in templates] for row in group]
+        runs = group_by(group, lambda row: (row["store"], row["label"]))
+        cells = [
+            [template.format_map(row) for template in templates]
+            for row in map(median_row, runs.values())
+        ]
         sections.append(markdown_table([part.subject, *part.columns], cells))
     for store in stores:
         if store.is_installed:
@@ -306,6 +316,7 @@ _LATENCY_COLUMNS = {"p50 (ms)": "{p50_ms:.2f}", "p99 (ms)": "{p99_ms:.2f}"}
 PARTS = {
     "reads": Part(
         measure=_reads,
+        is_repeated=True,
         subject="Reads",
         columns={
             "Per second": "{rate:,.0f}",
@@ -315,11 +326,13 @@ PARTS = {
     ),
     "writes": Part(
         measure=_writes,
+        is_repeated=True,
         subject="Writes",
         columns={"Per second": "{rate:,.0f}", **_LATENCY_COLUMNS},
     ),
     "watch": Part(
         measure=_watch,
+        is_repeated=True,
         subject="Until every watcher has a write",
         columns=_LATENCY_COLUMNS,
     ),
@@ -399,6 +412,7 @@ def parse_args(argv: Sequence[str] | None) -> Namespace:
         help="seconds of each measurement in the 'idle' part (default: %(default)s)",
     )
     for flag, default, description in (
+        ("--runs", 3, "runs of the 'reads', 'writes' and 'watch' parts"),
         ("--owners", 5, "programs that fail in each way, one after another"),
         ("--keys", 10_000, "keys in the 'load' part"),
         ("--changes", 1_000_000, "changes in the 'load' part"),

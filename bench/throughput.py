@@ -9,11 +9,13 @@ The workloads are:
     all      Random members send at increasing rates. A rate is sustained if every
              member has every message, in order, within 2 s of the last send. The
              benchmark stops after two rates that are not sustained.
-    loop     On three library members, one or more threads send 200 bytes and wait for
-             each acknowledgment. Then one thread keeps many calls in flight, and
-             finally one member asks the owner of a key. The same loops run on Redis
-             Streams (two replicas, every write synced) and on NATS JetStream (three
-             replicas), if they and their Python clients are installed.
+    loop     A library member sends 200 bytes at a time to subscribers on two others:
+             from threads that wait for each acknowledgment, with many calls in flight,
+             with many messages in one call, and beside a thread that computes. Finally
+             it asks the owner of a key. The same loops run on Redis Streams (two
+             replicas, every write synced) and on NATS JetStream (three replicas), if
+             they and their Python clients are installed. There, the sender uses the
+             leader, and each of the other servers has a subscriber.
              This workload always uses loopback, and has a result file of its own.
 
 In the first three workloads, each message is 64 bytes long and is timed from the
@@ -55,7 +57,7 @@ from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import SERF, System
 from bench.harness.workload import NO_RATE_LIMIT, WorkloadResult, run_workload, warm_up
-from bench.real.broadcast_loop import Loop, format_loops, measure_loops
+from bench.real.broadcast_loop import Kind, Loop, format_loops, measure_loops
 from testbed.network.config import NetworkConfig
 
 FIXED_RATE_WORKLOADS = ("light", "single", "all")
@@ -196,10 +198,16 @@ def _run_loops(args: Namespace) -> tuple[list[Row], str]:
     if "loop" not in args.workloads:
         return [], ""
     systems = options.selected_systems(args)
-    loops = [*map(Loop, args.senders), Loop(args.in_flight, is_pipelined=True)]
-    results = list(measure_loops(systems, loops, args.loop_seconds))
-    rows = [asdict(result) for result in results]
-    report = format_loops(results)
+    loops = [
+        *(Loop(Kind.SENDERS, count) for count in args.senders),
+        Loop(Kind.IN_FLIGHT, args.in_flight),
+        Loop(Kind.BATCH, args.in_flight),
+        Loop(Kind.SENDERS, has_busy_thread=True),
+        Loop(Kind.BATCH, args.in_flight, has_busy_thread=True),
+        Loop(Kind.QUERIES),
+    ]
+    rows = list(measure_loops(systems, loops, args.loop_seconds, args.loop_runs))
+    report = format_loops(rows)
     save_results("throughput-loop", {"runs": rows}, report)
     return rows, report
 
@@ -386,7 +394,7 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         "--in-flight",
         type=options.integer(),
         default=512,
-        help="number of calls that one thread keeps in flight in the 'loop' workload"
+        help="number of messages in flight, or in one call, in the 'loop' workload"
         " (default: %(default)s)",
     )
     parser.add_argument(
@@ -394,6 +402,12 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         type=options.number(1),
         default=5.0,
         help="duration of each loop in the 'loop' workload (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--loop-runs",
+        type=options.integer(),
+        default=3,
+        help="number of runs of the 'loop' workload (default: %(default)s)",
     )
     parser.add_argument(
         "--seed",

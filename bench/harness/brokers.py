@@ -5,14 +5,11 @@ import shutil
 import socket
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager
-from functools import partial
+from collections.abc import Callable
+from contextlib import ExitStack
 from importlib.util import find_spec
 from pathlib import Path
-from typing import NamedTuple, TypeVar
-
-from bench.harness.library_member import PAYLOAD, Send, run_tasks, time_calls
+from typing import Any, NamedTuple, TypeVar
 
 T = TypeVar("T")
 
@@ -20,17 +17,9 @@ HOST = "127.0.0.1"
 
 SERVERS = 3
 
+STREAM = "stream"
+
 STARTUP_TIMEOUT = 60.0
-
-
-class BrokerClient(NamedTuple):
-    """The two ways to send to a running broker."""
-
-    connect: Callable[[], AbstractContextManager[Send]]
-    """Opens a connection for one thread."""
-    pipeline: Callable[[int, float], list[float]]
-    """Keeps a number of calls in flight on one connection for some seconds, and returns
-    each call's duration."""
 
 
 class Broker(NamedTuple):
@@ -39,8 +28,9 @@ class Broker(NamedTuple):
     name: str
     program: str
     client_module: str
-    start: Callable[[Path, ExitStack], BrokerClient]
-    """Starts the servers in a directory. They run until the stack is closed."""
+    start: Callable[[Path, ExitStack], list[int]]
+    """Starts the servers in a directory, and returns their ports with the leader's
+    first. They run until the stack is closed."""
 
     @property
     def is_installed(self) -> bool:
@@ -77,6 +67,13 @@ def start_nats_servers(home: Path, stack: ExitStack) -> dict[int, int]:
     return pids
 
 
+def nats_leader(stream_info: Any) -> int:
+    """Return the client port of a stream's leader, or raise ``TimeoutError``."""
+    if stream_info.cluster is None or not stream_info.cluster.leader:
+        raise TimeoutError("NATS has not elected a leader")
+    return int(stream_info.cluster.leader.removeprefix("n"))
+
+
 def free_ports(count: int) -> list[int]:
     """Return distinct ports that were free a moment ago."""
     with ExitStack() as stack:
@@ -98,7 +95,7 @@ def retry(attempt: Callable[[], T], error: type[Exception]) -> T:
             time.sleep(0.2)
 
 
-def _start_redis(home: Path, stack: ExitStack) -> BrokerClient:
+def _start_redis(home: Path, stack: ExitStack) -> list[int]:
     import redis
 
     primary, *replicas = free_ports(SERVERS)
@@ -119,55 +116,25 @@ def _start_redis(home: Path, stack: ExitStack) -> BrokerClient:
             if client.wait(len(replicas), 1000) != len(replicas):
                 raise TimeoutError("the replicas have not caught up")
 
-    @contextmanager
-    def connect() -> Iterator[Send]:
-        with redis.Redis(HOST, primary, protocol=2) as client:
-            yield partial(client.xadd, "stream", {"payload": PAYLOAD})
-
-    def pipeline(calls: int, seconds: float) -> list[float]:
-        with redis.Redis(HOST, primary, protocol=2) as client:
-
-            def send_batch() -> None:
-                batch = client.pipeline(transaction=False)
-                for _ in range(calls):
-                    batch.xadd("stream", {"payload": PAYLOAD})
-                batch.execute()
-
-            # Each call lasts as long as its batch.
-            return time_calls(send_batch, seconds) * calls
-
     retry(check_replicas, redis.RedisError)
-    return BrokerClient(connect, pipeline)
+    return [primary, *replicas]
 
 
-def _start_nats(home: Path, stack: ExitStack) -> BrokerClient:
+def _start_nats(home: Path, stack: ExitStack) -> list[int]:
     import nats
 
-    port = next(iter(start_nats_servers(home, stack)))
-    url = f"nats://{HOST}:{port}"
+    ports = list(start_nats_servers(home, stack))
 
-    async def create_stream() -> None:
-        socket.create_connection((HOST, port)).close()
-        async with await nats.connect(url) as connection:
-            await connection.jetstream().add_stream(
-                name="stream", subjects=["stream"], num_replicas=SERVERS
+    async def create_stream() -> int:
+        socket.create_connection((HOST, ports[0])).close()
+        async with await nats.connect(f"nats://{HOST}:{ports[0]}") as connection:
+            stream = await connection.jetstream().add_stream(
+                name=STREAM, subjects=[STREAM], num_replicas=SERVERS
             )
+        return nats_leader(stream)
 
-    @contextmanager
-    def connect() -> Iterator[Send]:
-        with asyncio.Runner() as runner:
-            connection = runner.run(nats.connect(url))
-            publish = partial(connection.jetstream().publish, "stream", PAYLOAD)
-            yield lambda: runner.get_loop().run_until_complete(publish())
-            runner.run(connection.close())
-
-    async def pipeline(calls: int, seconds: float) -> list[float]:
-        async with await nats.connect(url) as connection:
-            publish = partial(connection.jetstream().publish, "stream", PAYLOAD)
-            return await run_tasks(publish, calls, seconds)
-
-    retry(lambda: asyncio.run(create_stream()), nats.errors.Error)
-    return BrokerClient(connect, lambda *args: asyncio.run(pipeline(*args)))
+    leader = retry(lambda: asyncio.run(create_stream()), nats.errors.Error)
+    return sorted(ports, key=lambda port: port != leader)
 
 
 BROKERS = (

@@ -17,6 +17,7 @@ from bench.harness.brokers import (
     HOST,
     SERVERS,
     free_ports,
+    nats_leader,
     retry,
     spawn,
     start_nats_servers,
@@ -156,10 +157,7 @@ def _start_nats(home: Path, stack: ExitStack) -> list[Node]:
             bucket = await jetstream.create_key_value(
                 bucket=kv_client.BUCKET, replicas=SERVERS, direct=True
             )
-            cluster = (await bucket.status()).stream_info.cluster
-        if cluster is None or not cluster.leader:
-            raise TimeoutError("NATS has not elected a leader")
-        return int(cluster.leader.removeprefix("n"))
+            return nats_leader((await bucket.status()).stream_info)
 
     leader = retry(lambda: asyncio.run(create_bucket()), nats.errors.Error)
     return _connect_clients("nats", pids, leader, home, stack)

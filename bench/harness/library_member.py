@@ -4,42 +4,65 @@ A library member for the ``loop`` workload, which runs under any version's inter
 Usage: library_member.py DATA_DIR listen SEED
        library_member.py DATA_DIR send
 
-Each line of output is a JSON value. A listener reports what it has received after each
-loop. The sender first reports its address, and then carries out one command for each
-line of its input: ``threads COUNT SECONDS``, ``tasks COUNT SECONDS`` or
-``ask SECONDS``.
+Each line of input and output is a JSON value. A listener reports that it is ready, and
+then what it has received in each loop. The sender reports its address, and then follows
+``serve``. The brokers' clients use this module's loops too.
 """
 
 import asyncio
 import json
 import sys
+import threading
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import contextmanager, nullcontext
 from functools import partial
 
 from gossipchat import Cluster
 
 PAYLOAD = b"x" * 200
 
-END_TOPIC = "end"
+END = b"end"
+"""The payload that follows each loop."""
 
-Send = Callable[[], object]
-"""Sends ``PAYLOAD``, and returns once it has been acknowledged."""
+RunLoop = Callable[[int, float], list[float]]
+"""Sends a number of messages at a time for some seconds, and times each call."""
 
 
-def run_loops(
-    connect: Callable[[], AbstractContextManager[Send]], senders: int, seconds: float
+class Tally:
+    """Count a listener's messages, and report them at the end of each loop."""
+
+    def __init__(self) -> None:
+        self._count = 0
+
+    def add(self, payload: bytes) -> None:
+        """Take note of a message."""
+        if payload == END:
+            report({"count": self._count, "ended_at": time.monotonic()})
+            self._count = 0
+        else:
+            self._count += 1
+
+
+def serve(loops: Mapping[str, RunLoop], send_end: Callable[[], object]) -> None:
+    """Report the kinds of loop, and then run one for each line of input."""
+    report(list(loops))
+    for kind, count, seconds, has_busy_thread in map(json.loads, sys.stdin):
+        with _busy_thread() if has_busy_thread else nullcontext():
+            started_at = time.monotonic()
+            durations = loops[kind](count, seconds)
+            ended_at = time.monotonic()
+        send_end()
+        report({"durations": durations, "started_at": started_at, "ended_at": ended_at})
+
+
+def run_threads(
+    send: Callable[[], object], threads: int, seconds: float
 ) -> list[float]:
     """Send in a loop on each of several threads, and return each call's duration."""
-
-    def loop() -> list[float]:
-        with connect() as send:
-            return time_calls(send, seconds)
-
-    with ThreadPoolExecutor(senders) as pool:
-        loops = [pool.submit(loop) for _ in range(senders)]
+    with ThreadPoolExecutor(threads) as pool:
+        loops = [pool.submit(time_calls, send, seconds) for _ in range(threads)]
     return [duration for each in loops for duration in each.result()]
 
 
@@ -69,55 +92,64 @@ def time_calls(function: Callable[[], object], seconds: float) -> list[float]:
     return durations
 
 
+def report(value: object) -> None:
+    """Write a line of output."""
+    print(json.dumps(value), flush=True)
+
+
+@contextmanager
+def _busy_thread() -> Iterator[None]:
+    """Run Python code that gives up the GIL only when the interpreter demands it."""
+    done = threading.Event()
+
+    def compute() -> None:
+        while not done.is_set():
+            sum(range(100))
+
+    thread = threading.Thread(target=compute)
+    thread.start()
+    try:
+        yield
+    finally:
+        done.set()
+        thread.join()
+
+
 def _listen(data_dir: str, seed: str) -> None:
     with Cluster(seeds=[seed], data=data_dir, broadcasts=True) as cluster:
         cluster.answer("lookup", lambda _: PAYLOAD)
         cluster.joined()
-        broadcasts = cluster.broadcasts()
-        _report("ready")
-        count = 0
-        cpu_before = time.process_time()
+        broadcasts = cluster.broadcasts(since=0)
+        report("ready")
+        tally = Tally()
         for broadcast in broadcasts:
-            if broadcast.topic != END_TOPIC:
-                count += 1
-                continue
-            _report({"count": count, "cpu_s": time.process_time() - cpu_before})
-            count = 0
-            cpu_before = time.process_time()
+            tally.add(broadcast.payload)
 
 
 def _send(data_dir: str) -> None:
     with Cluster(data=data_dir, broadcasts=True) as cluster:
-        _report(str(cluster.address))
-        for command, *args in map(str.split, sys.stdin):
-            if command == "ask":
-                _report(_ask_owner(cluster, seconds=float(args[0])))
-            else:
-                _report(_broadcast(cluster, command, int(args[0]), float(args[1])))
+        report(str(cluster.address))
+        send = partial(cluster.broadcast, PAYLOAD)
+
+        def run_in_flight(count: int, seconds: float) -> list[float]:
+            return asyncio.run(run_tasks(send, count, seconds))
+
+        loops: dict[str, RunLoop] = {
+            "senders": partial(run_threads, send),
+            "in-flight": run_in_flight,
+            "queries": partial(_ask_owner, cluster),
+        }
+        serve(loops, send_end=partial(cluster.broadcast, END))
 
 
-def _broadcast(cluster: Cluster, kind: str, count: int, seconds: float) -> list[float]:
-    send = partial(cluster.broadcast, PAYLOAD)
-    if kind == "tasks":
-        durations = asyncio.run(run_tasks(send, count, seconds))
-    else:
-        durations = run_loops(lambda: nullcontext(send), count, seconds)
-    cluster.broadcast(b"", topic=END_TOPIC)
-    return durations
-
-
-def _ask_owner(cluster: Cluster, seconds: float) -> list[float]:
+def _ask_owner(cluster: Cluster, threads: int, seconds: float) -> list[float]:
     key = next(key for key in map(str, range(1000)) if not cluster.owns(key))
 
     def ask() -> None:
         replies = cluster.query("lookup", names=[cluster.owner(key)]).result()
         assert PAYLOAD in [reply.payload for reply in replies], replies
 
-    return time_calls(ask, seconds)
-
-
-def _report(value: object) -> None:
-    print(json.dumps(value), flush=True)
+    return run_threads(ask, threads, seconds)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,8 @@
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from math import ceil, inf
-from typing import TypeVar
+from statistics import median
+from typing import Any, TypeVar
 
 T = TypeVar("T")
 K = TypeVar("K", bound=Hashable)
@@ -14,6 +15,14 @@ def group_by(items: Iterable[T], key: Callable[[T], K]) -> dict[K, list[T]]:
     for item in items:
         groups.setdefault(key(item), []).append(item)
     return groups
+
+
+def median_row(runs: Sequence[dict[str, Any]]) -> dict[str, Any]:
+    """Combine the runs of a measurement, with the median of each float."""
+    return {
+        name: median(run[name] for run in runs) if isinstance(value, float) else value
+        for name, value in runs[0].items()
+    }
 
 
 def percentile(values: Sequence[float], fraction: float) -> float:

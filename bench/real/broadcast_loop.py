@@ -1,165 +1,180 @@
-"""Time senders that wait for each acknowledgment, on three nodes and on brokers."""
+"""Time a sender that feeds two subscribers, on three members and on brokers."""
 
 import json
 import subprocess
+import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, NamedTuple
 
-from bench.harness import library_member
+from bench.harness import broker_client, library_member
 from bench.harness.brokers import BROKERS, SERVERS, Broker, spawn
-from bench.harness.library_member import run_loops
-from bench.harness.results import markdown_table
-from bench.harness.stats import percentile
+from bench.harness.results import format_run_count, markdown_table
+from bench.harness.stats import group_by, median_row, percentile
 from bench.harness.systems import System
 
-SETTLE_TIME = 3.0
-"""Seconds before each loop, in which links open and earlier activity dies down."""
+SETTLE_TIME = 0.5
+"""Seconds before each loop, in which earlier activity dies down."""
 
-TABLE_HEADER = [
-    "System and workload",
-    "Calls per second",
-    "Call, p50 (ms)",
-    "Call, p99 (ms)",
-    "Drain time (s)",
-    "Listener's CPU per message (µs)",
-]
+COLUMNS = {
+    "System and workload": "{system}: {workload}",
+    "Acknowledged per second": "{rate:,.0f}",
+    "Delivered per second": "{delivery_rate:,.0f}",
+    "Call, p50 (ms)": "{p50_ms:.1f}",
+    "Call, p99 (ms)": "{p99_ms:.1f}",
+}
+
+Row = dict[str, Any]
+"""The measurements of one run of a loop."""
 
 
-@dataclass
-class LoopResult:
-    """The measurements of one loop."""
+class Kind(StrEnum):
+    """A way to send. A system skips those that its client does not have."""
 
-    system: str
-    workload: str
-    rate: float
-    p50_ms: float
-    p99_ms: float
-    drain_time: float | None = None
-    """Seconds from the last acknowledgment until both listeners had every message."""
-    listener_cpu_us: float | None = None
+    SENDERS = "senders"
+    """Each of several threads waits for one message at a time. NATS uses tasks."""
+    IN_FLIGHT = "in-flight"
+    """One thread keeps several calls in flight."""
+    BATCH = "batch"
+    """Each call sends several messages."""
+    QUERIES = "queries"
+    """A member asks the owner of a key. Subscribers get nothing."""
 
 
 @dataclass(frozen=True)
 class Loop:
-    """A number of senders, each of which has one call in flight."""
+    """A workload, which has ``count`` messages waiting for their acknowledgment."""
 
-    senders: int
-    is_pipelined: bool = False
-    """Whether they share one thread and one connection, instead of having their own."""
+    kind: Kind
+    count: int = 1
+    has_busy_thread: bool = False
+    """Whether another thread of the sender's program computes all the time."""
 
     @property
     def label(self) -> str:
         """The name of the workload in the table."""
-        if self.is_pipelined:
-            return f"{self.senders} in flight"
-        return "1 sender" if self.senders == 1 else f"{self.senders} senders"
+        label = {
+            Kind.SENDERS: "1 sender" if self.count == 1 else f"{self.count} senders",
+            Kind.IN_FLIGHT: f"{self.count} in flight",
+            Kind.BATCH: f"{self.count} in one call",
+            Kind.QUERIES: "asking an owner",
+        }[self.kind]
+        return f"{label}, beside a busy thread" if self.has_busy_thread else label
+
+
+class _Programs(NamedTuple):
+    sender: "subprocess.Popen[str]"
+    listeners: "list[subprocess.Popen[str]]"
+
+
+_Start = Callable[[Path, ExitStack], _Programs]
 
 
 def measure_loops(
-    systems: Sequence[System], loops: Sequence[Loop], seconds: float
-) -> Iterator[LoopResult]:
+    systems: Sequence[System], loops: Sequence[Loop], seconds: float, runs: int = 1
+) -> Iterator[Row]:
     """Measure some versions of gossipchat, and the brokers that are installed."""
+    starts: dict[str, _Start] = {}
     for system in systems:
         if system.is_gossipchat:
-            yield from _measure_library(system, loops, seconds)
+            starts[system.name] = partial(_start_members, system)
     for broker in BROKERS:
         if broker.is_installed:
-            yield from _measure_broker(broker, loops, seconds)
+            starts[broker.name] = partial(_start_clients, broker)
+    # The systems take turns, because the machine's speed drifts.
+    for _ in range(runs):
+        for name, start in starts.items():
+            for row in _measure_system(start, loops, seconds):
+                yield {"system": name, **row}
 
 
-def format_loops(results: Sequence[LoopResult]) -> str:
-    """Format a table of the loops, and name the brokers that were skipped."""
-    report = markdown_table(TABLE_HEADER, [_format_row(each) for each in results])
+def format_loops(rows: Sequence[Row]) -> str:
+    """Format a table of the loops' medians, and name the brokers that were skipped."""
+    groups = group_by(rows, lambda row: (row["system"], row["workload"])).values()
+    cells = [
+        [template.format_map(row) for template in COLUMNS.values()]
+        for row in map(median_row, groups)
+    ]
+    report = markdown_table(list(COLUMNS), cells)
+    report += (
+        f"\nEach figure is the median of {format_run_count(max(map(len, groups)))}."
+        " The rate of delivery includes the time until both subscribers have the last"
+        " message.\n"
+    )
     for broker in BROKERS:
         if not broker.is_installed:
             report += f"\nSkipped: {broker.program} or its Python client is missing.\n"
     return report
 
 
-def _measure_library(
-    system: System, loops: Sequence[Loop], seconds: float
-) -> Iterator[LoopResult]:
+def _start_members(system: System, home: Path, stack: ExitStack) -> _Programs:
+    program = (system.executable("python"), library_member.__file__)
+    sender = spawn(stack, *program, home / "sender", "send")
+    address = _read(sender)
+    listeners = [
+        spawn(stack, *program, home / str(number), "listen", address)
+        for number in range(SERVERS - 1)
+    ]
+    return _Programs(sender=sender, listeners=listeners)
+
+
+def _start_clients(broker: Broker, home: Path, stack: ExitStack) -> _Programs:
+    leader, *followers = broker.start(home, stack)
+    program = (sys.executable, "-m", broker_client.__name__, broker.client_module)
+    return _Programs(
+        sender=spawn(stack, *program, "send", leader),
+        listeners=[spawn(stack, *program, "listen", port) for port in followers],
+    )
+
+
+def _measure_system(
+    start: _Start, loops: Sequence[Loop], seconds: float
+) -> Iterator[Row]:
     with TemporaryDirectory() as home, ExitStack() as stack:
-        program = (system.executable("python"), library_member.__file__)
-        sender = spawn(stack, *program, Path(home, "sender"), "send")
-        address = _read(sender)
-        listeners = [
-            spawn(stack, *program, Path(home, str(number)), "listen", address)
-            for number in range(SERVERS - 1)
-        ]
-        for listener in listeners:
+        programs = start(Path(home), stack)
+        for listener in programs.listeners:
             _read(listener)
-        # An empty loop keeps the cost of starting out of the listeners' CPU time.
-        for process in (_command(sender, "threads 1 0"), *listeners):
-            _read(process)
-
+        kinds = _read(programs.sender)
+        # This opens every link and connection before anything counts.
+        _run_loop(programs, Loop(Kind.SENDERS), seconds=0.1)
         for loop in loops:
-            time.sleep(SETTLE_TIME)
-            kind = "tasks" if loop.is_pipelined else "threads"
-            durations = _read(_command(sender, f"{kind} {loop.senders} {seconds}"))
-            finished_at = time.monotonic()
-            received = [_read(listener) for listener in listeners]
-            result = _summarize(system.name, loop.label, durations, loop.senders)
-            result.drain_time = time.monotonic() - finished_at
-            assert all(each["count"] == len(durations) for each in received), received
-            cpu_s = max(each["cpu_s"] for each in received)
-            result.listener_cpu_us = 1e6 * cpu_s / len(durations)
-            yield result
-
-        durations = _read(_command(sender, f"ask {seconds}"))
-        yield _summarize(system.name, "asking an owner", durations, callers=1)
+            if loop.kind in kinds:
+                time.sleep(SETTLE_TIME)
+                yield _run_loop(programs, loop, seconds)
 
 
-def _measure_broker(
-    broker: Broker, loops: Sequence[Loop], seconds: float
-) -> Iterator[LoopResult]:
-    with TemporaryDirectory() as home, ExitStack() as stack:
-        client = broker.start(Path(home), stack)
-        for loop in loops:
-            time.sleep(SETTLE_TIME)
-            if loop.is_pipelined:
-                durations = client.pipeline(loop.senders, seconds)
-            else:
-                durations = run_loops(client.connect, loop.senders, seconds)
-            yield _summarize(broker.name, loop.label, durations, loop.senders)
+def _run_loop(programs: _Programs, loop: Loop, seconds: float) -> Row:
+    command = [loop.kind, loop.count, seconds, loop.has_busy_thread]
+    print(json.dumps(command), file=programs.sender.stdin, flush=True)
+    sent = _read(programs.sender)
+    received = [_read(listener) for listener in programs.listeners]
 
-
-def _command(process: "subprocess.Popen[str]", line: str) -> "subprocess.Popen[str]":
-    print(line, file=process.stdin, flush=True)
-    return process
+    durations = sent["durations"]
+    messages = len(durations) * (loop.count if loop.kind is Kind.BATCH else 1)
+    if loop.kind is Kind.QUERIES:
+        delivered_at = sent["ended_at"]
+    else:
+        assert all(each["count"] == messages for each in received), (messages, received)
+        # All processes share the monotonic clock.
+        delivered_at = max(each["ended_at"] for each in received)
+    return {
+        "workload": loop.label,
+        "rate": messages / (sent["ended_at"] - sent["started_at"]),
+        "delivery_rate": messages / (delivered_at - sent["started_at"]),
+        "p50_ms": 1000 * percentile(durations, 0.5),
+        "p99_ms": 1000 * percentile(durations, 0.99),
+    }
 
 
 def _read(process: "subprocess.Popen[str]") -> Any:
     assert process.stdout is not None
     line = process.stdout.readline()
     if not line:
-        raise RuntimeError("a member has exited; its error is printed above")
+        raise RuntimeError("a program has exited; its error is printed above")
     return json.loads(line)
-
-
-def _summarize(
-    system: str, workload: str, durations: Sequence[float], callers: int
-) -> LoopResult:
-    return LoopResult(
-        system=system,
-        workload=workload,
-        rate=len(durations) / (sum(durations) / callers),
-        p50_ms=1000 * percentile(durations, 0.5),
-        p99_ms=1000 * percentile(durations, 0.99),
-    )
-
-
-def _format_row(result: LoopResult) -> list[str]:
-    return [
-        f"{result.system}: {result.workload}",
-        f"{result.rate:.1f}" if result.rate < 10 else f"{result.rate:.0f}",
-        f"{result.p50_ms:.1f}",
-        f"{result.p99_ms:.1f}",
-        "-" if result.drain_time is None else f"{result.drain_time:.2f}",
-        "-" if result.listener_cpu_us is None else f"{result.listener_cpu_us:.0f}",
-    ]

@@ -4,19 +4,24 @@ import pytest
 
 from bench.harness.brokers import BROKERS
 from bench.harness.systems import GOSSIPCHAT
-from bench.real.broadcast_loop import Loop, format_loops, measure_loops
+from bench.real.broadcast_loop import Kind, Loop, format_loops, measure_loops
 
 pytestmark = pytest.mark.processes
 
 
-def test_threads_and_calls_in_flight_are_measured_on_every_system() -> None:
-    loops = [Loop(2), Loop(8, is_pipelined=True)]
+def test_every_system_feeds_its_subscribers_in_the_ways_that_it_can_send() -> None:
+    loops = [Loop(kind, 8) for kind in Kind]
+    loops.append(Loop(Kind.SENDERS, has_busy_thread=True))
 
-    results = list(measure_loops([GOSSIPCHAT], loops, seconds=0.2))
+    rows = list(measure_loops([GOSSIPCHAT], loops, seconds=0.2))
 
-    report = format_loops(results)
-    brokers = [broker.name for broker in BROKERS if broker.is_installed]
-    for name in (GOSSIPCHAT.name, *brokers):
-        assert f"| {name}: 2 senders |" in report
-        assert f"| {name}: 8 in flight |" in report
-    assert all(result.rate > 0 for result in results)
+    report = format_loops(rows)
+    expected = {GOSSIPCHAT.name: ["8 in flight", "asking an owner"]}
+    bursts = {"redis": "8 in one call", "nats": "8 in flight"}
+    for broker in BROKERS:
+        if broker.is_installed:
+            expected[broker.name] = [bursts[broker.client_module]]
+    for name, labels in expected.items():
+        for label in ("8 senders", "1 sender, beside a busy thread", *labels):
+            assert f"| {name}: {label} |" in report
+    assert all(row["rate"] >= row["delivery_rate"] > 0 for row in rows)

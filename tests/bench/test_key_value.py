@@ -7,7 +7,7 @@ from bench.key_value import Row, format_report, measure, parse_args
 
 pytestmark = pytest.mark.processes
 
-BRIEF = ("--seconds=0.2", "--settle=0", "--outage=0", "--writers=4")
+BRIEF = ("--seconds=0.2", "--settle=0", "--outage=0", "--writers=4", "--runs=1")
 
 
 def run(store: str, *options: str) -> list[Row]:
@@ -31,6 +31,14 @@ def test_store_is_measured_and_its_majority_is_really_cut_off(
     assert {row["part"] for row in rows} == {"reads", "writes", "watch", "cutoff"}
     outcomes = {row["label"]: row["outcome"] for row in rows if "outcome" in row}
     assert not outcomes[needs_others].startswith("succeeds")
+
+
+def test_table_has_the_median_of_the_runs() -> None:
+    row = {"part": "watch", "store": "etcd", "label": "5 writes", "p99_ms": 20.0}
+
+    report = format_report([{**row, "p50_ms": ms} for ms in (9.0, 2.0, 1.0)], [])
+
+    assert report.splitlines()[2:] == ["| etcd: 5 writes | 2.00 | 20.00 |"]
 
 
 def test_loading_and_churn_are_measured() -> None:
