@@ -672,7 +672,7 @@ class SimulatedNode(Process):
         self.disk = SimulatedDisk()
         self.files = SimulatedFiles(self, cluster.links)
         self.store = SimulatedStore(self)
-        self.joins = SimulatedJoins(self)
+        self.joins = SimulatedJoins(self, self.cluster.seed)
         self.key_file = cluster.keys
         self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
@@ -854,7 +854,7 @@ class SimulatedNode(Process):
         self.cluster.links.power_restored(self)
         self.cluster.links.power_restored(self.files)
         self.peer = peer
-        self.joins = SimulatedJoins(self)
+        self.joins = SimulatedJoins(self, self.cluster.seed)
         if self.cluster.kv_config is not None and team is None:
             self.store.start(peer, self.cluster.kv_config)
         self.has_left = False

@@ -6,13 +6,14 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from functools import partial
 from random import Random
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from gossipchat.base.types import Address, NodeName
 from gossipchat.gossip.membership.events import JoinClusterRequest, Joined, JoinFailed
 from gossipchat.gossip.wire.memberlist import NO_NAME
 from gossipchat.member.net.config import NetConfig
 from gossipchat.member.net.newcomers import CONNECTION_SHARE
+from gossipchat.member.peer import Event, Peer
 from gossipchat.member.seeds import (
     MAX_RETRY_DELAY,
     MAX_RETRY_DELAY_WHEN_ALONE,
@@ -20,9 +21,8 @@ from gossipchat.member.seeds import (
     REMEMBERED_PER_ATTEMPT,
     RETRY_JITTER,
 )
-
-if TYPE_CHECKING:
-    from testbed.simulator.cluster import SimulatedNode
+from testbed.simulator.disk import SimulatedDisk
+from testbed.simulator.host import Host
 
 MAX_NEWCOMERS = int(CONNECTION_SHARE * NetConfig().max_unauthenticated_connections)
 """Number of requests to join that a node takes at a time. It refuses any others."""
@@ -30,6 +30,18 @@ MAX_NEWCOMERS = int(CONNECTION_SHARE * NetConfig().max_unauthenticated_connectio
 SERVING_TIME = 0.1
 """Seconds for which each of those requests counts. This is an estimate, and does not
 delay the response."""
+
+
+class _Node(Protocol):
+    name: NodeName
+    address: Address
+    host: Host
+    disk: SimulatedDisk
+
+    @property
+    def running_peer(self) -> Peer: ...
+
+    def handle(self, event: Event) -> None: ...
 
 
 class SimulatedJoins:
@@ -40,13 +52,14 @@ class SimulatedJoins:
     are tried a few at a time, until a join succeeds.
     """
 
-    def __init__(self, node: SimulatedNode) -> None:
+    def __init__(self, node: _Node, random_seed: int) -> None:
         self._node = node
+        self._scheduler = node.host.network.scheduler
         self._has_joined = False
         self._started_at: dict[Address, float] = {}
         """When each join that is still in progress began."""
         self._admitted_at: deque[float] = deque(maxlen=MAX_NEWCOMERS)
-        process = f"{node.cluster.seed}/{node.hostname}/{node.host.generation}"
+        process = f"{random_seed}/{node.host.name}/{node.host.generation}"
         self._rng = Random(f"{process}/joins")
 
     def start(self, seeds: Sequence[Address]) -> None:
@@ -63,9 +76,9 @@ class SimulatedJoins:
     def assume_joined(self, seed: Address) -> None:
         """Continue as if the node had joined through a seed at some earlier time."""
         self._has_joined = True
-        delay = self._node.cluster.scheduler.rng.uniform(0, MAX_RETRY_DELAY)
+        delay = self._scheduler.rng.uniform(0, MAX_RETRY_DELAY)
         retry = partial(self._try_seed, seed, self._retry_delays())
-        self._node.call_later(delay, retry)
+        self._node.host.call_later(delay, retry)
 
     def join_finished(self, result: Joined | JoinFailed) -> None:
         """Record the result of a join."""
@@ -74,7 +87,7 @@ class SimulatedJoins:
 
     def admit_newcomer(self) -> bool:
         """Return whether there is room for another node's request to join."""
-        now = self._node.cluster.scheduler.now
+        now = self._scheduler.now
         recent = self._admitted_at
         if len(recent) == MAX_NEWCOMERS and now < recent[0] + SERVING_TIME:
             return False
@@ -87,7 +100,7 @@ class SimulatedJoins:
         is_our_turn = self._node.running_peer.membership.is_our_turn_to_retry
         if not self._is_live_at(seed) and (is_first or is_our_turn(seed)):
             self._join(seed, NO_NAME)
-        self._node.call_later(next(delays), partial(self._try_seed, seed, delays))
+        self._node.host.call_later(next(delays), partial(self._try_seed, seed, delays))
 
     def _try_remembered(
         self,
@@ -105,10 +118,10 @@ class SimulatedJoins:
                 self._join(address, expected)
         delay = MIN_RETRY_DELAY if untried > 0 else next(delays)
         retry = partial(self._try_remembered, members, untried, delays)
-        self._node.call_later(delay, retry)
+        self._node.host.call_later(delay, retry)
 
     def _join(self, address: Address, expected: NodeName) -> None:
-        now = self._node.cluster.scheduler.now
+        now = self._scheduler.now
         started_at = self._started_at.get(address)
         if started_at is None or now - started_at >= MAX_RETRY_DELAY:
             self._started_at[address] = now
@@ -119,9 +132,9 @@ class SimulatedJoins:
         peer = node.running_peer
         if address == node.address or peer.membership.has_live_member_at(address):
             return True
-        if not node.advertised_address.is_relayed:
+        if not peer.membership.state.local.address.is_relayed:
             return False
-        return peer.routing.has_live_member_at(address, node.cluster.scheduler.now)
+        return peer.routing.has_live_member_at(address, self._scheduler.now)
 
     def _retry_delays(self) -> Iterator[float]:
         members = self._node.running_peer.membership.state.members
