@@ -2,14 +2,15 @@
 
 from msgspec import Struct
 
+from gossipchat.base.broadcast_id import BroadcastId
 from gossipchat.base.stability import Stable, stable
-from gossipchat.base.types import AuthorKey, EntryId, NodeName
+from gossipchat.base.types import AuthorKey, NodeName
 
 
 class BroadcastMessage(Struct, frozen=True):
     """A message that a member sent with ``Cluster.broadcast``."""
 
-    id: Stable[EntryId]
+    id: Stable[BroadcastId]
     topic: Stable[str]
     payload: Stable[bytes]
     sender: Stable[NodeName | None]

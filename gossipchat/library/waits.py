@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable
 from functools import partial
 from math import inf
 
@@ -137,16 +137,15 @@ class Wait:
 
     # --- Flushing ---------------------------------------------------------------------
 
-    async def flush(self, unwritten: Set[object]) -> None:
+    async def flush(self, is_written: Callable[[], bool]) -> None:
         """
         Wait until other members have stored this member's broadcasts.
 
         Args:
-            unwritten: The broadcasts that are not on disk yet. Its owner updates it.
+            is_written: Returns whether they are on this member's disk.
         """
         self._failure = "no other member has confirmed every broadcast"
-        earlier = set(unwritten)
-        while not earlier.isdisjoint(unwritten):
+        while not is_written():
             await self._pause("some are not on this member's disk yet")
 
         ends = self._copies.unconfirmed()
@@ -169,7 +168,7 @@ class Wait:
             max(0, end.seq - self._copies.confirmed_up_to(end.feed)) for end in ends
         )
         neighbors = self._names(each.peer for each in self._replication.state.neighbors)
-        return f"still sending up to {count} of them to {neighbors}"
+        return f"still sending up to {count} log entries to {neighbors}"
 
     # --- Shared -----------------------------------------------------------------------
 

@@ -25,12 +25,14 @@ class SimulatedNews:
 
     Attributes:
         stream: The released messages. The first has news number 1.
+        broadcasts: The released entries that have broadcasts.
         history: The messages that were kept out of the stream as history.
         is_fetching_history: Whether the node is still waiting for some of its history.
     """
 
     def __init__(self, is_withheld: Callable[[EntryId, int], bool]) -> None:
         self.stream: list[ReleasedItem] = []
+        self.broadcasts: list[ReleasedItem] = []
         self.history: list[Item] = []
         self.is_fetching_history = False
         self._database = CopyableDatabase()
@@ -94,4 +96,7 @@ class SimulatedNews:
             )
         )
         self.stream += messages
+        self.broadcasts += [
+            each for each in released if each.item.kind is NewsKind.BROADCAST
+        ]
         return events.News(messages=numbered, has_waiting=has_waiting)

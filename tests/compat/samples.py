@@ -164,7 +164,7 @@ def build_samples() -> Iterator[Capture]:
     beacon = Beacon(key=ANNA, address=ADDRESS).encrypt(beacon_keys, label=b"")
     yield Capture.of("beacon", beacon, team_id=team_id)
 
-    body = msgpack.encode(BroadcastPayload(topic="deploys", payload=b"v2"))
+    body = msgpack.encode(BroadcastPayload(messages=(("deploys", b"v2"), ("", b"v3"))))
     entry = Entry(order_key=2, wall_ms=1, kind=EntryKind.BROADCAST, body=body)
     author = Author(Ed25519PrivateKey.from_private_bytes(2 * KEY), epoch=7)
     batch = author.compose([entry, entry, entry])

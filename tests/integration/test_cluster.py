@@ -259,8 +259,9 @@ class MessagingTests(IntegrationTestCase):
             "alice", broadcasts=True, data=self.make_directory()
         )
         without_chat = await self.start_member("without-chat", alice)
-        history = [b"\xff%d" % number for number in range(4 * PAGE_ENTRIES)]
-        await gatherResults([alice.broadcast(each, topic="news") for each in history])
+        history = [b"\xff%d" % number for number in range(16 * PAGE_ENTRIES)]
+        for start in range(0, len(history), 4):
+            await alice.broadcast_many(history[start : start + 4], topic="news")
 
         received: list[BroadcastMessage] = []
         bob = await self.start_member(

@@ -43,7 +43,7 @@ def send(team: InlineTeam, name: str, texts: str) -> None:
     """Send each letter both as a message and as a broadcast."""
     for text in texts:
         team[name].say(text)
-        request = BroadcastRequest(request_id=object(), topic="", payload=text.encode())
+        request = BroadcastRequest(request_id=object(), messages=(("", text.encode()),))
         team[name].driver.request(request)
         team.run()
 

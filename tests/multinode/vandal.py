@@ -94,7 +94,7 @@ class Vandal:
         self._forge(EntryKind.PERSON, statement.encode())
 
     def broadcast(self) -> None:
-        payload = BroadcastPayload(topic=WORD, payload=b"")
+        payload = BroadcastPayload(messages=((WORD, b""),))
         self._forge(EntryKind.BROADCAST, msgpack.encode(payload))
 
     def revoke(self) -> None:

@@ -17,7 +17,7 @@ from gossipchat.base.types import EntryId, room_name
 from gossipchat.chat.core.decoding import (
     build_direct_message,
     build_message,
-    decode_broadcast,
+    decode_broadcasts,
     decode_payload,
 )
 from gossipchat.chat.core.events import RoomRecord, StoredBatch, records_in
@@ -94,7 +94,7 @@ class _PartialBatch(Struct):
     incoming: IncomingBatch
     next_seq: int
     messages: list[ChatMessage] = field(default_factory=list)
-    broadcasts: list[int] = field(default_factory=list)
+    broadcasts: dict[int, int] = field(default_factory=dict)
     shared: list[HeldItem] = field(default_factory=list)
     account: AccountId = OWNER
     room_keys: list[SharedRoomKeys] = field(default_factory=list)
@@ -108,7 +108,7 @@ class _PartialBatch(Struct):
             batch=self.incoming.batch,
             messages=tuple(self.messages),
             records=self.incoming.records,
-            broadcasts=frozenset(self.broadcasts),
+            broadcasts=self.broadcasts,
             shared=tuple(self.shared),
             account=self.account,
             room_keys=tuple(self.room_keys),
@@ -229,8 +229,9 @@ class BatchDecoder:
             self._microseconds_left -= _markup_microseconds(message)
             current.messages.append(message)
         elif entry.kind == EntryKind.BROADCAST:
-            if decode_broadcast(id, entry):
-                current.broadcasts.append(id.seq)
+            if broadcasts := decode_broadcasts(entry):
+                current.broadcasts[id.seq] = len(broadcasts)
+                self._microseconds_left -= len(broadcasts)  # Each takes under 1 µs.
         elif entry.kind == EntryKind.HANDOVER:
             self._decode_handover(current, id, entry)
         elif entry.kind == EntryKind.ROOM_HISTORY:

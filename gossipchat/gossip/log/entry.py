@@ -36,6 +36,9 @@ MAX_ORDER_KEY = 2**64 - 1
 MAX_WALL_MS = 253_402_300_799_999
 """The last millisecond of the year 9999, which is the latest that datetime supports."""
 
+BROADCAST_KIND = "broadcast"
+"""The kind of entry that carries the library's broadcasts."""
+
 GENESIS = bytes(32)
 """The placeholder for the previous hash in the first batch of a feed."""
 

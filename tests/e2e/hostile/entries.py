@@ -340,7 +340,7 @@ class Attacker:
     def broadcast(self, size: int) -> bytes:
         """Return a library broadcast with a new topic."""
         payload = self.rng.randbytes(size)
-        return msgpack.encode(BroadcastPayload(topic=self._word(), payload=payload))
+        return msgpack.encode(BroadcastPayload(messages=((self._word(), payload),)))
 
     def direct_message(self, size: int) -> bytes:
         """Return a direct message that opens a new conversation with the target."""

@@ -249,7 +249,7 @@ def test_no_receipt_covers_a_decoded_batch_that_waits_for_its_write() -> None:
 
 def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
     ann = chat_node()
-    body = msgpack.encode({"topic": "t", "payload": b"hi"})
+    body = msgpack.encode({"messages": [["t", b"hi"]]})
     batch = Author(BOB, 1).compose([raw_entry(EntryKind.BROADCAST, body)])
     ann.receive_together(batch)
 

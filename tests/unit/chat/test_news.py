@@ -18,6 +18,7 @@ from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.store.messages.broadcasts import (
     FIRST_NEWS,
     MAX_PAGE_BYTES,
+    POSITION_STEP,
     read_broadcasts,
 )
 from gossipchat.store.messages.pages import (
@@ -55,7 +56,7 @@ def broadcast(node: Node, payloads: Iterable[str]) -> None:
     for payload in payloads:
         node.advance(1)
         request = BroadcastRequest(
-            request_id=payload, topic="", payload=payload.encode()
+            request_id=payload, messages=(("", payload.encode()),)
         )
         node.feed(request)
 
@@ -287,6 +288,52 @@ def test_corrupt_broadcast_ends_a_page_and_is_never_skipped() -> None:
     assert payloads(ann) == "a"
     with pytest.raises(StoreError, match="next broadcast is corrupt"):
         payloads(ann, after=before)
+
+
+def broadcast_together(node: Node, letters: str) -> None:
+    node.advance(1)
+    messages = tuple(("", letter.encode()) for letter in letters)
+    node.feed(BroadcastRequest(request_id=letters, messages=messages))
+
+
+def test_reader_resumes_after_any_broadcast_of_an_entry_that_had_to_wait() -> None:
+    ann, bob, _ = acquaintances()
+    broadcast_together(ann, "abc")
+    broadcast_together(ann, "def")
+    bob.receive(ann.batches()[-1:])
+    catch_up(bob, ann)
+    bob.advance(1)
+
+    page = read_broadcasts(bob.reader, 0).broadcasts
+
+    rests = [payloads(bob, each.position) for each in page]
+    assert rests == ["bcdef", "cdef", "def", "ef", "f", ""]
+    assert len({each.broadcast.id for each in page}) == 6
+    assert len({each.broadcast.id.entry for each in page}) == 2
+
+
+@pytest.mark.parametrize("offset", [1, -2, -2 * POSITION_STEP, 2 * POSITION_STEP])
+def test_number_near_the_positions_of_an_entry_is_not_a_position(offset: int) -> None:
+    ann = chat_node()
+    broadcast_together(ann, "abc")
+    middle = read_broadcasts(ann.reader, 0).broadcasts[1].position
+
+    with pytest.raises(PositionError, match="another member"):
+        payloads(ann, middle + offset)
+
+
+def test_reader_in_the_middle_of_an_expired_entry_is_told_and_can_go_on() -> None:
+    ann = chat_node()
+    broadcast_together(ann, "abc")
+    _, middle, last = read_broadcasts(ann.reader, 0).broadcasts
+    ann.trim()
+    broadcast_together(ann, "def")
+
+    with pytest.raises(PositionError, match="retention") as missing:
+        payloads(ann, middle.position)
+
+    assert payloads(ann, missing.value.position) == "def"
+    assert payloads(ann, last.position) == "def"
 
 
 def test_page_of_broadcasts_is_limited_in_size() -> None:

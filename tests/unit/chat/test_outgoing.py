@@ -316,20 +316,20 @@ def test_broadcast_is_delivered_once_everywhere_and_is_not_a_chat_message() -> N
     bob = chat_node("bob")
     for number in range(30):
         payload = bytes([number, 255])
-        ann.feed(events.BroadcastRequest(request_id=number, topic="t", payload=payload))
+        ann.feed(events.BroadcastRequest(request_id=number, messages=(("t", payload),)))
     catch_up(bob, ann)
 
     assert [each.payload[0] for each in broadcasts_on(bob)] == list(range(30))
     assert broadcasts_on(bob) == broadcasts_on(ann)
-    assert [each.id.seq for each in broadcasts_on(bob)] == [
-        *completed_seqs(ann).values()
+    assert [[each.id] for each in broadcasts_on(bob)] == [
+        completed.result for completed in of_type(RequestCompleted, ann.effects)
     ]
     assert ann.delivered == bob.delivered == []
 
 
 def test_oversized_broadcast_is_rejected() -> None:
     payload = bytes(MAX_TEXT_BYTES)
-    request = events.BroadcastRequest(request_id=1, topic="t", payload=payload)
+    request = events.BroadcastRequest(request_id=1, messages=(("t", payload),))
     (rejection,) = of_type(RequestRejected, chat_node().feed(request))
     assert "30001 bytes" in rejection.reason
 

@@ -56,7 +56,7 @@ def test_package_exports_every_type_that_a_public_method_returns(
             )
             returned |= _our_types_in(get_type_hints(inspect.unwrap(method))["return"])
 
-    assert gossipchat.EntryId in returned
+    assert gossipchat.BroadcastId in returned
     assert returned <= exported
 
 

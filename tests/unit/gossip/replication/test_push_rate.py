@@ -1,10 +1,13 @@
 """Tests for limiting how often a node pushes its own batches."""
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.base.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.gossip.effects import LeaveRequest, Publish
 from gossipchat.gossip.log.batch import Batch
+from gossipchat.gossip.log.entry import BROADCAST_KIND, Entry
+from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.replication.events import EndLink, SendFrames
 from gossipchat.gossip.replication.push_rate import PushPacer
 from gossipchat.gossip.wire.frames import Digest
@@ -39,6 +42,26 @@ def test_batches_beyond_the_burst_are_pushed_together_after_the_interval() -> No
     node.advance(INTERVAL)
 
     assert node.drain_all() == [(1, batches_frame(*BATCHES[2:]))]
+
+
+@pytest.mark.parametrize(
+    ("other_kind", "count"), [("message", 4), (BROADCAST_KIND, 16)]
+)
+def test_push_holds_more_only_of_batches_that_have_nothing_but_broadcasts(
+    other_kind: str, count: int
+) -> None:
+    author = Author(Ed25519PrivateKey.generate(), epoch=1)
+    entries = [
+        Entry(order_key=1, wall_ms=1, kind=kind, body=bytes(30_500))
+        for kind in (BROADCAST_KIND, other_kind)
+    ]
+    pacer = PushPacer(burst=1, interval=INTERVAL)
+
+    for _ in range(count):
+        assert not pacer.is_full
+        pacer.hold(author.compose(entries), now=0)
+
+    assert pacer.is_full
 
 
 def test_held_batches_are_not_advertised() -> None:

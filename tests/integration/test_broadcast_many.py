@@ -1,0 +1,93 @@
+"""Tests for broadcasts that a program sends together."""
+
+import asyncio
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from gossipchat import BroadcastId, Cluster, RefusedError, UsageError
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(data=tmp_path / "data", broadcasts=True) as member:
+        yield member
+
+
+def test_call_beyond_the_queue_limit_is_delivered_in_order(cluster: Cluster) -> None:
+    payloads = [b"%d" % number for number in range(11_000)]
+    payloads[300:310] = [bytes(29_998)] * 10
+
+    ids = cluster.broadcast_many(iter(payloads), topic="é").result()
+
+    messages = list(islice(cluster.broadcasts(since=0), len(payloads)))
+    assert [each.payload for each in messages] == payloads
+    assert [each.id for each in messages] == ids == sorted(set(ids))
+    assert {(each.topic, each.sender) for each in messages} == {("é", cluster.name)}
+    for field in ("position", "sort_key"):
+        values = [getattr(each, field) for each in messages]
+        assert values == sorted(set(values))
+    assert next(cluster.broadcasts(since=messages[7].position)) == messages[8]
+    assert BroadcastId.parse(str(ids[255])) == ids[255]
+    assert cluster.status().result().entries < 100
+
+
+def test_one_invalid_payload_refuses_the_whole_call(cluster: Cluster) -> None:
+    valid = [b"valid"] * 300
+    invalid: list[Any] = [
+        [*valid, b""],
+        [*valid, "a"],
+        [*valid, bytes(30_001)],
+        b"a",
+        1,
+    ]
+    for payloads in invalid:
+        with pytest.raises(UsageError):
+            cluster.broadcast_many(payloads)
+
+    assert cluster.broadcast_many([]).result() == []
+    assert cluster.broadcast(b"first").result() == next(cluster.broadcasts(since=0)).id
+
+
+def test_each_caller_among_threads_and_tasks_gets_its_own_id(cluster: Cluster) -> None:
+    payloads_by_id = {}
+
+    async def send(payload: bytes) -> None:
+        payloads_by_id[await cluster.broadcast(payload)] = payload
+
+    async def send_all(thread: int) -> None:
+        await asyncio.gather(*(send(b"%d %d" % (thread, each)) for each in range(600)))
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(asyncio.run, map(send_all, range(4))))
+
+    messages = islice(cluster.broadcasts(since=0), 2400)
+    assert {each.id: each.payload for each in messages} == payloads_by_id
+
+
+def test_leave_waits_for_calls_even_if_another_is_canceled(cluster: Cluster) -> None:
+    async def send_and_leave() -> None:
+        canceled, *calls = (cluster.broadcast(b"a") for _ in range(100))
+        asyncio.ensure_future(canceled).cancel()
+        await cluster.leave()
+        assert len(set(await asyncio.gather(*calls))) == 99
+        with pytest.raises(UsageError, match="stopped"):
+            await cluster.broadcast(b"b")
+
+    asyncio.run(send_and_leave())
+
+
+def test_full_queue_and_abort_fail_calls_instead_of_hanging(cluster: Cluster) -> None:
+    async def overfill_and_abort() -> None:
+        large = cluster.broadcast_many([bytes(30_000)] * 100_000)
+        with pytest.raises(RefusedError, match="already waiting"):
+            await cluster.broadcast(b"a")
+        await cluster.abort()
+        with pytest.raises(RefusedError, match="shutting down"):
+            await large
+
+    asyncio.run(overfill_and_abort())
