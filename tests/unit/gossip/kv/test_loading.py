@@ -198,3 +198,17 @@ def test_frozen_neighbor_holds_up_fetching_only_briefly() -> None:
     member.receive(BOB, WHOLE_ANSWER)
 
     assert is_loaded(member)
+
+
+def test_seed_that_answers_late_still_gets_time_to_say_what_it_has() -> None:
+    """Alice is a seed that has restarted empty, and Bob is one that has the store."""
+    member = Member(ALICE)
+    member.cluster.is_trying_seeds = True
+    member.receive(ALICE, UNLOADED)
+    pass_time(member, STALL_TIMEOUT + 1)
+
+    member.cluster.is_trying_seeds = False
+    member.cluster.seeds = [ALICE, BOB]
+    member.handle(LinkMade(BOB))
+
+    assert member.machine.loading.state is LoadState.FETCHING
