@@ -2,12 +2,13 @@
 
 import pytest
 
+from gossipchat.base.types import NodeName
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.events import KeysChanged
 from gossipchat.gossip.kv.indexes import MAX_KEYS_PER_STEP
 from gossipchat.gossip.membership.events import AnnounceLeaveRequest
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
-from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import ALIVE, DEAD, SUSPECT
 
 pytestmark = pytest.mark.full
@@ -164,3 +165,47 @@ def test_member_that_lacks_an_owned_value_is_stuck_only_while_it_exists(
     assert cluster.run_until(is_stuck, 120)
     cluster.nodes["a"].store.write("other", None)
     assert cluster.run_until(lambda: not is_stuck(), 120)
+
+
+def start_successor(cluster: SimulatedCluster) -> SimulatedNode:
+    """Let ``owner`` drain, and then start another member with its name."""
+    cluster.nodes["owner"].handle(AnnounceLeaveRequest())
+    cluster.run(3)
+    cluster.add_node("successor", "successor").name = NodeName("owner")
+    return cluster.start("successor", ["a"], tags={KIND_TAG: MEMBER_KIND})
+
+
+def test_successor_does_not_bring_back_the_value_of_a_draining_owner(
+    cluster: SimulatedCluster,
+) -> None:
+    successor = start_successor(cluster)
+    changes = record_changes(cluster)
+
+    cluster.run(10)
+
+    assert successor.store.is_loaded
+    assert changes == []
+
+
+@pytest.mark.parametrize("drain_seconds", [3, 40])
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_value_stays_while_its_owner_reclaims_its_name(
+    cluster: SimulatedCluster, drain_seconds: int, is_killed: bool
+) -> None:
+    successor = start_successor(cluster)
+    successor.store.write("new", b"", is_owned=True)
+    cluster.run(drain_seconds)
+    wait_for(cluster, {"new": b""})
+    changes = record_changes(cluster)
+
+    stop = cluster.crash if is_killed else cluster.leave
+    stop("owner")
+
+    def is_listed_by_name() -> bool:
+        members = [node.member("owner") for node in cluster.running_nodes]
+        return any(member and member.key == successor.key for member in members)
+
+    assert cluster.run_until(is_listed_by_name, 15)
+    assert successor.running_peer.membership.name == "owner"
+    cluster.run(10)
+    assert changes == []

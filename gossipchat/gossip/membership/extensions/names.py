@@ -50,6 +50,7 @@ from gossipchat.gossip.membership.extensions.check_pings import (
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, verified_key
 from gossipchat.gossip.membership.serf import queries
 from gossipchat.gossip.membership.serf.intents import (
+    broadcast_join,
     broadcast_prune,
     repeat_intent_to_leave,
 )
@@ -57,7 +58,7 @@ from gossipchat.gossip.membership.swim.refutation import (
     raise_incarnation,
     spread_own_claim,
 )
-from gossipchat.gossip.membership.swim.updates import apply_alive
+from gossipchat.gossip.membership.swim.updates import apply_alive, run_under_other_name
 from gossipchat.gossip.wire.memberlist import Alive, State
 from gossipchat.gossip.wire.serf import encode_tags
 
@@ -108,6 +109,10 @@ def handle_name_claimed(
         return _check_identity(state, claim, now)
     if member is None:
         return apply_alive(state, claim, now)
+
+    renamed = run_under_other_name(state, claim)
+    if renamed and renamed.is_live and claim.incarnation < renamed.incarnation:
+        return []  # The run has given up the name since, and would not answer to it.
 
     has_same_key = member.key is not None and _key_of(state, claim) == member.key
     changes_kind = claim.address.is_relayed != member.address.is_relayed
@@ -196,6 +201,16 @@ def handle_name_in_use(
         return []
     del state.names.checks[check.name, check.address]
     check.answered = True
+    return _handle_name_taken(state, check, now) + _send_delayed_join(state, check)
+
+
+def _send_delayed_join(state: MembershipState, check: NameCheck) -> list[Effect]:
+    return broadcast_join(state) if check.delays_join else []
+
+
+def _handle_name_taken(
+    state: MembershipState, check: NameCheck, now: float
+) -> list[Effect]:
     claim = check.claim
     state.names.in_use.put((claim.node, claim.address), now)
 
@@ -272,7 +287,7 @@ def _continue_name_check(
     window_elapsed = now - check.started_at >= verification_window(state, owner)
     if check.pings >= MIN_PINGS and (window_elapsed or not has_live_owner):
         del state.names.checks[check.name, check.address]
-        return _handle_name_free(state, check, now)
+        return _handle_name_free(state, check, now) + _send_delayed_join(state, check)
 
     helpers = state.members.choose_alive(
         HELPERS_PER_PING, lambda member: member.address != check.address
@@ -402,11 +417,12 @@ def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
     identity_tag = state.local_node.tags.get(IDENTITY_TAG, "")
     return [
         *_rename(state, name, identity_tag, now),
+        # The new name goes first, so that the others list this run without a gap.
+        *raise_incarnation(state, above=must_exceed),
         *spread_own_claim(state, leave_message),
         *broadcast_prune(state, fallback_name),
         Notify(MemberForgotten(fallback_name)),
         Notify(WarningCleared(member=name, kind=NAME_CONFLICT)),
-        *raise_incarnation(state, above=must_exceed),
     ]
 
 
