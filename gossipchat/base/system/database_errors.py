@@ -6,7 +6,7 @@ import sqlite3
 from pathlib import Path
 
 from gossipchat.base.errors import DecodeError, StoreCorruptError, StoreError
-from gossipchat.base.system.platforms import free_bytes
+from gossipchat.base.system.platforms import free_bytes, lacks_inodes
 
 MIN_FREE_BYTES = 16 << 20
 """Free space that a full disk needs to count as recovered. Truncating the WAL frees
@@ -14,6 +14,9 @@ enough for a few more writes, which would otherwise make health checks flap."""
 
 MIN_FREE_FRACTION = 1 / 32
 """The part of a small disk that is enough instead of ``MIN_FREE_BYTES``."""
+
+FILES_PER_DATABASE = 3
+"""The database, its write-ahead log and the log's index."""
 
 DELETED_MESSAGE = (
     "{path} was deleted or moved while the node was running, so new messages cannot be"
@@ -57,6 +60,12 @@ def to_store_error(exc: Exception, path: Path) -> StoreError:
     code = error_code(exc)
     if code == sqlite3.SQLITE_CORRUPT:
         return corruption_error(path, "its pages are inconsistent")
+    cannot_open = code == sqlite3.SQLITE_CANTOPEN
+    if cannot_open and lacks_inodes(path.parent, FILES_PER_DATABASE):
+        return StoreError(
+            f"the disk that holds {path} has run out of inodes: delete some files and"
+            " try again"
+        )
     if code in ERROR_MESSAGES:
         template = ERROR_MESSAGES[code]
         return StoreError(template.format(path=path, reason="permission denied"))

@@ -207,6 +207,18 @@ def free_bytes(directory: Path, *, include_reserved: bool = False) -> int:
     return file_system.f_bavail * file_system.f_frsize
 
 
+def lacks_inodes(directory: Path, needed: int) -> bool:
+    """Return whether a disk is known to have no room for a number of new files."""
+    if sys.platform == "win32":
+        return False
+    try:
+        file_system = os.statvfs(directory)
+    except OSError:
+        return False
+    # A file system without a limit reports a total of 0.
+    return file_system.f_files > 0 and file_system.f_favail < needed
+
+
 # --- Files ----------------------------------------------------------------------------
 
 

@@ -78,6 +78,9 @@ def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(
     assert "is full" in try_send(sick, [], "again")
     with pytest.raises(StoreError, match="is full"):
         sick.say("again")
+    assert sick.run_in_process("kv", "put", "key", "x" * 30_000).returncode == 1
+    codes = [row["code"] for row in sick.status()["warnings"]]
+    assert codes.count("store_failing") == 1
 
     filler.unlink()
     wait_for_recovery(lab, sick, [ben, cleo])
@@ -167,6 +170,20 @@ def test_node_on_a_read_only_disk_is_backed_up_and_restored_through_a_pipe(
 
     assert result.returncode == 0, result
     assert lab.start("restored").ids() == [first_id]
+
+
+def test_node_that_cannot_start_for_lack_of_inodes_says_so(
+    lab: Lab, disk: Path
+) -> None:
+    sick = lab.start("sick")
+    sick.stop()
+    file_system = os.statvfs(disk)
+    used = file_system.f_files - file_system.f_ffree
+    subprocess.run(["mount", "-o", f"remount,nr_inodes={used}", disk], check=True)
+
+    result = lab.run(*sick.command())
+
+    assert "has run out of inodes" in result.last_line
 
 
 def test_node_that_cannot_start_on_a_full_disk_says_that_it_is_full(
