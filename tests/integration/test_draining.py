@@ -78,6 +78,11 @@ class DrainingTests(IntegrationTestCase):
         await application.stopService()
 
         self.assertEqual(store.items(), [("last", b"words")])
+        worker = service.cluster
+        self.assertEqual((await worker.kv()).get("last"), b"words")
+        self.assertEqual(worker.name, "worker")
+        self.assertEqual(alive_names(worker), {"seed"})
+        self.assertEqual(set(map(worker.owner, JOBS)), {"seed"})
         await seed.kv(require=["last"])
 
     async def test_member_that_drains_before_it_has_started_never_owns_a_key(
@@ -114,3 +119,5 @@ class DrainingTests(IntegrationTestCase):
 
         with self.raises(UsageError, "has stopped"):
             store.get("key")
+        with self.raises(UsageError, "has stopped"):
+            member.members()

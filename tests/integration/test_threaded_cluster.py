@@ -279,8 +279,7 @@ class BlockingTests(ThreadedTestCase):
         self.assertIs(next(changes).kind, ChangeKind.LEFT)
         self.assertTrue(all(alice.owns(job) for job in jobs))
         self.assertIsNone(bob.gone().result())
-        with self.raises(UsageError, "has stopped"):
-            bob.members()
+        self.assertEqual({bob.owner(job) for job in jobs}, {alice.name})
         self.assertFalse(any(bob.owns(job) for job in jobs))
         alice.leave()
         self.assertEqual(list(changes), [])
