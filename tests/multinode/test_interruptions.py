@@ -650,6 +650,30 @@ def test_partition_names_a_member_that_had_no_time_to_return_between_two_drops(
     assert shown_later(bert) == [("partition", ["#ops"])]
 
 
+def test_return_of_a_relay_that_crashed_long_before_does_not_hide_a_partition(
+    team: InlineTeam,
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    lose(bert, hub, at=100, crash_confirmed=True)
+    lose(bert, anna, monitor, at=1000, address=relayed_address(anna.key))
+
+    return_at(bert, hub, at=1100)
+
+    assert shown_later(bert) == [("partition", ["#ops"])]
+
+
+@pytest.mark.parametrize("next_run", [1, 2])
+def test_node_that_was_cut_off_claims_no_partition_even_if_its_server_restarted(
+    team: InlineTeam, next_run: int
+) -> None:
+    anna, bert, hub, monitor = team.nodes.values()
+    lose(bert, anna, hub, monitor, at=100, tags={RUN_TAG: "1"})
+
+    start_run(bert, hub, next_run)
+
+    assert shown_later(bert) == [("server_unreachable", ["#ops"])]
+
+
 @pytest.mark.parametrize("first_crash_at", [98, 200])
 def test_server_that_keeps_crashing_does_not_hide_a_partition_elsewhere(
     team: InlineTeam, first_crash_at: int
