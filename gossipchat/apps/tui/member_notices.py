@@ -1,7 +1,12 @@
 """Say when members of a cluster fail, and when they are back."""
 
+from collections.abc import Iterable, Iterator
+
+from msgspec.structs import replace
+
 from gossipchat.api import schema
 from gossipchat.apps.tui.views import ALIVE, DEAD, SUSPECT
+from gossipchat.base.warnings import MEMBERS_DEAD
 from gossipchat.base.wording import list_names
 
 QUIET_SECONDS = 1.0
@@ -21,6 +26,7 @@ class MemberNotices:
     def __init__(self) -> None:
         self._statuses: dict[str, str] = {}
         self._changed: dict[str, schema.MemberInfo] = {}
+        self._seen_live: set[str] = set()
         self._first_change_at = 0.0
         self._due_at = 0.0
         self._lines: list[str] = []
@@ -34,10 +40,22 @@ class MemberNotices:
         """Return whether a notice about one of a person's devices is waiting."""
         return any(device.name in self._changed for device in person.devices)
 
+    def without_repeats(
+        self, warnings: Iterable[schema.StatusWarning]
+    ) -> Iterator[schema.StatusWarning]:
+        """Yield the warnings, without the dead members that get a notice instead."""
+        for warning in warnings:
+            if warning.code != MEMBERS_DEAD.code or not warning.members:
+                yield warning
+            elif unseen := set(warning.members) - self._seen_live:
+                yield replace(warning, members=tuple(sorted(unseen)))
+
     def record(self, member: schema.MemberInfo, now: float) -> None:
         """Record a member's current state."""
         previous = self._statuses.get(member.name)
         self._statuses[member.name] = member.status
+        if member.status in (ALIVE, SUSPECT):
+            self._seen_live.add(member.name)
         has_failed = previous in (ALIVE, SUSPECT) and member.status == DEAD
         is_back = previous == DEAD and member.status in (ALIVE, SUSPECT)
         if not (has_failed or is_back):
@@ -53,6 +71,7 @@ class MemberNotices:
 
     def handle_reconnect(self) -> None:
         """Forget who was live, because a restarted node has not seen them fail."""
+        self._seen_live.clear()
         self._statuses = {
             name: status for name, status in self._statuses.items() if status == DEAD
         }

@@ -120,7 +120,8 @@ class PlainSession(ChatSession):
         """Say which warnings have begun or ended."""
         if self.node_status is None:
             return
-        changes = self._warning_notices.update(self.node_status, self.warnings)
+        shown = self.member_notices.without_repeats(self.warnings)
+        changes = self._warning_notices.update(self.node_status, shown)
         self._show_all(map(notice, changes))
 
     def _load_current(self) -> None:

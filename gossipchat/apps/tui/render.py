@@ -255,7 +255,7 @@ def _follows(item: TimelineItem, moment: schema.OutageMoment) -> bool:
     """Return whether an item goes below a moment whose earlier messages are above."""
     if isinstance(item.notice, PresenceNotice):
         return moment.time <= item.notice.time
-    return item.message is not None
+    return item.message is not None or moment.time <= item.notice_time
 
 
 def _divider(label: str, columns: int) -> Row:

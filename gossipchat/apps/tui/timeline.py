@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import NamedTuple
 
 from msgspec import Struct
@@ -72,6 +72,8 @@ class TimelineItem(Struct, eq=False, kw_only=True):
     key: SortKey
     message: schema.Message | None = None
     notice: str = ""
+    notice_time: str = ""
+    """When the notice was added, in ISO 8601."""
     is_error: bool = False
     rendered: RenderedItem | None = None
 
@@ -224,7 +226,10 @@ class Timeline:
                 previous.rendered = None
                 return
         key = SortKey(previous.key.message_key, previous.key.notice_number + 1)
-        self._insert(TimelineItem(key=key, notice=text, is_error=is_error))
+        now = datetime.now(UTC).isoformat()
+        self._insert(
+            TimelineItem(key=key, notice=text, notice_time=now, is_error=is_error)
+        )
         self._trim(keep_newest=self.scroll_anchor is None)
 
     def _find(self, key: SortKey) -> TimelineItem | None:

@@ -9,7 +9,9 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.apps.tui.member_notices import MemberNotices
+from gossipchat.base.warnings import MEMBERS_DEAD
 from gossipchat.gossip.membership.events import Status
+from tests.unit.apps.tui.screen_driver import ScreenDriver
 from tests.unit.apps.tui.session_driver import SessionDriver
 
 
@@ -75,3 +77,40 @@ def test_restarted_member_is_not_also_said_to_have_gone_offline() -> None:
     ui.session.show_member_changes(inf)
 
     assert ui.refresh() == ["-- web failed or became unreachable", "-- web is back"]
+
+
+@pytest.mark.parametrize(
+    ("first_seen_as", "expected"),
+    [
+        (Status.ALIVE, "-- web failed or became unreachable"),
+        (Status.DEAD, "-- Warning: Some members are unreachable: cannot reach web."),
+    ],
+)
+def test_plain_mode_reports_a_dead_member_once(
+    first_seen_as: Status, expected: str
+) -> None:
+    ui = SessionDriver()
+    web = ui.node.make_member("web", first_seen_as)
+    ui.node.update_member(web)
+    ui.refresh()
+
+    ui.node.warn(MEMBERS_DEAD.problem("cannot reach web", members=(web.name,)))
+    ui.node.update_member(replace(web, status=Status.DEAD))
+    lines = ui.refresh()
+    ui.session.show_member_changes(inf)
+
+    assert lines + ui.refresh() == [expected]
+
+
+def test_new_failure_is_shown_below_the_end_of_an_earlier_outage() -> None:
+    ui = ScreenDriver()
+    earlier = "2020-01-01T00:00:00.000Z"
+    restored = schema.OutageMoment(
+        time=earlier, since=earlier, is_restored=True, text="Contact with web restored"
+    )
+    ui.session.timeline.outages = (restored,)
+
+    ui.session.show_notice("web failed")
+    ui.refresh()
+
+    assert [row.split()[-1] for row in ui.body] == ["restored", "failed"]
