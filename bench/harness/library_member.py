@@ -134,11 +134,17 @@ def _send(data_dir: str) -> None:
         def run_in_flight(count: int, seconds: float) -> list[float]:
             return asyncio.run(run_tasks(send, count, seconds))
 
+        def run_batches(count: int, seconds: float) -> list[float]:
+            send_batch = partial(cluster.broadcast_many, [PAYLOAD] * count)
+            return time_calls(send_batch, seconds)
+
         loops: dict[str, RunLoop] = {
             "senders": partial(run_threads, send),
             "in-flight": run_in_flight,
             "queries": partial(_ask_owner, cluster),
         }
+        if hasattr(cluster, "broadcast_many"):  # Another checkout may lack it.
+            loops["batch"] = run_batches
         serve(loops, send_end=partial(cluster.broadcast, END))
 
 

@@ -16,7 +16,7 @@ def test_every_system_feeds_its_subscribers_in_the_ways_that_it_can_send() -> No
     rows = list(measure_loops([GOSSIPCHAT], loops, seconds=0.2))
 
     report = format_loops(rows)
-    expected = {GOSSIPCHAT.name: ["8 in flight", "asking an owner"]}
+    expected = {GOSSIPCHAT.name: ["8 in flight", "8 in one call", "asking an owner"]}
     bursts = {"redis": "8 in one call", "nats": "8 in flight"}
     for broker in BROKERS:
         if broker.is_installed:
