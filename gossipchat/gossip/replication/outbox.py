@@ -87,15 +87,26 @@ class Outbox:
         """
         Dequeue the batches loaded from disk, plus about ``flush_bytes`` of cached ones.
         """
-        batches = [
+        loaded = [
             batch
             for batch in self._loaded
             if batch.span.intersection(self.queued(batch.feed))
         ]
         self._loaded = []
-        for batch in batches:
+        for batch in loaded:
             self.remove(batch.feed, batch.span)
 
+        # The other feeds' recent entries go ahead of a backlog from the disk.
+        cached = self._take_one_flush()
+        behind = {batch.feed for batch in loaded}
+        return [
+            *(batch for batch in cached if batch.feed not in behind),
+            *loaded,
+            *(batch for batch in cached if batch.feed in behind),
+        ]
+
+    def _take_one_flush(self) -> list[EncodedBatch]:
+        batches = []
         remaining_bytes = self._flush_bytes
         for queue in (self.urgent, self.normal):
             for batch in self._take_cached(queue):

@@ -90,6 +90,26 @@ def test_busy_feeds_take_turns_and_do_not_delay_a_quiet_feed() -> None:
     assert node.batches_sent(2)[50] == OTHER_BATCH
 
 
+def test_flood_neither_evicts_a_quiet_feed_from_the_cache_nor_precedes_it() -> None:
+    node = ReplicationHarness(1, cache_bytes=5000, push_burst=1000)
+    flood = make_batches(7, 60)
+    for batch in flood[:30]:
+        node.handle(Publish(batch))
+    node.drain(1)
+    load = node.effects_of(Load)[-1]
+    loaded = flood[load.first - 1]
+    # Answering keeps the link busy while the rest happens.
+    node.receive(1, want(31, 31, feed=loaded.feed))
+    already_sent = len(node.batches_sent(1))
+
+    for batch in (OTHER_BATCH, *flood[30:]):
+        node.handle(Publish(batch))
+    node.handle(Loaded(1, load.feed, load.first, load.last, batches=(loaded,)))
+    node.drain(1)
+
+    assert node.batches_sent(1)[already_sent:] == [OTHER_BATCH, loaded]
+
+
 def test_backfilled_batches_are_advertised_but_not_pushed() -> None:
     """Otherwise a returning node would get the same history from every neighbor."""
     node = ReplicationHarness(1, 2)
