@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName, Reference
 from gossipchat.chat.core.events import (
+    BroadcastRequest,
     Effect,
     ReceiptChanged,
     ReceiptRequest,
@@ -136,6 +137,22 @@ def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages(
         *2 * [receipt_from(2, node.batches()[-1])],
     )
     assert receipts(node) == ["0/3", "0 2/3"]
+
+
+def test_run_of_broadcasts_shares_a_tally_that_waits_for_the_last_of_them() -> None:
+    node = node_in_cluster(3)
+    tracker = node.chat.receipts
+    for number in range(5):
+        node.feed(BroadcastRequest(request_id=number, messages=(("", b"a"),)))
+    *_, earlier, last = node.batches()
+    assert len(tracker.tallies) <= 2  # The first batch also introduces the node.
+
+    node.feed(receipt_from(1, last), receipt_from(2, earlier))
+    assert tracker.is_awaiting_receipts
+    assert set(sent_to(node.advance(5))) == {2}
+
+    node.feed(receipt_from(2, last))
+    assert not tracker.is_awaiting_receipts
 
 
 def test_receipt_for_the_other_side_of_a_fork_confirms_nothing() -> None:
