@@ -87,6 +87,8 @@ class Outbox:
         """
         Dequeue the batches loaded from disk, plus about ``flush_bytes`` of cached ones.
         """
+        if not self._loaded:
+            return self._take_one_flush()
         loaded = [
             batch
             for batch in self._loaded
