@@ -88,7 +88,12 @@ class SimulatedNews:
     def _number(
         self, released: list[ReleasedItem], *, has_waiting: bool
     ) -> events.News:
-        messages = [each for each in released if each.item.kind is NewsKind.MESSAGE]
+        messages = []
+        for each in released:
+            if each.item.kind is NewsKind.MESSAGE:
+                messages.append(each)
+            else:
+                self.broadcasts.append(each)
         numbered = tuple(
             events.NumberedMessage(item.n, number, is_overtaken)
             for number, (item, is_overtaken) in enumerate(
@@ -96,7 +101,4 @@ class SimulatedNews:
             )
         )
         self.stream += messages
-        self.broadcasts += [
-            each for each in released if each.item.kind is NewsKind.BROADCAST
-        ]
         return events.News(messages=numbered, has_waiting=has_waiting)

@@ -68,7 +68,8 @@ class Ranges(tuple[tuple[int, int], ...]):
 
     def intersection(self, other: Ranges) -> Ranges:
         """Return the numbers that are in both sets."""
-        return self.minus(self.minus(other))
+        outside = self.minus(other)
+        return self.minus(outside) if outside else self
 
     def within(self, first: int, last: int) -> Ranges:
         """Return the numbers in the set between ``first`` and ``last``, inclusive."""
