@@ -125,7 +125,8 @@ class Wait:
 
     def _is_alone(self) -> bool:
         joining = self._member.joining
-        if joining.has_other_seeds or joining.seeds.is_joining:
+        seeds = joining.seeds
+        if joining.has_other_seeds or seeds.is_joining or seeds.is_rejoining:
             return False
         return not self._others_with_chat() and not self._replication.state.neighbors
 

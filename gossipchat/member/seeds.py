@@ -26,7 +26,7 @@ from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import without_repeated_address
 from gossipchat.gossip.effects import WarningCleared, WarningRaised
 from gossipchat.gossip.membership.events import JoinClusterRequest
-from gossipchat.gossip.wire.memberlist import NO_NAME
+from gossipchat.gossip.wire.memberlist import BUSY, NO_NAME
 from gossipchat.member.async_utils import Signal
 from gossipchat.member.config.settings import is_loopback
 from gossipchat.member.net.addresses import is_local_address
@@ -97,6 +97,8 @@ class Seeds(Struct):
     random: Callable[[], float] = field(default_factory=lambda: Random().random)
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. ``member_seen`` clears this set."""
+    busy: set[Address] = field(default_factory=set)
+    """The addresses at which the latest join only came at a bad moment."""
     advice: Mapping[str, str] = field(default_factory=dict)
     """What to do if the node cannot join through a particular seed."""
     _errors: dict[str, str] = field(default_factory=dict)
@@ -104,7 +106,8 @@ class Seeds(Struct):
     _pending: dict[Address, _Attempt] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _untried: set[str | Address] = field(default_factory=set)
-    """The seeds in their first lookup, and the addresses in their first join."""
+    """The seeds in their first lookup, and the addresses in their first join. That
+    includes its retries while the seed is busy, because a busy seed has a cluster."""
     _first_remembered: set[Address] = field(default_factory=set)
     """The remembered addresses of the first attempt that have yet to answer or fail."""
     _has_joined: bool = False
@@ -117,14 +120,15 @@ class Seeds(Struct):
 
     @property
     def is_first_attempt(self) -> bool:
-        """Whether any seed has neither responded nor failed yet."""
+        """Whether any seed has neither sent its member list nor failed yet."""
         return bool(self._untried)
 
     @property
     def is_rejoining(self) -> bool:
         """Whether the first attempt to reach remembered members may yet succeed."""
-        return not self._has_joined and not self._first_remembered.isdisjoint(
-            self._pending
+        return not self._has_joined and any(
+            address in self._pending or self._is_retried_as_busy(address)
+            for address in self._first_remembered
         )
 
     @property
@@ -177,8 +181,12 @@ class Seeds(Struct):
         for seed, addresses in self._resolved.items():
             if address in addresses:
                 self._update_warning(seed, addresses, error)
-        self._untried.discard(address)
-        self._first_remembered.discard(address)
+        if error is not None and BUSY in error:
+            self.busy.add(address)
+        else:
+            self.busy.discard(address)
+        if not self._is_retried_as_busy(address):
+            self._end_first_attempt(address)
         pending = self._pending.pop(address, None)
         if pending is not None:
             pending.result.fire(error)
@@ -186,6 +194,8 @@ class Seeds(Struct):
     def member_seen(self, address: Address) -> None:
         """Record that another member is alive, and end the warning if it is a seed."""
         self.unreached.clear()
+        if address not in self._pending:
+            self._end_first_attempt(address)  # A live member is not retried.
         for seed, addresses in self._resolved.items():
             if address in addresses:
                 self._update_warning(seed, addresses, error=None)
@@ -200,6 +210,7 @@ class Seeds(Struct):
         self.unreached.add(seed)
         self._untried.add(seed)
         for delay in self._retry_delays():
+            previous = self._resolved.get(seed, ())
             addresses = await self._resolve_seed(seed, host, port)
             others = self._without_own(addresses)
             if addresses and not others:
@@ -208,8 +219,10 @@ class Seeds(Struct):
             for address in others:
                 if self.is_live_at(address):
                     self._update_warning(seed, addresses, error=None)
-                elif seed in self._untried or self.is_our_turn(address):
+                elif self._untried & {seed, address} or self.is_our_turn(address):
                     self.join(address)
+            # A busy address is not retried if the seed no longer resolves to it.
+            self._untried -= set(previous) - self._pending.keys()
             if seed in self._untried:
                 self._untried.remove(seed)
                 self._untried.update(self._pending.keys() & others)
@@ -299,6 +312,13 @@ class Seeds(Struct):
         joins = [pending.result.wait() for pending in self._pending.values()]
         return DeferredList(joins, consumeErrors=True).addTimeout(grace, self.reactor)
 
+    def _is_retried_as_busy(self, address: Address) -> bool:
+        return address in self.busy and not self.is_live_at(address)
+
+    def _end_first_attempt(self, address: Address) -> None:
+        self._untried.discard(address)
+        self._first_remembered.discard(address)
+
     async def _resolve_seed(self, seed: str, host: str, port: int) -> Sequence[Address]:
         """
         Return a seed's addresses. If the lookup fails, warn and return no addresses.
@@ -350,7 +370,7 @@ class Seeds(Struct):
         delay = MIN_RETRY_DELAY
         while True:
             limit = MAX_RETRY_DELAY if self.has_peers() else MAX_RETRY_DELAY_WHEN_ALONE
-            if self._has_joined:
+            if self._has_joined and not self._untried:
                 yield limit
             else:
                 yield min(delay, limit) * (1 - RETRY_JITTER * self.random())

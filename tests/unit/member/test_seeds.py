@@ -11,6 +11,7 @@ from twisted.logger import capturedLogs, formatEvent
 from gossipchat.base.errors import AddressUnavailableError
 from gossipchat.base.types import Address, NodeName
 from gossipchat.base.warnings import SEED_UNAVAILABLE
+from gossipchat.gossip.wire.memberlist import BUSY
 from gossipchat.member.seeds import (
     ADDRESS_CHECK_INTERVAL,
     MAX_RETRY_DELAY,
@@ -115,6 +116,64 @@ def test_unresolvable_seed_is_logged_once_and_shown_as_a_warning() -> None:
     log_text = "\n".join(formatEvent(event) for event in logged)
     assert log_text.count("cannot join through db1:1: unknown host") == 1
     assert harness.warnings == ["cannot join through seed db1:1: unknown host"]
+
+
+def with_busy_seed() -> Harness:
+    """Join through ``B``, which may be a newcomer too, while ``A`` is busy."""
+    harness = Harness([A, B])
+    harness.seeds.is_our_turn = lambda address: False
+    harness.live.add(B)
+    harness.seeds.join_finished(B, error=None)
+    harness.seeds.join_finished(A, BUSY)
+    assert harness.seeds.is_first_attempt
+    return harness
+
+
+@pytest.mark.parametrize("error", [None, "connection refused"])
+def test_busy_seed_is_retried_soon_and_does_not_count_as_tried(
+    error: str | None,
+) -> None:
+    harness = with_busy_seed()
+
+    harness.advance(MIN_RETRY_DELAY)
+    harness.seeds.join_finished(A, BUSY)
+    harness.advance(2 * MIN_RETRY_DELAY)
+
+    assert harness.attempts == [A, B, A, A]
+    assert harness.seeds.is_first_attempt
+    harness.seeds.join_finished(A, error)
+    assert not harness.seeds.is_first_attempt
+
+
+def test_busy_seed_counts_as_tried_once_it_is_listed() -> None:
+    harness = with_busy_seed()
+
+    harness.live.add(A)
+    harness.seeds.member_seen(A)
+
+    assert not harness.seeds.is_first_attempt
+
+
+@pytest.mark.parametrize("dns_result", [[], [B]])
+def test_busy_address_is_not_awaited_once_the_seed_has_lost_it(
+    dns_result: list[Address],
+) -> None:
+    harness = with_busy_seed()
+    harness.dns_result = dns_result
+
+    assert harness.retry(1) == []
+    assert not harness.seeds.is_first_attempt
+
+
+def test_node_is_still_rejoining_while_a_remembered_member_is_busy() -> None:
+    harness = Harness([], remembered=[A])
+
+    harness.seeds.join_finished(A, BUSY)
+    assert harness.seeds.is_rejoining
+
+    assert harness.retry(1) == [A]
+    harness.seeds.join_finished(A, "connection refused")
+    assert not harness.seeds.is_rejoining
 
 
 def test_remembered_members_are_tried_only_until_a_join_succeeds() -> None:
