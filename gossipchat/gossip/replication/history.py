@@ -14,7 +14,7 @@ that come with them say which expired entries are history too.
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from math import ceil, inf
+from math import ceil, inf, isfinite
 
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
@@ -25,6 +25,10 @@ from gossipchat.gossip.wire.frames import FeedRanges
 ASKING_TIME = 3.0
 """Seconds after the first answer for which new neighbors are asked too. When several
 nodes join together, the first neighbor may be just as new."""
+
+LATE_ASKING_TIME = 10.0
+"""Seconds after a late seed's member list for which new neighbors are still asked about
+floors. Their entries count as news, because readers may be past the history by then."""
 
 MAX_RECENT_EVENTS = 2048
 """Number of joins and arrivals that are remembered. A new member gets no history unless
@@ -49,6 +53,7 @@ class History:
         self, ends: Mapping[FeedId, int], *, is_new: bool, max_feeds: int
     ) -> None:
         self._asks_until = inf if is_new else -inf
+        self._asks_about_floors_until = -inf
         self._joined_at = inf
         self._ends = dict(ends)
         self._max_feeds = max_feeds
@@ -68,6 +73,16 @@ class History:
     def is_wanted(self, now: float) -> bool:
         """Return whether to ask a new neighbor which entries are history."""
         return now < self._asks_until
+
+    def are_floors_wanted(self, now: float) -> bool:
+        """Return whether to ask a new neighbor which of its floors are history."""
+        return self.is_wanted(now) or now < self._asks_about_floors_until
+
+    def record_member_from_seed(self, now: float) -> None:
+        """Record that a member was found, which may predate the first neighbors."""
+        has_first_answer = isfinite(self._asks_until)
+        if has_first_answer:
+            self._asks_about_floors_until = now + LATE_ASKING_TIME
 
     def end_of(self, feed: FeedId) -> int:
         """Return the last sequence number of a feed's history, or 0 if it has none."""
