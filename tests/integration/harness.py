@@ -59,6 +59,7 @@ class ManualReactor(PollReactor):
     """
 
     now = 0.0
+    turn = 0
     getReaders: Callable[[], list[Any]]  # noqa: N815
     getWriters: Callable[[], list[Any]]  # noqa: N815
 
@@ -71,6 +72,10 @@ class ManualReactor(PollReactor):
 
     def seconds(self) -> float:
         return self.now
+
+    def iterate(self, delay: float = 0.0) -> None:
+        self.turn += 1
+        super().iterate(delay)
 
     def installWaker(self) -> None:
         """Skip the waker, since this reactor never sleeps for over a millisecond."""
@@ -104,7 +109,7 @@ class RecordingTransport(Transport):
 
     Attributes:
         events: All events so far. A ``FramesReceived`` is recorded as separate frames.
-        frames_per_turn: The number of frames in each event that contained frames.
+        frames_per_turn: The number of frames in each reactor turn that had any.
         handlers: An optional callback for each type of event.
         clock_offset: Seconds by which this transport's wall clock is ahead.
     """
@@ -131,6 +136,7 @@ class RecordingTransport(Transport):
         self.name = NodeName("node")
         self.clock_offset = 0.0
         self.events: list[object] = []
+        self._last_turn = -1
         self.frames_per_turn: list[int] = []
         self.handlers: dict[type, Callable[[Any], object]] = {}
         self.address = self.start(address)
@@ -173,7 +179,10 @@ class RecordingTransport(Transport):
         parts = event.frames if isinstance(event, FramesReceived) else (event,)
         self.events += parts
         if isinstance(parts[0], FrameReceived):
-            self.frames_per_turn.append(len(parts))
+            if self._last_turn != self.reactor.turn:
+                self._last_turn = self.reactor.turn
+                self.frames_per_turn.append(0)
+            self.frames_per_turn[-1] += len(parts)
         handler = self.handlers.get(type(event))
         if handler is not None:
             handler(event)
