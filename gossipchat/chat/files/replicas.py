@@ -67,6 +67,9 @@ class _Candidacy(Struct):
     requested_at: float
     has_agreed: bool = False
     has_refused: bool = False
+    has_withdrawn: bool = False
+    """Whether the member has given up its copy, and has not been asked again. Each
+    change queues a review and two writes, so the member must not set their pace."""
 
     def expires_at(self, file: FileRef) -> float:
         if self.has_refused:
@@ -172,6 +175,8 @@ class ReplicaPlanner:
         if not was_replica and peer not in placement.candidates:
             return
         if report.copy_state is CopyState.PERSISTENT:
+            if not was_replica and placement.candidates[peer].has_withdrawn:
+                return
             placement.candidates.pop(peer, None)
             placement.replicas[peer] = now + CONFIRMATION_INTERVAL
             if not was_replica:
@@ -185,6 +190,7 @@ class ReplicaPlanner:
         candidacy.has_refused |= is_new_refusal
         candidacy.has_agreed |= report.copy_state is CopyState.FETCHING
         if was_replica:
+            candidacy.has_withdrawn = True
             del placement.replicas[peer]
             self._notify(file)
         if is_new_refusal or was_replica:
@@ -261,6 +267,7 @@ class ReplicaPlanner:
                 continue
             # An overdue member is still asked, but is no longer counted on.
             self._channels.send(peer, FileQuery(file, as_replica=True), now)
+            candidacy.has_withdrawn = False
             if now < candidacy.expires_at(file):
                 expected += 1
         return expected

@@ -88,9 +88,9 @@ class Transfers:
     A peer's connection has the number of its position in ``PEERS``.
     """
 
-    def __init__(self, connections: int = 1) -> None:
+    def __init__(self, connections: int = 1, members: Members | None = None) -> None:
         self.now = 0.0
-        self._machine = FileTransfers(Members(), secret=bytes(32))
+        self._machine = FileTransfers(members or Members(), secret=bytes(32))
         self._timers: dict[object, float] = {}
         for number in range(connections):
             self.feed(events.TransferOpened(number, PEERS[number], dialed=False))
@@ -389,3 +389,26 @@ def test_failed_repair_is_repeated_when_the_file_is_needed_again(
     node.feed(STORED, events.FileDamaged(FILE), events.DownloadFailed(FILE, "full"))
 
     assert events.OpenDownload(FILE, is_replica=False) in node.feed(event)
+
+
+def test_member_that_withdrew_its_copy_counts_again_only_once_it_is_asked() -> None:
+    """Alternating reports would queue reviews and writes faster than they finish."""
+
+    class OneCandidate(Members):
+        def storing_members(self) -> Iterator[AuthorKey]:
+            yield ANNA
+
+    def changes(effects: list[Effect]) -> list[tuple[AuthorKey, ...]]:
+        notified = [each.event for each in of_type(Notify, effects)]
+        return [each.replicas for each in of_type(events.ReplicasChanged, notified)]
+
+    transfers = Transfers(members=OneCandidate())
+    file = FILE._replace(uploader=LOCAL)
+    transfers.feed(events.FileStored(file, is_persistent=True, replicas=(ANNA,)))
+    lost = FileReport(file, CopyState.ABSENT)
+    kept = FileReport(file, CopyState.PERSISTENT)
+
+    assert changes(transfers.receive(*[lost, kept] * 50)) == [()]
+
+    assert FileQuery(file, as_replica=True) in sent(transfers.advance(2))
+    assert changes(transfers.receive(kept)) == [(ANNA,)]
