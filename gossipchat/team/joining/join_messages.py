@@ -142,6 +142,8 @@ class JoinApproval(_Message, frozen=True, kw_only=True, tag=4):
     addresses: Annotated[tuple[_Name, ...], Meta(max_length=MAX_CODE_ADDRESSES)]
     """Addresses of members that accept connections now. The addresses in the invite
     code may be out of date."""
+    order_key: Annotated[int, Meta(ge=0)] = 0
+    """The order key that the inviter has reached, or 0 if it runs without chat."""
 
 
 class JoinDenial(_Message, frozen=True, kw_only=True, tag=5):

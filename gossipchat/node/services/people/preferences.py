@@ -17,7 +17,6 @@ from gossipchat.chat.model.conversation import Conversation
 from gossipchat.member.state_files import StateFiles
 from gossipchat.node.services.people.choices import (
     MUTED,
-    UNREAD_FROM,
     Choices,
     ReadableRooms,
     Subjects,
@@ -48,7 +47,7 @@ class Preferences:
     @property
     def unread_from(self) -> int:
         """The order key before which the messages of public rooms are history."""
-        return max([0, *self.choices.all(UNREAD_FROM).values()])
+        return self.choices.unread_from
 
     def bookmark_key(self, conversation: Conversation) -> BookmarkKey:
         """Return the key of a conversation's bookmark. Any thread can call this."""

@@ -344,7 +344,7 @@ class Enrollment:
                 **self._network_settings(needs_ipv6=":" in contacts[0].host),
             }
             if self._chat and not offer.person:
-                contents |= _newcomer_files(stored.person)
+                contents |= _newcomer_files(stored.person, approval.order_key)
             await self._switch(contents)
         team_name = escape_invisible(offer.team_name)
         if offer.person:
@@ -539,11 +539,11 @@ class Enrollment:
         self._restart(is_alone=TEAM_STATE_FILE not in contents)
 
 
-def _newcomer_files(person: PersonId) -> dict[DataFile, object]:
+def _newcomer_files(person: PersonId, order_key: int) -> dict[DataFile, object]:
     # A node without chat does not load this module.
     from gossipchat.node.services.people.choices import newcomer_choices
 
-    return {CHOICES_FILE.named(person): newcomer_choices(person, wall_ms())}
+    return {CHOICES_FILE.named(person): newcomer_choices(person, wall_ms(), order_key)}
 
 
 def _explain_approval(offer: JoinOffer, device: AuthorKey) -> str:

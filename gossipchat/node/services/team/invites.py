@@ -111,6 +111,7 @@ class InviteManager:
         revocations: The node's revocations, which this object registers with.
         known_people: Returns the people whose handles a newcomer cannot have.
         hosted_keys: Returns the keys of a person who is hosted on this node.
+        order_key: Returns the order key that this node has reached.
 
     Raises:
         StoreError: The file of invites exists, but cannot be read.
@@ -122,7 +123,9 @@ class InviteManager:
         revocations: Revocations,
         known_people: Callable[[], list[Person]],
         hosted_keys: Callable[[PersonId], HostedKeys | None] | None = None,
+        order_key: Callable[[], int] = lambda: 0,
     ) -> None:
+        self._order_key = order_key
         self._hosted_keys = hosted_keys
         self._member = member
         self._revocations = revocations
@@ -394,6 +397,7 @@ class InviteManager:
             statements=team.evidence_for(device),
             handle=self._handle_of(person),
             addresses=tuple(map(str, self._addresses())),
+            order_key=self._order_key(),
         )
 
     # --- Helpers ----------------------------------------------------------------------

@@ -47,6 +47,7 @@ class TeamServices:
                 chat.revocations,
                 chat.people.table.all,
                 chat.host.keys_of if chat.host else None,
+                order_key=lambda: member.peer.chat.handovers.order_key,
             )
         self.enrollment = Enrollment(member, chat, configured, restart)
         if member.team_device is not None:

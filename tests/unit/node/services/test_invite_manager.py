@@ -90,7 +90,11 @@ class Scene:
         node.revocations.is_restored = False
         assert node.host is not None
         self.invites = node.invites = InviteManager(
-            stand_in, node.revocations, node.people.table.all, node.host.keys_of
+            stand_in,
+            node.revocations,
+            node.people.table.all,
+            node.host.keys_of,
+            order_key=lambda: 42,
         )
 
     def create(self, person: PersonId | None = None) -> JoinCode:
@@ -149,6 +153,15 @@ def issued(count: int, *, seconds: int) -> list[IssuedInvite]:
 
 def denial(reason: DenialReason) -> JoinDenial:
     return JoinDenial(reason=reason)
+
+
+def test_approval_has_the_order_key_that_the_inviter_has_reached() -> None:
+    scene = Scene()
+
+    approval = scene.team.wait(scene.apply(scene.create()))
+
+    assert isinstance(approval, JoinApproval)
+    assert approval.order_key == 42
 
 
 def test_number_of_open_invites_is_limited() -> None:
