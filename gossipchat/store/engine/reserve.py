@@ -11,6 +11,7 @@ from pathlib import Path
 
 from gossipchat.base.memory import KIB
 from gossipchat.base.system.database_errors import has_free_space
+from gossipchat.base.system.platforms import restrict_to_owner
 
 RESERVE_BYTES = 256 * KIB
 """Enough for several starts, because a crash does not give back what a start took."""
@@ -28,6 +29,7 @@ def refill(database_path: Path) -> None:
     path = _reserve_path(database_path)
     with suppress(OSError):
         path.touch(0o600)
+        restrict_to_owner(path)
         with path.open("ab") as file:
             # A file system that compresses would store zeros in no space at all.
             file.write(os.urandom(max(0, RESERVE_BYTES - file.tell())))
