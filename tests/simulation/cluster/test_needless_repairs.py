@@ -71,3 +71,15 @@ def test_seed_that_can_send_but_not_receive_draws_few_member_lists() -> None:
     assert cluster.run_until(cluster.membership_converged, timeout=5)
     cluster.run(8)
     assert seed.lists_received <= 20
+
+
+def test_members_that_an_isolated_node_suspects_need_not_refute_one_by_one() -> None:
+    cluster, (isolated, *others) = start_quiet_cluster()
+    cluster.partition([isolated], others)
+    cluster.run(8)
+
+    cluster.heal()
+
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
+    assert any(node.counters["heals"] for node in cluster.running_nodes)
+    assert sum(node.counters["refuted"] for node in cluster.running_nodes) <= SIZE / 2
