@@ -23,7 +23,8 @@ class StoreConfig:
     node deletes the oldest messages."""
 
     trim_interval: float = field(default=600.0, metadata={"least": 0.01})
-    """Seconds between checks of `max_age` and `max_bytes`."""
+    """Seconds between checks of `max_age` and `max_bytes`. A check comes sooner once
+    about a tenth of `max_bytes` has arrived."""
 
     def __post_init__(self) -> None:
         if 0 < self.max_bytes < MIN_MAX_BYTES:

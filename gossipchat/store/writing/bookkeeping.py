@@ -37,14 +37,17 @@ class WriteCounters:
     Attributes:
         next_n: The next arrival number to assign.
         written_bytes: An estimate of the total number of bytes written to the WAL.
+        stored_cost: The total ``batch_cost`` of the batches stored since startup.
     """
 
     def __init__(self, database: sqlite3.Connection, next_n: int) -> None:
         self.next_n = next_n
         self.written_bytes = 0
+        self.stored_cost = 0
         self._database = database
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
+        self._committed_stored_cost = 0
 
     @property
     def last_n(self) -> int:
@@ -65,11 +68,13 @@ class WriteCounters:
         """Record that the transaction has been committed."""
         self._committed_next_n = self.next_n
         self._committed_written_bytes = self.written_bytes
+        self._committed_stored_cost = self.stored_cost
 
     def roll_back(self) -> None:
         """Restore the values of the last commit."""
         self.next_n = self._committed_next_n
         self.written_bytes = self._committed_written_bytes
+        self.stored_cost = self._committed_stored_cost
 
 
 class FeedRow(Struct):

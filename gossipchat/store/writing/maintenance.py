@@ -233,12 +233,17 @@ class Trimmer:
         self._scrubber = scrubber
         self._queue_write = queue_write
         self._on_floor: Callable[[FloorRaised], None] = ignore_result
-        self._counted_up_to = tables.counters.last_n
+        self._counted_cost = 0
         self._excess_arrivals = 0
 
     @property
+    def growth(self) -> int:
+        """The estimated size of the batches that have arrived since the last step."""
+        return self._tables.counters.stored_cost - self._counted_cost
+
+    @property
     def is_outpaced(self) -> bool:
-        """Whether more is due for deletion, and entries arrive faster than they go."""
+        """Whether more is due for deletion, and bytes arrive faster than they go."""
         return self._excess_arrivals > 0
 
     @property
@@ -298,10 +303,8 @@ class Trimmer:
         return step
 
     def _compare_with_arrivals(self, step: Step) -> None:
-        last_n = self._tables.counters.last_n
-        arrivals = last_n - self._counted_up_to
-        self._counted_up_to = last_n
-        excess = self._excess_arrivals + arrivals - step.deleted_entries
+        excess = self._excess_arrivals + self.growth - step.deleted_bytes
+        self._counted_cost = self._tables.counters.stored_cost
         self._excess_arrivals = max(0, excess) if step.is_finished else 0
 
     def _report_deletions(self, step: Step) -> None:

@@ -72,6 +72,22 @@ def test_retention_is_outpaced_only_until_it_has_deleted_as_much_as_has_arrived(
     assert [is_outpaced_after_a_step() for _ in range(3)] == [True, False, False]
 
 
+def test_few_large_arrivals_outpace_the_deletion_of_many_small_entries(
+    store: BlockingStore,
+) -> None:
+    count = MAX_DELETIONS_PER_STEP + 1
+    store.put_earlier(*(store.ann.compose([make_entry()]) for _ in range(count)))
+    large = [store.write("a" * 30_000) for _ in range(20)]
+    store.enforce(max_age=60)
+    trimmer = store.raw.trimmer
+    assert trimmer.growth == sum(map(batch_cost, large))
+
+    assert call_and_wait(trimmer.trim, WALL)
+
+    assert trimmer.is_outpaced
+    assert trimmer.growth == 0
+
+
 @pytest.mark.full
 def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> None:
     store.write_earlier(make_entry("word old"))

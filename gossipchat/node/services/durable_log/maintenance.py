@@ -41,6 +41,12 @@ FIRST_CHECK_DELAY = 10.0
 STEP_PAUSE = 0.25
 """Seconds between steps of trimming, which keeps the job to about 3% of a CPU core."""
 
+GROWTH_CHECK_INTERVAL = 1.0
+"""Seconds between looks at how much has been stored, if there is a size limit."""
+
+MAX_UNCHECKED_GROWTH = 1 / 10
+"""The part of ``max_bytes`` whose arrival starts a check ahead of its time."""
+
 UPTIME_INTERVAL = 600
 """Seconds between the steps in which uptime is counted, and allowances grow."""
 
@@ -83,7 +89,7 @@ class StoreMaintenance(Struct):
         """Periodically delete the entries that exceed ``max_age`` or ``max_bytes``."""
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
-            await deferLater(self.reactor, delay)
+            await self._wait_for_next_step(delay, config.max_bytes)
             has_deleted = False
             # A failing disk is already reported in the node's status.
             with suppress(GossipChatError):
@@ -97,6 +103,15 @@ class StoreMaintenance(Struct):
                 delay = 0
             else:
                 delay = STEP_PAUSE
+
+    async def _wait_for_next_step(self, seconds: float, max_bytes: int) -> None:
+        """Wait for some time, or until a fast sender may have exceeded the limit."""
+        while max_bytes and seconds > GROWTH_CHECK_INTERVAL:
+            await deferLater(self.reactor, GROWTH_CHECK_INTERVAL)
+            if self.store.trimmer.growth > max_bytes * MAX_UNCHECKED_GROWTH:
+                return
+            seconds -= GROWTH_CHECK_INTERVAL
+        await deferLater(self.reactor, seconds)
 
     async def count_uptime(self, seconds: int) -> None:
         """Add to the uptime of earlier runs, and report the total to replication."""

@@ -22,6 +22,7 @@ from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.node.services.durable_log.maintenance import (
     FIRST_CHECK_DELAY,
+    GROWTH_CHECK_INTERVAL,
     LOG_CHECK_INTERVAL,
     MAX_LOG_BYTES,
     MAX_SALVAGE_ROUNDS,
@@ -57,6 +58,7 @@ class Harness(Reactor):
         self.fed: list[Any] = []
         self.ok = True
         self.is_outpaced = False
+        self.growth = 0
         self.trimmer = self
         store: Any = self
         self.maintenance = StoreMaintenance(
@@ -104,6 +106,19 @@ def test_retention_job_does_not_pause_while_entries_arrive_faster_than_they_go()
     harness.is_outpaced = True
 
     harness.start(harness.maintenance.trim(StoreConfig()))
+
+    assert harness.results == []
+
+
+def test_size_is_checked_ahead_of_time_only_after_much_has_arrived() -> None:
+    harness = Harness(False, False)
+    harness.start(harness.maintenance.trim(StoreConfig(max_bytes=100 * MIB)))
+    harness.growth = MIB
+    harness.pump([GROWTH_CHECK_INTERVAL] * 60)
+    assert harness.results == [False]
+
+    harness.growth = 20 * MIB
+    harness.advance(GROWTH_CHECK_INTERVAL)
 
     assert harness.results == []
 
