@@ -10,8 +10,13 @@ A new node asks for history in the first digest on each of its first links, and 
 long ago it joined, because a partition can delay that link for any time. The ``Have``
 frames that answer the digest say where each feed ended back then, and the floors
 that come with them say which expired entries are history too.
+
+New nodes pass these answers on to each other. One node's history can be news for a node
+that joined a moment sooner, so an answer also says where each feed ended at a few
+earlier times.
 """
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Iterable, Mapping
 from math import ceil, inf, isfinite
@@ -19,8 +24,9 @@ from math import ceil, inf, isfinite
 from gossipchat.base.types import AuthorKey, EntryId, FeedId
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.gossip.log.feed import REGISTERS
-from gossipchat.gossip.wire.frames import FeedRanges
+from gossipchat.gossip.log.entry import MAX_SEQ
+from gossipchat.gossip.log.feed import REGISTERS, Feed
+from gossipchat.gossip.wire.frames import HISTORY_LOOKBACKS, FeedRanges
 
 ASKING_TIME = 3.0
 """Seconds after the first answer for which new neighbors are asked too. When several
@@ -56,6 +62,8 @@ class History:
         self._asks_about_floors_until = -inf
         self._joined_at = inf
         self._ends = dict(ends)
+        self._earlier_ends: dict[FeedId, tuple[float, tuple[int, ...]]] = {}
+        """Each ``FeedRanges.earlier_history``, after the time that it counts from."""
         self._max_feeds = max_feeds
 
     def record_join(self, now: float) -> None:
@@ -88,6 +96,17 @@ class History:
         """Return the last sequence number of a feed's history, or 0 if it has none."""
         return self._ends.get(feed, 0)
 
+    def end_at(self, feed: FeedId, time: float) -> int:
+        """Return how much of a feed's history is known to have existed at a time."""
+        end = self._ends.get(feed, 0)
+        if feed not in self._earlier_ends:
+            return end
+        joined_at, earlier = self._earlier_ends[feed]
+        if time >= joined_at:
+            return end
+        steps = bisect_left(HISTORY_LOOKBACKS, joined_at - time) + 1
+        return min(end, *earlier[:steps])
+
     def add_offers(
         self, offers: Iterable[FeedRanges], now: float
     ) -> list[HistoryFound]:
@@ -100,6 +119,9 @@ class History:
             is_first = offer.history and offer.feed not in self._ends
             if is_first and len(self._ends) < self._max_feeds:
                 self._ends[offer.feed] = offer.history
+                if offer.earlier_history:
+                    joined_at = min(self._joined_at, now)
+                    self._earlier_ends[offer.feed] = (joined_at, offer.earlier_history)
                 epoch = offer.epoch if offer.signed is None else offer.signed
                 signed = FeedId(offer.author, epoch)
                 found.append(HistoryEnd(signed, offer.history, offer.order_key))
@@ -130,7 +152,7 @@ class RecentJoins:
             self._complete_since, _ = self._events.popleft()
 
     def history_for(
-        self, member: AuthorKey | None, joined_at: float, ends: Mapping[FeedId, int]
+        self, member: AuthorKey | None, joined_at: float, feeds: Iterable[Feed]
     ) -> dict[FeedId, int]:
         """
         Return where some feeds ended when a member joined, if this node can tell.
@@ -138,22 +160,35 @@ class RecentJoins:
         Args:
             member: The member, or None if it is not listed yet.
             joined_at: The time at which it says that it joined.
-            ends: Where the feeds end now.
+            feeds: The feeds as they are now.
         """
         if joined_at < self._complete_since:
             return {}
-        history = {
-            feed: end for feed, end in ends.items() if feed.epoch not in REGISTERS
-        }
+        limits: dict[FeedId, int] = {}
         is_listed = member is not None
         for time, event in reversed(self._events):
             if not is_listed and time <= joined_at:
                 break
             if event == member:
                 is_listed = False
-            elif isinstance(event, EntryId) and event.feed in history:
-                history[event.feed] = min(history[event.feed], event.seq - 1)
-        return history
+            elif isinstance(event, EntryId):
+                feed_id = event.feed
+                limits[feed_id] = min(limits.get(feed_id, MAX_SEQ), event.seq - 1)
+        return {
+            feed.id: _last_stored(feed, limits.get(feed.id, MAX_SEQ))
+            for feed in feeds
+            if feed.id.epoch not in REGISTERS
+        }
+
+
+def _last_stored(feed: Feed, limit: int) -> int:
+    """
+    Return the last entry up to a limit that is stored or has expired here.
+
+    An entry that a later one has overtaken may be just as new, so a gap does not count.
+    """
+    segment = feed.segment_up_to(limit)
+    return min(limit, segment.last) if segment else 0
 
 
 def salvaged_history(batches: Iterable[Batch]) -> list[HistoryFound]:

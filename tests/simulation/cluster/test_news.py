@@ -83,6 +83,31 @@ def test_newcomers_that_start_together_stream_no_history(seed: int) -> None:
         assert streamed(node) == []
 
 
+@seeds(3)
+def test_newcomers_that_start_together_stream_whatever_follows_their_own_join(
+    seed: int,
+) -> None:
+    """A newcomer's first neighbor may have joined later, and so have more history."""
+    cluster = start_cluster(seed, size=1, conditions=NetworkConditions(latency=0.001))
+    cluster.say("n0", "old")
+    cluster.run(5)
+
+    news: dict[str, set[str]] = {}
+    for number in range(6):
+        cluster.start(f"new{number}", seeds=["n0"])
+        cluster.run(0.01)
+        for name, node in cluster.nodes.items():
+            if name != "n0" and node.status_of("n0") is not None:
+                news.setdefault(name, set()).add(str(number))
+        cluster.say("n0", str(number))
+    cluster.run(8)
+
+    assert news
+    for name, texts in news.items():
+        assert texts <= set(streamed(cluster.nodes[name]))
+        assert "old" not in streamed(cluster.nodes[name])
+
+
 @pytest.mark.parametrize("seconds_apart", [0.5, 20])
 @pytest.mark.parametrize("sender_restarts", [False, True])
 def test_newcomer_streams_what_was_sent_behind_a_partition_after_it_joined(

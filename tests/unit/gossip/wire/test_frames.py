@@ -72,8 +72,8 @@ def test_frame_encodings_match_the_documented_format() -> None:
         FeedRanges.of(feed, (), tip=HASH[:8], signed=3, order_key=6),
     )
     raw_feeds = [
-        [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0, 0, 4, []],
-        [KEY, 7, 0, [], HASH[:8], 3, 6, 0, 0, []],
+        [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0, 0, 4, [], None],
+        [KEY, 7, 0, [], HASH[:8], 3, 6, 0, 0, [], None],
     ]
     wall_ms = 1_800_000_000_000
     cases: list[tuple[Frame, list[object]]] = [
@@ -129,7 +129,9 @@ def test_unknown_frame_types_and_extra_or_omitted_fields_are_tolerated() -> None
         DIGEST, HASH, False, b"", None, 0, 0, False, "new", {"x": 1}
     )
     assert decode_frame(longer_digest) == frames.Digest(HASH)
-    longer_have = raw_frame(HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, 0, 0, [], "new"]])
+    longer_have = raw_frame(
+        HAVE, [[KEY, 1, 0, [1, 2], b"", None, 0, 0, 0, [], None, "new"]]
+    )
     assert decode_frame(longer_have) == have((1, 2))
 
     shorter_hello = raw_frame(HELLO, 1, HASH, ANN)
