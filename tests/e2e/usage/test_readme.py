@@ -52,14 +52,17 @@ def test_python_example_owns_its_job_and_leaves_its_value_behind(lab: Lab) -> No
     node = lab.start("anna")
     program, _ = python_examples(node.address)
     program += "print(all(cluster.owns(str(job), WORKER) for job in range(100)))\n"
+    program += "print(store.get(f'workers/{cluster.name}'))\n"
     # Leaving waits only briefly, which may not be enough on an overloaded host.
     program += "store.flush()"
 
     result = lab.run(sys.executable, "-c", program)
 
-    assert (result.stdout, result.stderr) == ("b'ready'\nTrue\n", "")
+    assert (result.stdout, result.stderr) == ("b'ready'\nTrue\nb'idle'\n", "")
     with Cluster(seeds=[node.address]) as newcomer:
-        assert newcomer.kv().result().items() == [("report", b"ready")]
+        store = newcomer.kv().result()
+        assert store.get("report") == b"ready"
+        lab.wait_for(lambda: store.items() == [("report", b"ready")])
 
 
 def test_tac_file_joins_reports_members_and_leaves(lab: Lab) -> None:
