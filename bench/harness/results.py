@@ -19,6 +19,10 @@ from bench.harness.systems import REPOSITORY_ROOT, git_revision
 CELL_BREAK = re.compile(r"(?<=:) | (?=\[)")
 """On a terminal, a cell continues on a new line after a colon or before a range."""
 
+LOAD_AT_START = os.getloadavg()[0]
+"""The load average of the minute before the run, which shows whether the machine was
+idle. Later, it would count the benchmark's own processes."""
+
 
 def results_dir() -> Path:
     """Return the output directory: ``$BENCH_RESULTS``, or else ``build/bench``."""
@@ -100,7 +104,7 @@ def _run_metadata() -> dict[str, str]:
         "commit": git_revision(REPOSITORY_ROOT) or "unknown",
         "command": shlex.join(["python", *sys.argv]),
         "python": platform.python_version(),
-        "load": f"{os.getloadavg()[1]:.1f} (5-minute average) on {os.cpu_count()} CPUs",
+        "load": f"{LOAD_AT_START:.1f} in the minute before, on {os.cpu_count()} CPUs",
         "platform": f"{platform.system()} {platform.release()} {platform.machine()}",
     }
 
