@@ -210,6 +210,27 @@ def test_readers_are_told_at_each_gap_if_some_entries_in_between_have_arrived(
     assert readers.read() == "!b!d"
 
 
+def test_readers_are_told_at_both_parts_of_a_gap_that_was_split_during_the_wait(
+    team: InlineTeam,
+) -> None:
+    """The entry in the middle was still on its way when retention passed it."""
+    readers = Readers(team["bert"])
+    team.disconnect("bert")
+    team.run(BACKFILL_WAIT)
+    send(team, "anna", "a")
+    between = send_and_capture(team, "b")
+    send(team, "anna", "c")
+    expire_all(team, "anna")
+    team.inject("bert", *send_and_capture(team, "d"))
+    team.run(1)
+
+    team.inject("bert", *between)
+    team.connect("anna", "bert")
+    wait_out(team)
+
+    assert readers.read() == "!b!d"
+
+
 def test_readers_are_not_told_if_another_neighbor_still_has_the_entries(
     team: InlineTeam,
 ) -> None:
