@@ -26,6 +26,7 @@ class SimulatedNews:
     Attributes:
         stream: The released messages. The first has news number 1.
         broadcasts: The released entries that have broadcasts.
+        notices: For each notice of expired entries, the length of ``broadcasts`` then.
         history: The messages that were kept out of the stream as history.
         is_fetching_history: Whether the node is still waiting for some of its history.
     """
@@ -33,6 +34,7 @@ class SimulatedNews:
     def __init__(self, is_withheld: Callable[[EntryId, int], bool]) -> None:
         self.stream: list[ReleasedItem] = []
         self.broadcasts: list[ReleasedItem] = []
+        self.notices: list[int] = []
         self.history: list[Item] = []
         self.is_fetching_history = False
         self._database = CopyableDatabase()
@@ -73,9 +75,11 @@ class SimulatedNews:
     def release(self, request: events.ReleaseNews) -> events.NewsReleased:
         """Release the next few waiting entries."""
         self._queue.save_floors(request.learned_floors)
-        self._queue.expire_elsewhere(
+        missed, partly_expired = self._queue.expire_elsewhere(
             request.expired, joined_key=0, now_key=request.order_key
         )
+        if missed:
+            self.notices.append(len(self.broadcasts))
         self._queue.skip(request.skip)
         released, has_more = self._queue.release()
         if request.history_ends_at is not None:
@@ -83,7 +87,9 @@ class SimulatedNews:
             self.is_fetching_history = False
         waiting = tuple(self._queue.waiting_feeds())
         news = self._number(released, has_waiting=bool(waiting))
-        return events.NewsReleased(news=news, waiting=waiting, has_more=has_more)
+        return events.NewsReleased(
+            news=news, waiting=waiting, partly_expired=partly_expired, has_more=has_more
+        )
 
     def _number(
         self, released: list[ReleasedItem], *, has_waiting: bool

@@ -1,5 +1,6 @@
 """Test faults and slow links while one member broadcasts as fast as it can."""
 
+from itertools import pairwise
 from random import Random
 
 import pytest
@@ -17,6 +18,9 @@ pytestmark = pytest.mark.full
 
 STEP = 0.005
 ONE_MBIT = 125_000
+
+NOTICE = -1
+"""Stands for the error that tells a subscriber of expired broadcasts."""
 
 
 class Load:
@@ -57,14 +61,16 @@ class Load:
 
 
 def stream_of(node: SimulatedNode) -> list[int]:
-    """Return the numbers that a subscriber gets, except for any marked as late."""
+    """Return what a subscriber gets, except for any numbers that are marked as late."""
     entries = {
         (batch.signed, seq): entry
         for batch in node.disk.batches()
         for seq, entry in enumerate(batch.entries(), batch.first)
     }
     numbers = []
-    for item, is_late in node.disk.news.broadcasts:
+    for index, (item, is_late) in enumerate(node.disk.news.broadcasts):
+        if index in node.disk.news.notices:
+            numbers.append(NOTICE)
         messages = decode_broadcasts(entries[item.feed, item.seq])
         assert item.length == len(messages)
         if not is_late:
@@ -103,11 +109,70 @@ def test_faults_under_full_load_lose_repeat_and_reorder_nothing(seed: int) -> No
 
     sent, *received = map(stream_of, cluster.nodes.values())
     assert received == [sent, sent]
+    assert NOTICE not in sent
     assert sent == sorted(set(sent))
     assert len(load.acknowledged) > 20_000
     assert set(load.acknowledged) <= set(sent)
     assert load.refused
     assert set(load.refused).isdisjoint(sent)
+
+
+def keep_latest_batches(node: SimulatedNode, count: int) -> None:
+    """Apply retention to the broadcasts on a node's disk."""
+    author = node.cluster.nodes["n0"].key
+    batches = [each for each in node.disk.batches() if each.feed.author == author]
+    batches.sort(key=lambda batch: batch.first)
+    if len(batches) > count:
+        node.handle(node.disk.trim(batches[-count - 1]))
+
+
+@seeds(2)
+@pytest.mark.parametrize("fault", ["kill", "partition", "fill", "slow"])
+def test_retention_under_full_load_skips_nothing_without_a_notice(
+    seed: int, fault: str
+) -> None:
+    """Twice, n2 falls behind by more than the other two members keep."""
+    rng = Random(seed)
+    cluster = start_cluster(seed, size=3)
+    cluster.run(5)
+    reader = cluster.nodes["n2"]
+    load = Load(cluster)
+
+    def send_and_trim(seconds: float) -> None:
+        for _ in range(round(seconds / 0.05)):
+            load.run(0.05)
+            keep_latest_batches(cluster.nodes["n0"], 40)
+            keep_latest_batches(cluster.nodes["n1"], 60)
+
+    for _ in range(2):
+        send_and_trim(0.2)
+        if fault == "kill":
+            cluster.crash("n2")
+        elif fault == "partition":
+            cluster.partition(["n0", "n1"], ["n2"])
+        elif fault == "fill":
+            reader.disk.is_full = True
+        else:
+            cluster.links.bandwidth_limits["n2"] = ONE_MBIT
+        send_and_trim(rng.uniform(1.0, 1.5))
+        cluster.heal()
+        reader.disk.is_full = False
+        cluster.links.bandwidth_limits.clear()
+        if not reader.is_running:
+            cluster.start("n2")
+        send_and_trim(0.2)
+        cluster.run(rng.uniform(0, 20))
+    load.run(STEP)
+    cluster.run(400)
+
+    stream = stream_of(reader)
+    numbers = [each for each in stream if each != NOTICE]
+    assert numbers == sorted(set(numbers))
+    assert numbers[0] == 0
+    assert numbers[-1] >= load.acknowledged[-1]
+    assert len(numbers) < len(load.acknowledged)
+    for number, following in pairwise(stream):
+        assert NOTICE in (number, following) or following == number + 1
 
 
 @pytest.mark.parametrize("shares_link", [False, True])
