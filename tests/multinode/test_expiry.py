@@ -1,6 +1,7 @@
 """Tests that streams tell their readers of entries that retention has deleted."""
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 import pytest
 
@@ -19,6 +20,7 @@ from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
+from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode
 from tests.unit.api.builders import items
 
@@ -229,6 +231,36 @@ def test_readers_are_told_at_both_parts_of_a_gap_that_was_split_during_the_wait(
     wait_out(team)
 
     assert readers.read() == "!b!d"
+
+
+def test_reply_that_arrives_in_a_gap_and_is_held_does_not_block_the_notice() -> None:
+    """The parent and the entry after the reply have expired, and each gets a notice."""
+    builder = TeamBuilder.of("anna", "bert", "cleo")
+    team = InlineTeam(builder, config=replace(CHAT_CONFIG, reply_wait=60))
+    team.announce("anna", "bert", "cleo")
+    anna = team["anna"]
+    api = team["bert"].api
+    api.request(1, "tail", follow=True)
+    team.disconnect("bert")
+    team.run(BACKFILL_WAIT)
+    parent = team["cleo"].say("p")
+    team.run()
+    team.disconnect("cleo")
+    seq = anna.author.next_seq
+    anna.api.call("reply", target=parent, text="r")
+    team.run()
+    reply = list(anna.store.reader.batches(anna.author.feed, seq, seq, 10_000))
+    send(team, "anna", "c")
+    expire_all(team, "anna")
+    team.inject("bert", *send_and_capture(team, "d"))
+    team.run(1)
+
+    team.inject("bert", *reply)
+    team.connect("anna", "bert")
+    team.run(BACKFILL_WAIT + 3 * WAIT)
+
+    assert letters(items(api.receive())) == "!!d"
+    assert not team["bert"].peer.chat.news.has_unreported_expiry
 
 
 def test_readers_are_not_told_if_another_neighbor_still_has_the_entries(
