@@ -18,6 +18,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from functools import partial
+from typing import Any
 
 from gossipchat import Cluster
 
@@ -25,6 +26,11 @@ PAYLOAD = b"x" * 200
 
 END = b"end"
 """The payload that follows each loop."""
+
+HAS_BROADCAST_MANY = hasattr(Cluster, "broadcast_many")
+
+WITH_LOG: dict[str, Any] = {"broadcasts" if HAS_BROADCAST_MANY else "chat": True}
+"""The argument that turns broadcasts on. An older checkout has another name for it."""
 
 RunLoop = Callable[[int, float], list[float]]
 """Sends a number of messages at a time for some seconds, and times each call."""
@@ -116,7 +122,7 @@ def _busy_thread() -> Iterator[None]:
 
 
 def _listen(data_dir: str, seed: str) -> None:
-    with Cluster(seeds=[seed], data=data_dir, broadcasts=True) as cluster:
+    with Cluster(seeds=[seed], data=data_dir, **WITH_LOG) as cluster:
         cluster.answer("lookup", lambda _: PAYLOAD)
         cluster.joined()
         broadcasts = cluster.broadcasts(since=0)
@@ -127,7 +133,7 @@ def _listen(data_dir: str, seed: str) -> None:
 
 
 def _send(data_dir: str) -> None:
-    with Cluster(data=data_dir, broadcasts=True) as cluster:
+    with Cluster(data=data_dir, **WITH_LOG) as cluster:
         report(str(cluster.address))
         send = partial(cluster.broadcast, PAYLOAD)
 
@@ -143,7 +149,7 @@ def _send(data_dir: str) -> None:
             "in-flight": run_in_flight,
             "queries": partial(_ask_owner, cluster),
         }
-        if hasattr(cluster, "broadcast_many"):  # Another checkout may lack it.
+        if HAS_BROADCAST_MANY:
             loops["batch"] = run_batches
         serve(loops, send_end=partial(cluster.broadcast, END))
 
