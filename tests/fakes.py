@@ -61,8 +61,8 @@ from gossipchat.member.changes import UserEvent
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.invites import InviteManager
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.startup import StoredState
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.startup import StoredState
 from gossipchat.team.person import PersonId
 from testbed.deferreds import result_of
 from testbed.inline import (

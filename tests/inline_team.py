@@ -38,7 +38,7 @@ from gossipchat.gossip.wire.datagrams import (
 from gossipchat.gossip.wire.frames import Batches, Frame
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.host import DeviceOffer, OfferDevice
-from gossipchat.store.startup import StoredState
+from gossipchat.storage.startup import StoredState
 from gossipchat.team.person import OWNER, person_id
 from testbed.inline import LogPeer
 from testbed.team_builder import TeamBuilder

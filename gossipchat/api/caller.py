@@ -19,8 +19,8 @@ from gossipchat.node.services.messaging.outage_history import THIS_DEVICE
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.people.directory import OnlineSession
 from gossipchat.node.services.people.server_names import server_names
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.scopes import Thread
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.scopes import Thread
 from gossipchat.team.person import Person, PersonId
 
 

@@ -20,7 +20,7 @@ from gossipchat.member.async_utils import POLL_INTERVAL
 from gossipchat.member.changes import LIVE_STATUSES
 from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.store.messages.broadcasts import (
+from gossipchat.storage.messages.broadcasts import (
     last_readable_position,
     last_waiting_broadcast,
 )

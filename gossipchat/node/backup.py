@@ -64,8 +64,8 @@ from gossipchat.node.datadir.team_files import read_team
 from gossipchat.node.services.people.accounts import read_sessions
 from gossipchat.node.services.webhooks import read_webhooks
 from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.store.engine import database
-from gossipchat.store.people import read_people
+from gossipchat.storage.engine import database
+from gossipchat.storage.people import read_people
 
 FORMAT_VERSION = 1
 MANIFEST = "gossipchat-backup.json"

@@ -13,8 +13,8 @@ from gossipchat.base.errors import DecodeError
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.gossip.log.feed import Segment
-from gossipchat.store.engine.database import fetch_value
-from gossipchat.store.reading.read_sets import FORGET_SKIPPABLE
+from gossipchat.storage.engine.database import fetch_value
+from gossipchat.storage.reading.read_sets import FORGET_SKIPPABLE
 
 BATCHES_PER_STATEMENT = 64
 """Number of batches that one statement moves. SQLite keeps a copy of each page that a

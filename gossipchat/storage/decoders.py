@@ -25,8 +25,8 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import Profile
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.gossip.log.feed import FeedEnd
-from gossipchat.store.reading.outages import Absence, ContactState
-from gossipchat.store.reading.read_sets import Skippable
+from gossipchat.storage.reading.outages import Absence, ContactState
+from gossipchat.storage.reading.read_sets import Skippable
 from gossipchat.team.identity.statements import NameStatement
 
 DECODED_TYPES = (

@@ -39,7 +39,7 @@ from gossipchat.chat.core.shared_items import (
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     fetch_value,
     get_mark,
     pack_devices,
@@ -47,8 +47,8 @@ from gossipchat.store.engine.database import (
     to_signed,
     unpack_devices,
 )
-from gossipchat.store.log.feeds import read_batch
-from gossipchat.store.reading.read_sets import merge_page
+from gossipchat.storage.log.feeds import read_batch
+from gossipchat.storage.reading.read_sets import merge_page
 from gossipchat.team.person import AccountId
 
 MAX_SCANNED_ROWS = 50_000

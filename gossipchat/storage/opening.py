@@ -11,14 +11,14 @@ from gossipchat.base.errors import StoreCorruptError, StoreError
 from gossipchat.base.system.database_errors import corruption_error, to_store_error
 from gossipchat.base.system.platforms import path_exists
 from gossipchat.base.types import AuthorKey
-from gossipchat.store import repair, startup
-from gossipchat.store.engine import database
-from gossipchat.store.engine.database import fetch_value, get_mark, set_mark
-from gossipchat.store.log import local_feed
-from gossipchat.store.messages import search
-from gossipchat.store.startup import StoredState
-from gossipchat.store.writing.facts import MAX_MEMBER_BYTES, trim_members
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage import repair, startup
+from gossipchat.storage.engine import database
+from gossipchat.storage.engine.database import fetch_value, get_mark, set_mark
+from gossipchat.storage.log import local_feed
+from gossipchat.storage.messages import search
+from gossipchat.storage.startup import StoredState
+from gossipchat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
+from gossipchat.storage.writing.tables import LogTables
 
 
 class OpenedDatabase(NamedTuple):

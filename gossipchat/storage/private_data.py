@@ -15,8 +15,8 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
 )
 from gossipchat.chat.model.conversation_info import ConversationKind
-from gossipchat.store.handovers import scan_marks
-from gossipchat.store.messages.rows import conversation_from_id, try_decode_message
+from gossipchat.storage.handovers import scan_marks
+from gossipchat.storage.messages.rows import conversation_from_id, try_decode_message
 
 MAX_ROWS_PER_STEP = 256
 

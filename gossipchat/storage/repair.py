@@ -27,7 +27,7 @@ from gossipchat.base.system.platforms import move_file, path_exists
 from gossipchat.base.types import AuthorKey, batched
 from gossipchat.chat.core.events import RECORD_KINDS, RoomRecord
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     FILE_SUFFIXES,
     connect,
     create,
@@ -36,12 +36,12 @@ from gossipchat.store.engine.database import (
     prepare,
     set_mark,
 )
-from gossipchat.store.messages.actions import ACTION_COLUMNS
-from gossipchat.store.messages.erasure import read_deletions, write_deletions
-from gossipchat.store.messages.rows import try_decode_message
-from gossipchat.store.private_rooms.room_records import read_room_records
-from gossipchat.store.writing.bookkeeping import Row
-from gossipchat.store.writing.facts import FACT_KINDS, Fact, read_facts, write_fact
+from gossipchat.storage.messages.actions import ACTION_COLUMNS
+from gossipchat.storage.messages.erasure import read_deletions, write_deletions
+from gossipchat.storage.messages.rows import try_decode_message
+from gossipchat.storage.private_rooms.room_records import read_room_records
+from gossipchat.storage.writing.bookkeeping import Row
+from gossipchat.storage.writing.facts import FACT_KINDS, Fact, read_facts, write_fact
 
 SALVAGE_STEP_BYTES = 32 * 1024
 """Size of the batches in one step, whose signatures take milliseconds to check."""

@@ -28,15 +28,15 @@ from gossipchat.chat.model.message import StreamPosition
 from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
 from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.engine.database import (
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.engine.database import (
     fetch_value,
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages import search
-from gossipchat.store.messages.news import NewsTables
-from gossipchat.store.retention_clock import RetentionClock
+from gossipchat.storage.messages import search
+from gossipchat.storage.messages.news import NewsTables
+from gossipchat.storage.retention_clock import RetentionClock
 
 MAX_DELETIONS_PER_STEP = 256
 """Maximum number of batches that are deleted in one transaction."""

@@ -2,8 +2,8 @@
 
 import sqlite3
 
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.engine.database import get_mark, set_mark
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.engine.database import get_mark, set_mark
 
 MAX_STEP_FRACTION = 1 / 10
 """The part of ``max_age`` that one jump of the wall clock can count for."""

@@ -13,8 +13,8 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.entries import revoked_in
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
-from gossipchat.store.engine.database import to_signed
-from gossipchat.store.log.feeds import read_batches_by
+from gossipchat.storage.engine.database import to_signed
+from gossipchat.storage.log.feeds import read_batches_by
 
 
 def write_revocations(database: sqlite3.Connection, batch: Batch) -> None:

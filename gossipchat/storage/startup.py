@@ -14,31 +14,31 @@ from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.feed import Feed, FeedEnd
 from gossipchat.gossip.membership.events import PersistCounter, PersistMember
 from gossipchat.gossip.membership.remembered import worth_remembering
-from gossipchat.store.engine.database import fetch_value, get_mark, set_mark, stat_file
-from gossipchat.store.handovers import read_shared_items
-from gossipchat.store.log.feeds import read_feeds
-from gossipchat.store.log.local_feed import read_local_end
-from gossipchat.store.messages.actions import has_due_actions
-from gossipchat.store.messages.broadcasts import BroadcastTable, is_fetching_history
-from gossipchat.store.messages.discarding import read_restricted_devices
-from gossipchat.store.messages.held_replies import has_held_replies
-from gossipchat.store.messages.news_queue import (
+from gossipchat.storage.engine.database import fetch_value, get_mark, set_mark, stat_file
+from gossipchat.storage.handovers import read_shared_items
+from gossipchat.storage.log.feeds import read_feeds
+from gossipchat.storage.log.local_feed import read_local_end
+from gossipchat.storage.messages.actions import has_due_actions
+from gossipchat.storage.messages.broadcasts import BroadcastTable, is_fetching_history
+from gossipchat.storage.messages.discarding import read_restricted_devices
+from gossipchat.storage.messages.held_replies import has_held_replies
+from gossipchat.storage.messages.news_queue import (
     has_waiting_news,
     read_history_ends,
     read_learned_floors,
 )
-from gossipchat.store.people import read_people
-from gossipchat.store.private_rooms.room_keys import has_due_messages
-from gossipchat.store.private_rooms.room_records import (
+from gossipchat.storage.people import read_people
+from gossipchat.storage.private_rooms.room_keys import has_due_messages
+from gossipchat.storage.private_rooms.room_records import (
     RoomRecords,
     has_unchecked_rooms,
     read_rooms_checked,
     read_summaries,
 )
-from gossipchat.store.reading.outages import ContactState, read_contact_state
-from gossipchat.store.writing.batch_writer import read_order_key
-from gossipchat.store.writing.facts import read_facts
-from gossipchat.store.writing.message_writer import has_due_withheld
+from gossipchat.storage.reading.outages import ContactState, read_contact_state
+from gossipchat.storage.writing.batch_writer import read_order_key
+from gossipchat.storage.writing.facts import read_facts
+from gossipchat.storage.writing.message_writer import has_due_withheld
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
 """The least number of arrival numbers that a restored database skips, in case the clock

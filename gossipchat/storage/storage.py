@@ -38,33 +38,33 @@ from gossipchat.base.system.database_errors import (
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core import events
 from gossipchat.gossip.effects import Rename
-from gossipchat.store import repair, revocations, startup
-from gossipchat.store.decoders import prepare_decoding
-from gossipchat.store.engine import database, reserve
-from gossipchat.store.engine.database import set_mark
-from gossipchat.store.log import local_feed
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.search import INDEX_STEP
-from gossipchat.store.opening import OpenedDatabase, open_or_replace
-from gossipchat.store.private_rooms.room_records import RoomRecords
-from gossipchat.store.startup import StoredState
-from gossipchat.store.writing import revisions
-from gossipchat.store.writing.batch_writer import rename_feed, write_batches
-from gossipchat.store.writing.bookkeeping import WAL_BYTES_PER_ROW
-from gossipchat.store.writing.facts import (
+from gossipchat.storage import repair, revocations, startup
+from gossipchat.storage.decoders import prepare_decoding
+from gossipchat.storage.engine import database, reserve
+from gossipchat.storage.engine.database import set_mark
+from gossipchat.storage.log import local_feed
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.search import INDEX_STEP
+from gossipchat.storage.opening import OpenedDatabase, open_or_replace
+from gossipchat.storage.private_rooms.room_records import RoomRecords
+from gossipchat.storage.startup import StoredState
+from gossipchat.storage.writing import revisions
+from gossipchat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
+from gossipchat.storage.writing.facts import (
     MAX_MEMBER_BYTES,
     Fact,
     trim_members,
     write_fact,
 )
-from gossipchat.store.writing.maintenance import Indexer, Scrubber, Trimmer
-from gossipchat.store.writing.transactions import (
+from gossipchat.storage.writing.maintenance import Indexer, Scrubber, Trimmer
+from gossipchat.storage.writing.transactions import (
     Callback,
     StoreJob,
     Transactions,
     ignore_result,
 )
-from gossipchat.store.writing.wal import WriteAheadLog
+from gossipchat.storage.writing.wal import WriteAheadLog
 
 T = TypeVar("T")
 

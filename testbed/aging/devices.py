@@ -33,9 +33,9 @@ from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkO
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.wire.frames import Batches, Frame, Have, encode_frame, take_frame
 from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.store.engine.database import connect
-from gossipchat.store.log.local_feed import renew_marker
-from gossipchat.store.startup import StoredState
+from gossipchat.storage.engine.database import connect
+from gossipchat.storage.log.local_feed import renew_marker
+from gossipchat.storage.startup import StoredState
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.roster.statements import public_key_of

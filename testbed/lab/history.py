@@ -22,7 +22,7 @@ from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.gossip.log.entry import SALT_BYTES, Entry, lock_of
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store.store import Store
+from gossipchat.storage.storage import Store
 from gossipchat.team.person import OWNER, person_id
 
 AUTHORS = 20

@@ -1,5 +1,5 @@
 """
-In-memory stand-ins for the SQLite store in ``gossipchat.store``.
+In-memory stand-ins for the SQLite store in ``gossipchat.storage``.
 
 A simulated disk belongs to a host, so its contents survive when the node's process
 crashes and power failures, because the real store syncs every commit.
@@ -61,7 +61,7 @@ from gossipchat.gossip.membership.events import (
     PersistMember,
 )
 from gossipchat.gossip.replication.events import CorruptionFound, FloorRaised
-from gossipchat.store.messages.news_queue import Item
+from gossipchat.storage.messages.news_queue import Item
 from gossipchat.team.identity.statements import PersistPeople, PersonRecord
 from gossipchat.team.person import OWNER, PersonId
 from testbed.simulator.news import SimulatedNews

@@ -5,8 +5,8 @@ from collections.abc import Callable, Container, Iterable, Sequence
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core import events
 from gossipchat.gossip.effects import ExpiredEntries
-from gossipchat.store.engine.database import NEWS_SCHEMA
-from gossipchat.store.messages.news_queue import (
+from gossipchat.storage.engine.database import NEWS_SCHEMA
+from gossipchat.storage.messages.news_queue import (
     Item,
     NewsKind,
     NewsQueue,
@@ -21,7 +21,7 @@ from testbed.databases import CopyableDatabase
 
 class SimulatedNews:
     """
-    A stand-in for ``gossipchat.store.messages.news.NewsTables``.
+    A stand-in for ``gossipchat.storage.messages.news.NewsTables``.
 
     Attributes:
         stream: The released messages. The first has news number 1.

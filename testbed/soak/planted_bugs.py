@@ -66,7 +66,7 @@ PLANTED_BUGS = {
     ),
     "streams_missed_messages_newest_first": PlantedBug(
         SourceEdit(
-            "store/messages/news.py",
+            "storage/messages/news.py",
             "enumerate(messages, first)",
             "enumerate(reversed(messages), first)",
         ),
@@ -115,7 +115,7 @@ PLANTED_BUGS = {
     ),
     "leaves_deleted_text_on_disk": PlantedBug(
         SourceEdit(
-            "store/writing/maintenance.py",
+            "storage/writing/maintenance.py",
             "quiet_at = self._last_unerased_at + ERASE_DELAY\n",
             "return False\n",
         ),
@@ -147,7 +147,7 @@ PLANTED_BUGS = {
     ),
     "miscounts_the_replies_in_a_thread": PlantedBug(
         SourceEdit(
-            "store/messages/amendments.py",
+            "storage/messages/amendments.py",
             "count=sum(row[2] for row in rows)",
             "count=len(rows)",
         ),

@@ -28,7 +28,7 @@ from gossipchat.gossip.wire.datagrams import Datagram
 from gossipchat.gossip.wire.frames import Frame, UnknownFrame
 from gossipchat.member import kv_file
 from gossipchat.member.config.settings import NodeSettings
-from gossipchat.store.engine.database import SCHEMA
+from gossipchat.storage.engine.database import SCHEMA
 from gossipchat.tap import NodeOptions
 from gossipchat.team.identity.statements import NameStatement, ServerProfile
 from tools.generate.data_files_page import render_data_files_page

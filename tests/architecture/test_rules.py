@@ -124,7 +124,7 @@ def test_command_line_starts_without_importing_twisted() -> None:
 def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> None:
     core = module("gossip/membership/machine.py", text)
     simulator = Source(path="testbed/simulator/network.py", text=text)
-    store = module("store/messages/reader.py", text)
+    store = module("storage/messages/reader.py", text)
 
     assert len(violations(io_violations, core)) == expected_count
     assert len(violations(io_violations, simulator)) == expected_count
@@ -133,7 +133,7 @@ def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> 
 
 def test_global_reactor_import_is_rejected_only_in_layers_below_the_node() -> None:
     text = "from twisted.internet import reactor"
-    for path in ("member/net/transport.py", "member/running.py", "store/store.py"):
+    for path in ("member/net/transport.py", "member/running.py", "storage/store.py"):
         assert len(violations(reactor_violations, module(path, text))) == 1
     assert violations(reactor_violations, module("tap.py", text)) == []
 

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import Address
 from gossipchat.node.datadir.team_files import FORMAT_VERSION
-from gossipchat.store.engine.database import SCHEMA_VERSION, connect
-from gossipchat.store.log.local_feed import renew_marker
+from gossipchat.storage.engine.database import SCHEMA_VERSION, connect
+from gossipchat.storage.log.local_feed import renew_marker
 from gossipchat.team.joining.join_code import JoinCode
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import start_alone

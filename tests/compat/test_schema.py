@@ -9,12 +9,12 @@ import pytest
 from gossipchat.base.errors import StoreError
 from gossipchat.gossip.kv.events import Marks, SaveRows
 from gossipchat.member.kv_file import KeyValueFile
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     SCHEMA_VERSION,
     SEARCH_INDEX,
     connect,
 )
-from gossipchat.store.store import Store
+from gossipchat.storage.storage import Store
 from tests.compat.releases import RELEASES, Release
 
 

@@ -29,7 +29,7 @@ from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.services.messaging.person_view import PersonView
-from gossipchat.store.messages.written_since import WrittenSince
+from gossipchat.storage.messages.written_since import WrittenSince
 from tests.integration.nodes import NodeTestCase, owner_of
 from tests.integration.support import wait_until
 

@@ -38,9 +38,9 @@ from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.node.services.people.accounts import SessionKind
 from gossipchat.node.services.push import PushSubscription
 from gossipchat.node.services.webhooks import AddWebhook, Destination, RemoveWebhook
-from gossipchat.store.engine.database import set_mark
-from gossipchat.store.log.local_feed import renew_marker
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage.engine.database import set_mark
+from gossipchat.storage.log.local_feed import renew_marker
+from gossipchat.storage.writing.tables import LogTables
 from gossipchat.team.joining.inviter import IssuedInvite
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.edits import RosterEdit

@@ -24,7 +24,7 @@ from gossipchat.gossip.log.entry import MAX_SEQ, Entry
 from gossipchat.gossip.log.feed import REGISTERS
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.wire.datagrams import SendDatagram
-from gossipchat.store.messages.pages import read_history
+from gossipchat.storage.messages.pages import read_history
 from testbed.deferreds import result_of
 from testbed.inline import CompleteLog
 from testbed.team_builder import TeamBuilder

@@ -41,13 +41,13 @@ from gossipchat.gossip.log.feed import Author, is_permanent
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import Load, Loaded, Salvaged
 from gossipchat.gossip.replication.machine import Replication
-from gossipchat.store import startup
-from gossipchat.store.messages.pages import read_history
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.writing import revisions
-from gossipchat.store.writing.batch_writer import rename_feed, write_batches
-from gossipchat.store.writing.facts import write_fact
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage import startup
+from gossipchat.storage.messages.pages import read_history
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.writing import revisions
+from gossipchat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.storage.writing.facts import write_fact
+from gossipchat.storage.writing.tables import LogTables
 from gossipchat.team.identity.statements import PersistPeople
 from gossipchat.team.person import AccountId, PersonId
 from gossipchat.team.roster.events import RosterChanged
@@ -56,7 +56,7 @@ from testbed.databases import memory_database
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.room_statements import entry_of, sign_under
-from tests.unit.store.builders import expire_at
+from tests.unit.storage.builders import expire_at
 
 WALL = 1_790_000_000_000
 ROOM = PrivateRoom(RoomName("&family"))

@@ -29,7 +29,7 @@ from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.rules import RoomRules
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store.messages.actions import MAX_JUDGED_BYTES, MAX_JUDGED_PER_STEP
+from gossipchat.storage.messages.actions import MAX_JUDGED_BYTES, MAX_JUDGED_PER_STEP
 from gossipchat.team.roster.edits import RosterEdit, RosterEditor
 from gossipchat.team.roster.statements import RosterStatement, TeamRank
 from testbed.team_builder import TeamBuilder

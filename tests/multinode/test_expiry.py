@@ -17,8 +17,8 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.clock import ceiling_at
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.messages.broadcasts import KnownLosses, read_broadcasts
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode

@@ -49,9 +49,9 @@ from gossipchat.node.services.attachments.file_service import (
 )
 from gossipchat.node.services.attachments.uploads import IDLE_TIMEOUT, Upload
 from gossipchat.node.services.messaging.person_files import FileReader
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.files.file_records import PersistEviction
-from gossipchat.store.messages.amendments import read_message
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.files.file_records import PersistEviction
+from gossipchat.storage.messages.amendments import read_message
 from testbed.attachments import photo, read_file, send_file, stored_files
 from testbed.deferreds import result_of
 from testbed.inline import InlineExecutor

@@ -18,8 +18,8 @@ from gossipchat.chat.model.bodies import WITHDRAWAL
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import SALT_BYTES, Entry, lock_of
-from gossipchat.store.engine.database import connect
-from gossipchat.store.messages.rows import try_decode_message
+from gossipchat.storage.engine.database import connect
+from gossipchat.storage.messages.rows import try_decode_message
 from gossipchat.team.roster.statements import HEADER_BYTES
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam

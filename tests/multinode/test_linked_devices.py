@@ -46,7 +46,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ, Entry, lock_of
 from gossipchat.gossip.log.feed import Author, derive_deletion_key
-from gossipchat.store.handovers import MAX_STEP_BYTES, read_shared_items
+from gossipchat.storage.handovers import MAX_STEP_BYTES, read_shared_items
 from testbed.deferreds import result_of
 from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of, readers

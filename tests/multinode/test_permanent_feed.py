@@ -8,7 +8,7 @@ from gossipchat.chat.core.events import RevokeRequest
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.gossip.log.feed import is_permanent
-from gossipchat.store.revocations import find_revoked
+from gossipchat.storage.revocations import find_revoked
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import Node, play, sync
 

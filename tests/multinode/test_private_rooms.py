@@ -45,11 +45,11 @@ from gossipchat.gossip.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.gossip.log.chains import MAX_APPOINTMENT_TIPS, CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store import startup
-from gossipchat.store.messages.search import search, update_index
-from gossipchat.store.repair import move_aside
-from gossipchat.store.writing.batch_writer import write_batches
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage import startup
+from gossipchat.storage.messages.search import search, update_index
+from gossipchat.storage.repair import move_aside
+from gossipchat.storage.writing.batch_writer import write_batches
+from gossipchat.storage.writing.tables import LogTables
 from gossipchat.team.person import PersonId
 from gossipchat.team.roster.statements import (
     RosterStatement,
@@ -60,7 +60,7 @@ from tests.ciphers import cipher_of, readers
 from tests.multinode.private_rooms import family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
-from tests.unit.store.builders import corrupt_batches
+from tests.unit.storage.builders import corrupt_batches
 
 MEMBER = TeamRank.MEMBER
 ADMIN = TeamRank.ADMIN

@@ -31,7 +31,7 @@ from gossipchat.node.services.messaging.outage_history import (
     contact_changes,
 )
 from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.store.reading.outages import END_OF_TIME
+from gossipchat.storage.reading.outages import END_OF_TIME
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices, advance_wall_clock, read_wall_clock
 from tests.multinode.phones import Phone

@@ -33,8 +33,8 @@ from gossipchat.gossip.replication.events import (
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.wire.frames import Batches, Digest, FeedRanges, Have, Want
 from gossipchat.node.services.team.team_admin import has_whole_logs
-from gossipchat.store.engine import database
-from gossipchat.store.messages.discarding import (
+from gossipchat.storage.engine import database
+from gossipchat.storage.messages.discarding import (
     MAX_ROWS_PER_STEP,
     read_restricted_devices,
 )

@@ -9,7 +9,7 @@ from gossipchat.chat.core import events
 from gossipchat.chat.model.bodies import MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.messages.pages import read_messages
+from gossipchat.storage.messages.pages import read_messages
 from tests.multinode.room_nodes import CONFIG, ROOM, Node, play, sync
 
 LOBBY = PublicRoom(RoomName("#lobby"))

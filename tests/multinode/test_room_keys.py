@@ -23,18 +23,18 @@ from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.clock import COUNTER_BITS
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store import startup
-from gossipchat.store.private_rooms.room_keys import MAX_REREAD_BYTES
-from gossipchat.store.private_rooms.room_records import RoomRecords
-from gossipchat.store.writing import revisions
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage import startup
+from gossipchat.storage.private_rooms.room_keys import MAX_REREAD_BYTES
+from gossipchat.storage.private_rooms.room_records import RoomRecords
+from gossipchat.storage.writing import revisions
+from gossipchat.storage.writing.tables import LogTables
 from gossipchat.team.roster.changes import sign_device_list
 from gossipchat.team.roster.statements import MAX_DEVICES, TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.multinode.private_rooms import Office, family
 from tests.multinode.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.room_statements import entry_of, sign_under
-from tests.unit.store.builders import expire_at
+from tests.unit.storage.builders import expire_at
 
 DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS

@@ -10,9 +10,9 @@ from gossipchat.base.types import EntryId, RoomName
 from gossipchat.chat.model.bodies import Invitation, Kick, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.reading.unread import MIN_SKIPPED_ROWS
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.reading.unread import MIN_SKIPPED_ROWS
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices
 

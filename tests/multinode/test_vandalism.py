@@ -23,7 +23,7 @@ from gossipchat.gossip.log.chains import CutoffTip
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.gossip.log.feed import Author
 from gossipchat.node.times import iso_time
-from gossipchat.store.messages.written_since import PAGE_ENTRIES
+from gossipchat.storage.messages.written_since import PAGE_ENTRIES
 from gossipchat.team.roster.statements import FormerDevice, RosterStatement, TeamRank
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG

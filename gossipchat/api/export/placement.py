@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.clock import COUNTER_BITS
-from gossipchat.store.reading.outages import END_OF_TIME, Outage
+from gossipchat.storage.reading.outages import END_OF_TIME, Outage
 
 LOOKAHEAD = 200
 """Number of following entries whose arrival can limit an entry's time."""

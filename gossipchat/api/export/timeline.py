@@ -44,7 +44,7 @@ from gossipchat.node.services.messaging.outage_history import (
 from gossipchat.node.services.messaging.outages import TRANSIT_MS
 from gossipchat.node.services.messaging.person_files import MAX_READ_BYTES
 from gossipchat.node.times import parse_iso_time
-from gossipchat.store.reading.outages import END_OF_TIME, Outage
+from gossipchat.storage.reading.outages import END_OF_TIME, Outage
 
 PAGE_LENGTH = 200
 """Number of messages that are in memory at a time, for all conversations together."""

@@ -46,8 +46,8 @@ from gossipchat.chat.model.search_query import mark_matches, parse_query
 from gossipchat.member.async_utils import Unsubscribe, deferred
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.times import parse_iso_time
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.scopes import Thread
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.scopes import Thread
 
 HANDLERS = Handlers()
 

@@ -23,9 +23,9 @@ from gossipchat.node.services.messaging.outage_history import (
 )
 from gossipchat.node.services.messaging.partition_notices import PartitionNotice
 from gossipchat.node.times import iso_time, parse_iso_time
-from gossipchat.store.messages.scopes import Thread
-from gossipchat.store.reading.outages import END_OF_TIME
-from gossipchat.store.reading.unread import MAX_COUNT
+from gossipchat.storage.messages.scopes import Thread
+from gossipchat.storage.reading.outages import END_OF_TIME
+from gossipchat.storage.reading.unread import MAX_COUNT
 
 HANDLERS = Handlers()
 

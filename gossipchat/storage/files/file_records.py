@@ -18,7 +18,7 @@ from gossipchat.chat.files.reference import FileRef
 from gossipchat.chat.model.attachments import FileRecord
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.gossip.log.batch import Batch
-from gossipchat.store.engine.database import fetch_value, to_unsigned
+from gossipchat.storage.engine.database import fetch_value, to_unsigned
 
 _KEY_BYTES = 32
 

@@ -26,7 +26,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import sets_rule, winning_change
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Feed
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     IS_UNPROVEN,
     fetch_value,
     get_mark,
@@ -34,8 +34,8 @@ from gossipchat.store.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.log.feeds import read_branches, read_tip
-from gossipchat.store.messages.rows import try_decode_message
+from gossipchat.storage.log.feeds import read_branches, read_tip
+from gossipchat.storage.messages.rows import try_decode_message
 from gossipchat.team.roster.admins import Admins
 
 MAX_JUDGED_PER_STEP = 256

@@ -37,9 +37,9 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage, MessageChange
 from gossipchat.chat.model.replies import ParentState, ReplyParent, ThreadSummary
-from gossipchat.store.engine.database import IS_PIN, kind_in, to_signed
-from gossipchat.store.messages.reader import NEWEST_FIRST, Reader, in_display_order
-from gossipchat.store.messages.scopes import ConversationScope, Scope, scope_filter
+from gossipchat.storage.engine.database import IS_PIN, kind_in, to_signed
+from gossipchat.storage.messages.reader import NEWEST_FIRST, Reader, in_display_order
+from gossipchat.storage.messages.scopes import ConversationScope, Scope, scope_filter
 from gossipchat.team.person import PersonId
 
 MAX_TARGETS_PER_QUERY = 500

@@ -31,15 +31,15 @@ from gossipchat.base.errors import PositionError, StoreError
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.decoding import decode_broadcasts
 from gossipchat.chat.core.events import Broadcast
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     fetch_value,
     get_mark,
     set_mark,
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages.news_queue import Item, NewsKind, ReleasedItem
-from gossipchat.store.messages.reader import Reader
+from gossipchat.storage.messages.news_queue import Item, NewsKind, ReleasedItem
+from gossipchat.storage.messages.reader import Reader
 
 RANDOM_BITS = 20
 

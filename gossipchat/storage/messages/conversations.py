@@ -13,10 +13,10 @@ from gossipchat.chat.model.conversation import Conversation, DirectConversation,
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import Rule
-from gossipchat.store.engine.database import IS_TOPIC, kind_in
-from gossipchat.store.messages.reader import MAX_INTEGER, NEWEST_FIRST, Reader
-from gossipchat.store.messages.rows import conversation_from_id
-from gossipchat.store.messages.scopes import Scope, conversations_in, scope_filter
+from gossipchat.storage.engine.database import IS_TOPIC, kind_in
+from gossipchat.storage.messages.reader import MAX_INTEGER, NEWEST_FIRST, Reader
+from gossipchat.storage.messages.rows import conversation_from_id
+from gossipchat.storage.messages.scopes import Scope, conversations_in, scope_filter
 from gossipchat.team.person import PersonId
 
 MAX_CONVERSATIONS = 10_000

@@ -31,14 +31,14 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.chains import ValidRanges, is_still_valid
 from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     REBUILD_FOLLOWERS,
     pack_reference,
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.log.feeds import read_batches_by
-from gossipchat.store.messages.rows import (
+from gossipchat.storage.log.feeds import read_batches_by
+from gossipchat.storage.messages.rows import (
     conversation_from_id,
     message_from_row,
     select_messages,

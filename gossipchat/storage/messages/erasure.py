@@ -49,13 +49,13 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.gossip.log.clock import displayed_time
 from gossipchat.gossip.log.entry import Entry, lock_of
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     pack_reference,
     set_mark,
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages.rows import (
+from gossipchat.storage.messages.rows import (
     body_from_columns,
     message_from_row,
     select_messages,

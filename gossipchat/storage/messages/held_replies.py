@@ -21,7 +21,7 @@ from msgspec import msgpack
 
 from gossipchat.base.types import EntryId, Reference, batched
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.engine.database import fetch_value, to_signed
+from gossipchat.storage.engine.database import fetch_value, to_signed
 
 MAX_PARENTS_PER_QUERY = 512
 

@@ -5,9 +5,9 @@ import sqlite3
 from gossipchat.base.types import EntryId, SortPosition
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.engine.database import to_unsigned
-from gossipchat.store.messages.reader import NEWEST_FIRST
-from gossipchat.store.messages.scopes import scope_filter
+from gossipchat.storage.engine.database import to_unsigned
+from gossipchat.storage.messages.reader import NEWEST_FIRST
+from gossipchat.storage.messages.scopes import scope_filter
 
 
 class Lateness:

@@ -19,16 +19,16 @@ from gossipchat.chat.core import events
 from gossipchat.chat.model.message import ChatMessage, StreamPosition
 from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.replication.inventory import MAX_EMPTIED_FEEDS
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     fetch_value,
     get_mark,
     set_mark,
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages.actions import has_due_actions
-from gossipchat.store.messages.broadcasts import BroadcastTable
-from gossipchat.store.messages.news_queue import (
+from gossipchat.storage.messages.actions import has_due_actions
+from gossipchat.storage.messages.broadcasts import BroadcastTable
+from gossipchat.storage.messages.news_queue import (
     Expiry,
     Item,
     NewsKind,
@@ -37,7 +37,7 @@ from gossipchat.store.messages.news_queue import (
     has_waiting_news,
     items_in,
 )
-from gossipchat.store.private_rooms.room_keys import NewBatch, may_become_readable
+from gossipchat.storage.private_rooms.room_keys import NewBatch, may_become_readable
 
 
 class NewsTables:

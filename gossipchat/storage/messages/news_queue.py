@@ -28,7 +28,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.effects import MAX_LEARNED_FLOORS, ExpiredEntries, HistoryEnd
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.store.engine.database import fetch_value, to_signed, to_unsigned
+from gossipchat.storage.engine.database import fetch_value, to_signed, to_unsigned
 
 MAX_RELEASED_PER_STEP = 1024
 """Approximate number of waiting entries that are released in one transaction."""

@@ -27,7 +27,7 @@ from gossipchat.chat.model.message import (
 )
 from gossipchat.gossip.effects import Gap
 from gossipchat.gossip.log.entry import MAX_SEQ
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     IS_PIN,
     IS_TOPIC,
     MAY_HAVE_ATTACHMENT,
@@ -37,20 +37,20 @@ from gossipchat.store.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages.amendments import (
+from gossipchat.storage.messages.amendments import (
     apply_amendments,
     read_target,
     without_content,
 )
-from gossipchat.store.messages.reader import (
+from gossipchat.storage.messages.reader import (
     MAX_INTEGER,
     NEWEST_FIRST,
     OLDEST_FIRST,
     Reader,
     in_display_order,
 )
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.scopes import (
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.scopes import (
     ConversationScope,
     Scope,
     Thread,

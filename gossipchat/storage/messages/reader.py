@@ -23,27 +23,27 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.replication.events import CorruptionFound
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     FILE_SUFFIXES,
     pack_reference,
     stat_file,
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.log.batch_rows import (
+from gossipchat.storage.log.batch_rows import (
     SELECT_BATCHES,
     BatchRow,
     describe_corruption,
     parse_batch,
 )
-from gossipchat.store.messages.rows import message_from_row, select_messages
-from gossipchat.store.messages.scopes import (
+from gossipchat.storage.messages.rows import message_from_row, select_messages
+from gossipchat.storage.messages.scopes import (
     PartialRoom,
     Scope,
     conversations_in,
     without_early_messages,
 )
-from gossipchat.store.people import read_unloaded_people
+from gossipchat.storage.people import read_unloaded_people
 from gossipchat.team.identity.statements import PersonRecord
 from gossipchat.team.person import PersonId
 

@@ -40,7 +40,7 @@ from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
-from gossipchat.store.engine.database import EVERYONE, to_unsigned
+from gossipchat.storage.engine.database import EVERYONE, to_unsigned
 from gossipchat.team.person import PersonId
 
 _BODY_DECODER: msgpack.Decoder[Body] = msgpack.Decoder(Body)

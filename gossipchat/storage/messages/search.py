@@ -31,17 +31,17 @@ from gossipchat.chat.model.bodies import Edit
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import ALL_TIME, Term, mark_matches, matches
 from gossipchat.chat.model.words import search_form
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     IS_SEARCHED,
     SEARCH_INDEX,
     SHARD_SIZE,
     fetch_value,
     to_signed,
 )
-from gossipchat.store.messages.amendments import apply_amendments, read_target
-from gossipchat.store.messages.pages import PageLimiter
-from gossipchat.store.messages.reader import NEWEST_FIRST, Reader, in_display_order
-from gossipchat.store.messages.scopes import (
+from gossipchat.storage.messages.amendments import apply_amendments, read_target
+from gossipchat.storage.messages.pages import PageLimiter
+from gossipchat.storage.messages.reader import NEWEST_FIRST, Reader, in_display_order
+from gossipchat.storage.messages.scopes import (
     ConversationScope,
     PartialRoom,
     Scope,

@@ -17,7 +17,7 @@ from gossipchat.base.types import EntryId, Reference
 from gossipchat.chat.model.bodies import MessageKind, Void, Written
 from gossipchat.chat.model.conversation import Conversation, is_direct, is_group
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     EVERYONE,
     IS_MEMBER,
     fetch_value,
@@ -25,10 +25,10 @@ from gossipchat.store.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages.amendments import read_message, summarize_thread
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.rows import conversation_from_id
-from gossipchat.store.messages.scopes import (
+from gossipchat.storage.messages.amendments import read_message, summarize_thread
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.rows import conversation_from_id
+from gossipchat.storage.messages.scopes import (
     ConversationScope,
     Readable,
     Thread,

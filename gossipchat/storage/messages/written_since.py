@@ -7,9 +7,9 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.chat.model.bodies import WRITTEN_KINDS, MessageKind
 from gossipchat.chat.model.conversation_info import ConversationKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.engine.database import kind_in
-from gossipchat.store.messages.amendments import apply_amendments
-from gossipchat.store.messages.reader import Reader
+from gossipchat.storage.engine.database import kind_in
+from gossipchat.storage.messages.amendments import apply_amendments
+from gossipchat.storage.messages.reader import Reader
 from gossipchat.team.person import PersonId
 
 PAGE_ENTRIES = 200

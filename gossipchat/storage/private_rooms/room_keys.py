@@ -44,7 +44,7 @@ from gossipchat.gossip.log.chains import (
     anchors_by_feed,
     trace_chains,
 )
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     IS_ROOM_KEY,
     fetch_value,
     get_mark,
@@ -54,8 +54,8 @@ from gossipchat.store.engine.database import (
     to_unsigned,
     unpack_devices,
 )
-from gossipchat.store.log.feeds import read_batch, read_branches, read_tip
-from gossipchat.store.private_rooms.room_records import (
+from gossipchat.storage.log.feeds import read_batch, read_branches, read_tip
+from gossipchat.storage.private_rooms.room_records import (
     add_room,
     has_unchecked_rooms,
     is_addressed_to_us,

@@ -29,7 +29,7 @@ from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.chat.model.rules import Rule, RuleKey, RuleValue
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     AFFECTS_MEMBERS,
     IS_ROOM_KEY,
     fetch_value,

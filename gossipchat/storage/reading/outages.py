@@ -16,17 +16,17 @@ from gossipchat.chat.model.bodies import Amendment, Topic, kinds_of
 from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store.engine.database import get_mark, kind_in, set_mark
-from gossipchat.store.messages.pages import bound_condition, build_page
-from gossipchat.store.messages.reader import OLDEST_FIRST, Reader
-from gossipchat.store.messages.rows import conversation_from_id
-from gossipchat.store.messages.scopes import (
+from gossipchat.storage.engine.database import get_mark, kind_in, set_mark
+from gossipchat.storage.messages.pages import bound_condition, build_page
+from gossipchat.storage.messages.reader import OLDEST_FIRST, Reader
+from gossipchat.storage.messages.rows import conversation_from_id
+from gossipchat.storage.messages.scopes import (
     ConversationScope,
     Readable,
     ScopeFilter,
     scope_filter,
 )
-from gossipchat.store.reading.unread import CAN_BE_UNREAD, UnreadQuery, unread_filter
+from gossipchat.storage.reading.unread import CAN_BE_UNREAD, UnreadQuery, unread_filter
 from gossipchat.team.person import PersonId
 
 END_OF_TIME = 2**62

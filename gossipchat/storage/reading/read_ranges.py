@@ -20,12 +20,12 @@ from gossipchat.chat.core.shared_items import AUTHOR_PREFIX_BYTES, ReadRange
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.engine.database import to_unsigned
-from gossipchat.store.log.feeds import read_ranges
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.scopes import scope_filter
-from gossipchat.store.reading.read_sets import THREAD_KEY, end_of_earlier_range
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.engine.database import to_unsigned
+from gossipchat.storage.log.feeds import read_ranges
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.scopes import scope_filter
+from gossipchat.storage.reading.read_sets import THREAD_KEY, end_of_earlier_range
+from gossipchat.storage.reading.unread import (
     CAN_BE_UNREAD,
     RANGE_BOUNDS,
     UnreadQuery,

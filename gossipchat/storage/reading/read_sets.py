@@ -31,7 +31,7 @@ from gossipchat.chat.core.shared_items import (
 )
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     fetch_value,
     pack_devices,
     to_signed,

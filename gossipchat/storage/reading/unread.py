@@ -35,32 +35,32 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     EVERYONE,
     IS_MEMBER,
     fetch_value,
     kind_in,
     to_signed,
 )
-from gossipchat.store.messages.amendments import apply_amendments
-from gossipchat.store.messages.conversations import last_arrival
-from gossipchat.store.messages.pages import PageLimiter
-from gossipchat.store.messages.reader import Reader, in_display_order
-from gossipchat.store.messages.rows import Level, reply_marker
-from gossipchat.store.messages.scopes import (
+from gossipchat.storage.messages.amendments import apply_amendments
+from gossipchat.storage.messages.conversations import last_arrival
+from gossipchat.storage.messages.pages import PageLimiter
+from gossipchat.storage.messages.reader import Reader, in_display_order
+from gossipchat.storage.messages.rows import Level, reply_marker
+from gossipchat.storage.messages.scopes import (
     PartialRoom,
     Readable,
     ScopeFilter,
     Thread,
     scope_filter,
 )
-from gossipchat.store.messages.threads import (
+from gossipchat.storage.messages.threads import (
     HAS_CHOSEN,
     IS_FOLLOWED,
     select_threads,
     thread_of,
 )
-from gossipchat.store.reading.read_sets import (
+from gossipchat.storage.reading.read_sets import (
     IS_READ,
     Bookmark,
     BookmarkKey,

@@ -25,22 +25,22 @@ from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.gossip.log.feed import is_permanent
 from gossipchat.gossip.replication.allowance import batch_cost
-from gossipchat.store.branches import has_other_entry, last_to_move, move_entries
-from gossipchat.store.engine.database import get_mark, to_signed, to_unsigned
-from gossipchat.store.files.file_records import file_record_rows
-from gossipchat.store.log.local_feed import record_local_end
-from gossipchat.store.messages.erasure import edit_rows
-from gossipchat.store.private_rooms.room_keys import NewBatch
-from gossipchat.store.revocations import write_revocations
-from gossipchat.store.writing.bookkeeping import (
+from gossipchat.storage.branches import has_other_entry, last_to_move, move_entries
+from gossipchat.storage.engine.database import get_mark, to_signed, to_unsigned
+from gossipchat.storage.files.file_records import file_record_rows
+from gossipchat.storage.log.local_feed import record_local_end
+from gossipchat.storage.messages.erasure import edit_rows
+from gossipchat.storage.private_rooms.room_keys import NewBatch
+from gossipchat.storage.revocations import write_revocations
+from gossipchat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
     FeedRow,
     Row,
     insert_rows,
 )
-from gossipchat.store.writing.facts import write_fact
-from gossipchat.store.writing.message_writer import NewMessage
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage.writing.facts import write_fact
+from gossipchat.storage.writing.message_writer import NewMessage
+from gossipchat.storage.writing.tables import LogTables
 
 
 def write_batches(tables: LogTables, request: Persist) -> events.Persisted:

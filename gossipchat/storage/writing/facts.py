@@ -16,13 +16,13 @@ from gossipchat.gossip.membership.events import (
     PersistMember,
 )
 from gossipchat.gossip.membership.remembered import worth_remembering
-from gossipchat.store.files.file_records import (
+from gossipchat.storage.files.file_records import (
     PersistEviction,
     PersistReplicas,
     write_file_fact,
 )
-from gossipchat.store.people import write_people
-from gossipchat.store.private_rooms.room_records import add_room, write_record
+from gossipchat.storage.people import write_people
+from gossipchat.storage.private_rooms.room_records import add_room, write_record
 from gossipchat.team.identity.statements import PersistPeople
 
 MAX_MEMBER_BYTES = 8 << 20

@@ -16,23 +16,23 @@ from gossipchat.base.errors import StoreError
 from gossipchat.base.system.database_errors import ERROR_MESSAGES, error_code
 from gossipchat.chat.core.events import NewsExpired
 from gossipchat.gossip.replication.events import BatchesErased, FloorRaised
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.engine.database import set_mark
-from gossipchat.store.messages import search
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.search import INDEX_STEP
-from gossipchat.store.retention import Step
-from gossipchat.store.writing import revisions
-from gossipchat.store.writing.bookkeeping import WAL_BYTES_PER_ROW
-from gossipchat.store.writing.facts import MAX_MEMBER_BYTES, trim_members
-from gossipchat.store.writing.tables import LogTables
-from gossipchat.store.writing.transactions import (
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.engine.database import set_mark
+from gossipchat.storage.messages import search
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.search import INDEX_STEP
+from gossipchat.storage.retention import Step
+from gossipchat.storage.writing import revisions
+from gossipchat.storage.writing.bookkeeping import WAL_BYTES_PER_ROW
+from gossipchat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
+from gossipchat.storage.writing.tables import LogTables
+from gossipchat.storage.writing.transactions import (
     Callback,
     StoreJob,
     Transactions,
     ignore_result,
 )
-from gossipchat.store.writing.wal import WriteAheadLog, jittered
+from gossipchat.storage.writing.wal import WriteAheadLog, jittered
 
 ERASE_DELAY = 1.0
 """Seconds without a deletion after which deleted text is erased from the search index

@@ -21,7 +21,7 @@ from gossipchat.chat.core.events import Persist
 from gossipchat.chat.model.bodies import WithText
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import searchable_text
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     INDEX_BYTES_PER_TEXT_BYTE,
     IS_DUE,
     fetch_value,
@@ -30,13 +30,13 @@ from gossipchat.store.engine.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.store.messages.erasure import Eraser
-from gossipchat.store.messages.held_replies import HeldReplies
-from gossipchat.store.messages.lateness import Lateness
-from gossipchat.store.messages.news import NewsTables
-from gossipchat.store.messages.rows import content_columns, try_decode_message
-from gossipchat.store.messages.threads import register_thread
-from gossipchat.store.writing.bookkeeping import (
+from gossipchat.storage.messages.erasure import Eraser
+from gossipchat.storage.messages.held_replies import HeldReplies
+from gossipchat.storage.messages.lateness import Lateness
+from gossipchat.storage.messages.news import NewsTables
+from gossipchat.storage.messages.rows import content_columns, try_decode_message
+from gossipchat.storage.messages.threads import register_thread
+from gossipchat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
     Row,
     RowIds,

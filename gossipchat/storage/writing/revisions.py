@@ -13,15 +13,15 @@ from gossipchat.chat.core import events
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import Join, MessageKind, Void
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.store import private_data
-from gossipchat.store.engine.database import IS_DUE
-from gossipchat.store.messages import discarding
-from gossipchat.store.messages.actions import has_due_actions
-from gossipchat.store.writing.bookkeeping import (
+from gossipchat.storage import private_data
+from gossipchat.storage.engine.database import IS_DUE
+from gossipchat.storage.messages import discarding
+from gossipchat.storage.messages.actions import has_due_actions
+from gossipchat.storage.writing.bookkeeping import (
     WAL_BYTES_PER_ROW,
 )
-from gossipchat.store.writing.message_writer import has_due_withheld
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage.writing.message_writer import has_due_withheld
+from gossipchat.storage.writing.tables import LogTables
 
 
 def execute(tables: LogTables, request: events.StoreRequest) -> events.StoreResponse:

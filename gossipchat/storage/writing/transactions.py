@@ -22,10 +22,10 @@ from gossipchat.base.system.database_errors import (
     to_store_error,
 )
 from gossipchat.gossip.effects import Rename
-from gossipchat.store.engine.database import set_mark, stat_file
-from gossipchat.store.writing.batch_writer import rename_feed
-from gossipchat.store.writing.tables import LogTables
-from gossipchat.store.writing.wal import WriteAheadLog
+from gossipchat.storage.engine.database import set_mark, stat_file
+from gossipchat.storage.writing.batch_writer import rename_feed
+from gossipchat.storage.writing.tables import LogTables
+from gossipchat.storage.writing.wal import WriteAheadLog
 
 T = TypeVar("T")
 

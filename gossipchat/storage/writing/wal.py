@@ -7,8 +7,8 @@ from random import randint
 from threading import Event, Lock
 
 from gossipchat.base.system.database_errors import error_code
-from gossipchat.store.engine import database
-from gossipchat.store.engine.database import fetch_value, stat_file
+from gossipchat.storage.engine import database
+from gossipchat.storage.engine.database import fetch_value, stat_file
 
 MAX_WAL_BYTES = 64 << 20
 """Size of the WAL at which the writer pauses to checkpoint and truncate it. It grows

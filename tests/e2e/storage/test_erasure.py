@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from gossipchat.gossip.log.batch import Batch, verify_batch
-from gossipchat.store.store import MAX_IDLE_BACKLOG
+from gossipchat.storage.storage import MAX_IDLE_BACKLOG
 from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes

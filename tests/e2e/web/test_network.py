@@ -11,7 +11,7 @@ from selenium.webdriver.common.keys import Keys
 from gossipchat.base.types import NodeName
 from gossipchat.gossip.wire.frames import Frame, Want, encode_frame
 from gossipchat.gossip.wire.keyring import format_key
-from gossipchat.store.engine.database import connect, set_mark
+from gossipchat.storage.engine.database import connect, set_mark
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import activate, click, text_of

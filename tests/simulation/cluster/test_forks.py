@@ -12,7 +12,7 @@ import pytest
 from gossipchat.base.types import Reference
 from gossipchat.chat.model.bodies import Reaction, Say
 from gossipchat.gossip.replication.events import ForkSeen, FrameReceived
-from gossipchat.store.messages.pages import read_messages
+from gossipchat.storage.messages.pages import read_messages
 from testbed.simulator.cluster import SimulatedNode
 from testbed.simulator.scenarios import LOSSY_NETWORK
 from tests.simulation.builders import (
@@ -26,7 +26,7 @@ from tests.simulation.builders import (
 )
 from tests.simulation.cluster.forks import fork_feed, numbered, wait_for_convergence
 from tests.unit.gossip.replication.builders import author, batches_frame
-from tests.unit.store.builders import make_entry, open_store
+from tests.unit.storage.builders import make_entry, open_store
 
 pytestmark = pytest.mark.full
 

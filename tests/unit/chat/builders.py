@@ -17,7 +17,7 @@ from gossipchat.gossip.effects import RequestRejected
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store.messages.broadcasts import read_broadcasts
+from gossipchat.storage.messages.broadcasts import read_broadcasts
 from gossipchat.team.person import OWNER, PersonId, person_id
 from tests.multinode.room_nodes import WALL, Node, signing_key
 

@@ -15,13 +15,13 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import HistoryEnd, HistoryFound
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
-from gossipchat.store.messages.broadcasts import (
+from gossipchat.storage.messages.broadcasts import (
     FIRST_NEWS,
     MAX_PAGE_BYTES,
     POSITION_STEP,
     read_broadcasts,
 )
-from gossipchat.store.messages.pages import (
+from gossipchat.storage.messages.pages import (
     find_resume_position,
     find_stream_position,
     read_expiries,

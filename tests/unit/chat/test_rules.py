@@ -13,7 +13,7 @@ from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import Rules, change_id
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.store.messages.conversations import read_topic, summarize_conversations
+from gossipchat.storage.messages.conversations import read_topic, summarize_conversations
 from testbed.simulator.disk import StoredRules
 from tests.multinode.authority import Forger, Office
 from tests.multinode.room_nodes import WALL, Node, play

@@ -29,7 +29,7 @@ from gossipchat.member.data_dir import (
     read_keyring,
 )
 from gossipchat.member.state_files import replace_file
-from gossipchat.store.store import Store
+from gossipchat.storage.storage import Store
 from testbed.inline import inline_files
 from tests.privileges import requires_other_users
 from tests.unit.node.builders import outcome

@@ -43,7 +43,7 @@ from gossipchat.member.driver import (
 )
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from tests.unit.node.builders import logging_failures, outcome
-from tests.unit.store.builders import ANN_ID, LOBBY
+from tests.unit.storage.builders import ANN_ID, LOBBY
 
 GOOD_FRAME: Any = "good frame"
 BAD_FRAME: Any = "bad frame"

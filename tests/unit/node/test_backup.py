@@ -16,8 +16,8 @@ from gossipchat.gossip.wire.frames import FOREVER, Row
 from gossipchat.member import kv_file
 from gossipchat.member.data_dir import read_identity
 from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
-from gossipchat.store.engine.database import SCHEMA_VERSION, connect
-from tests.unit.store.builders import WALL, open_store
+from gossipchat.storage.engine.database import SCHEMA_VERSION, connect
+from tests.unit.storage.builders import WALL, open_store
 
 ATTACHMENT = "files/ab/cd-4-ef.persistent"
 

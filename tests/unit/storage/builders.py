@@ -34,24 +34,24 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_SEQ, Entry
 from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.replication.events import CorruptionFound, FloorRaised
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.engine.database import (
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.engine.database import (
     SHARD_SIZE,
     connect,
     fetch_value,
     to_unsigned,
 )
-from gossipchat.store.messages.amendments import read_message
-from gossipchat.store.messages.pages import read_messages
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.rows import conversation_from_id
-from gossipchat.store.messages.scopes import Scope
-from gossipchat.store.messages.search import indexed_up_to, search, update_index
-from gossipchat.store.retention import Step
-from gossipchat.store.startup import StoredState
-from gossipchat.store.store import MAX_IDLE_BACKLOG, Store
-from gossipchat.store.writing.facts import Fact
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage.messages.amendments import read_message
+from gossipchat.storage.messages.pages import read_messages
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.rows import conversation_from_id
+from gossipchat.storage.messages.scopes import Scope
+from gossipchat.storage.messages.search import indexed_up_to, search, update_index
+from gossipchat.storage.retention import Step
+from gossipchat.storage.startup import StoredState
+from gossipchat.storage.storage import MAX_IDLE_BACKLOG, Store
+from gossipchat.storage.writing.facts import Fact
+from gossipchat.storage.writing.tables import LogTables
 from gossipchat.team.person import OWNER, AccountId, person_id
 from gossipchat.team.roster.admins import Appointment
 

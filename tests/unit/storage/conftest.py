@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.store.builders import BlockingStore, open_store
+from tests.unit.storage.builders import BlockingStore, open_store
 
 
 @pytest.fixture

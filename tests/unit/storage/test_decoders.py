@@ -1,4 +1,4 @@
-"""No thread may be the first to decode a type. See ``gossipchat.store.decoders``."""
+"""No thread may be the first to decode a type. See ``gossipchat.storage.decoders``."""
 
 import re
 import subprocess
@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.store import decoders
+from gossipchat.storage import decoders
 
 DECODED_TYPE = re.compile(
     r"(?:try_decode\(.*?, |decode\(.*, type=)(?:list\[)?([A-Z]\w+)"
@@ -17,8 +17,8 @@ LIST_PYTHON_CALLS = """
 import sys
 from pathlib import Path
 from gossipchat.chat.model.entries import try_decode
-from gossipchat.store.decoders import DECODED_TYPES
-from gossipchat.store.store import Store
+from gossipchat.storage.decoders import DECODED_TYPES
+from gossipchat.storage.storage import Store
 
 Store(Path("never opened"))
 calls = set()
@@ -51,7 +51,7 @@ print(*(code.co_name for code in calls))
 
 def test_every_type_that_the_store_or_chat_decodes_is_in_decoded_types() -> None:
     package = Path(decoders.__file__).parents[1]
-    paths = [*package.glob("store/**/*.py"), *package.glob("chat/**/*.py")]
+    paths = [*package.glob("storage/**/*.py"), *package.glob("chat/**/*.py")]
     sources = [path.read_text(encoding="utf-8") for path in paths]
     decoded = {name for source in sources for name in DECODED_TYPE.findall(source)}
 

@@ -12,9 +12,9 @@ import pytest
 
 from gossipchat.base.errors import StoreError
 from gossipchat.chat.core.events import OpenMessages
-from gossipchat.store.store import Store
+from gossipchat.storage.storage import Store
 from tests.privileges import requires_other_users
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     BlockingStore,
     call_and_wait,
     make_entry,
@@ -37,7 +37,7 @@ def trace_writes(
     writer = [
         sys.executable,
         "-m",
-        "tests.unit.store.writer_process",
+        "tests.unit.storage.writer_process",
         str(path),
         origin,
     ]
@@ -156,7 +156,7 @@ OPEN_AS_NOBODY = """
 import os, sys
 from pathlib import Path
 from gossipchat.base.errors import StoreError
-from gossipchat.store.store import Store
+from gossipchat.storage.storage import Store
 os.setgroups([])
 os.setgid(65534)
 os.setuid(65534)

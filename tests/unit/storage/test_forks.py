@@ -14,9 +14,9 @@ from gossipchat.gossip.effects import BatchesArrived, Rename
 from gossipchat.gossip.log.batch import Batch, sign_batch
 from gossipchat.gossip.log.feed import Segment, branch_of
 from gossipchat.gossip.replication.events import Load, Loaded
-from gossipchat.store.branches import BATCHES_PER_STATEMENT
+from gossipchat.storage.branches import BATCHES_PER_STATEMENT
 from tests.unit.gossip.replication.builders import ReplicationHarness
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN,
     BOB,
     DUE,

@@ -2,9 +2,9 @@
 
 from gossipchat.chat.core.events import ErasePrivateData, FindUnsharedKeys
 from gossipchat.chat.model.conversation import DirectConversation
-from gossipchat.store.private_data import MAX_ROWS_PER_STEP
+from gossipchat.storage.private_data import MAX_ROWS_PER_STEP
 from gossipchat.team.person import OWNER
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN_ID,
     BOB,
     BOB_ID,

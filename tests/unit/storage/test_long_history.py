@@ -16,33 +16,33 @@ from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.search_query import parse_query
 from gossipchat.gossip.log.entry import MAX_SEQ, Entry
-from gossipchat.store.engine.database import SCHEMA, fetch_value, get_mark
-from gossipchat.store.messages.amendments import read_message
-from gossipchat.store.messages.conversations import (
+from gossipchat.storage.engine.database import SCHEMA, fetch_value, get_mark
+from gossipchat.storage.messages.amendments import read_message
+from gossipchat.storage.messages.conversations import (
     last_arrival,
     summarize_conversations,
 )
-from gossipchat.store.messages.lateness import Lateness
-from gossipchat.store.messages.pages import (
+from gossipchat.storage.messages.lateness import Lateness
+from gossipchat.storage.messages.pages import (
     read_attachments,
     read_history,
     read_messages,
 )
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.scopes import Readable, Scope
-from gossipchat.store.messages.search import search
-from gossipchat.store.messages.threads import (
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.scopes import Readable, Scope
+from gossipchat.storage.messages.search import search
+from gossipchat.storage.messages.threads import (
     MAX_EXAMINED_THREADS,
     recent_threads,
     thread_key,
 )
-from gossipchat.store.reading.read_sets import (
+from gossipchat.storage.reading.read_sets import (
     BookmarkKey,
     add_ranges,
     forget_person,
     set_following,
 )
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.reading.unread import (
     Survey,
     UnreadQuery,
     count_unread,
@@ -50,7 +50,7 @@ from gossipchat.store.reading.unread import (
     with_bookmark,
 )
 from gossipchat.team.person import PersonId
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN_ID,
     BOB,
     BOB_ID,
@@ -63,9 +63,9 @@ from tests.unit.store.builders import (
     open_store,
     wait_until,
 )
-from tests.unit.store.messages.builders import Sender
-from tests.unit.store.reading.builders import IN_LOBBY, key_of
-from tests.unit.store.reading.builders import count as count_and_remember
+from tests.unit.storage.messages.builders import Sender
+from tests.unit.storage.reading.builders import IN_LOBBY, key_of
+from tests.unit.storage.reading.builders import count as count_and_remember
 
 pytestmark = pytest.mark.full
 

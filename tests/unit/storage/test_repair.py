@@ -13,23 +13,23 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Segment
 from gossipchat.gossip.membership.events import PersistCounter
 from gossipchat.gossip.replication.events import CorruptionFound
-from gossipchat.store.engine.database import connect, get_mark
-from gossipchat.store.log.local_feed import MARKER_SUFFIX
-from gossipchat.store.messages.pages import read_history
-from gossipchat.store.people import read_people
-from gossipchat.store.repair import (
+from gossipchat.storage.engine.database import connect, get_mark
+from gossipchat.storage.log.local_feed import MARKER_SUFFIX
+from gossipchat.storage.messages.pages import read_history
+from gossipchat.storage.people import read_people
+from gossipchat.storage.repair import (
     recovery_notice,
     salvage,
     salvage_arrivals,
     write_arrivals,
 )
-from gossipchat.store.store import MAX_IDLE_BACKLOG
-from gossipchat.store.writing.maintenance import Indexer
-from gossipchat.store.writing.tables import LogTables
-from gossipchat.store.writing.transactions import Transactions
-from gossipchat.store.writing.wal import WriteAheadLog
+from gossipchat.storage.storage import MAX_IDLE_BACKLOG
+from gossipchat.storage.writing.maintenance import Indexer
+from gossipchat.storage.writing.tables import LogTables
+from gossipchat.storage.writing.transactions import Transactions
+from gossipchat.storage.writing.wal import WriteAheadLog
 from tests.multinode.room_nodes import Node, sync
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     LOBBY,
     WALL,
     BlockingStore,

@@ -13,12 +13,12 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.replication.allowance import batch_cost
 from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
-from gossipchat.store.engine.database import connect
-from gossipchat.store.retention import MAX_DELETIONS_PER_STEP
-from gossipchat.store.startup import resume_arrival_numbers
-from gossipchat.store.writing.tables import LogTables
-from tests.unit.store.builders import (
+from gossipchat.storage.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.storage.engine.database import connect
+from gossipchat.storage.retention import MAX_DELETIONS_PER_STEP
+from gossipchat.storage.startup import resume_arrival_numbers
+from gossipchat.storage.writing.tables import LogTables
+from tests.unit.storage.builders import (
     BOB,
     WALL,
     BlockingStore,

@@ -26,7 +26,7 @@ from gossipchat.gossip.membership.events import (
     PersistMember,
 )
 from testbed.simulator.disk import SimulatedDisk
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN,
     ANN_ID,
     BOB,

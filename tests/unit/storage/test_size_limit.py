@@ -18,14 +18,14 @@ from gossipchat.chat.model.rules import Rules
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
-from gossipchat.store.engine.database import get_mark
-from gossipchat.store.private_rooms.room_records import RoomRecords, read_room_records
+from gossipchat.storage.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.storage.engine.database import get_mark
+from gossipchat.storage.private_rooms.room_records import RoomRecords, read_room_records
 from gossipchat.team.person import OWNER, person_id
 from gossipchat.team.roster.statements import TeamRank
 from testbed.sqlite_pages import without_unused_space
 from tests.room_statements import entry_of, sign_statement
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN_ID,
     BOB,
     DUE,

@@ -19,17 +19,17 @@ from gossipchat.gossip.membership.events import (
     PersistMember,
 )
 from gossipchat.gossip.membership.remembered import MAX_MEMBERS
-from gossipchat.store.engine.database import (
+from gossipchat.storage.engine.database import (
     SCHEMA_VERSION,
     check_sqlite_version,
     prepare,
 )
-from gossipchat.store.messages.conversations import (
+from gossipchat.storage.messages.conversations import (
     MAX_CONVERSATIONS,
     summarize_conversations,
 )
-from gossipchat.store.writing.facts import trim_members
-from tests.unit.store.builders import (
+from gossipchat.storage.writing.facts import trim_members
+from tests.unit.storage.builders import (
     ANN,
     BOB,
     WALL,

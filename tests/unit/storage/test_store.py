@@ -19,15 +19,15 @@ from gossipchat.chat.core.events import JudgeActions, News, Persist, Persisted, 
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Segment
-from gossipchat.store.messages.amendments import read_message
-from gossipchat.store.messages.conversations import summarize_conversations
-from gossipchat.store.store import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Store
-from gossipchat.store.writing import revisions
-from gossipchat.store.writing.batch_writer import write_batches
-from gossipchat.store.writing.tables import LogTables
-from gossipchat.store.writing.wal import MAX_WAL_BYTES
+from gossipchat.storage.messages.amendments import read_message
+from gossipchat.storage.messages.conversations import summarize_conversations
+from gossipchat.storage.storage import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Store
+from gossipchat.storage.writing import revisions
+from gossipchat.storage.writing.batch_writer import write_batches
+from gossipchat.storage.writing.tables import LogTables
+from gossipchat.storage.writing.wal import MAX_WAL_BYTES
 from testbed.databases import memory_database
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     BOB,
     DUE,
     TIMEOUT,

@@ -3,8 +3,8 @@
 from contextlib import closing
 from pathlib import Path
 
-from gossipchat.store.engine import database
-from gossipchat.store.writing.wal import MAX_WAL_BYTES, WriteAheadLog
+from gossipchat.storage.engine import database
+from gossipchat.storage.writing.wal import MAX_WAL_BYTES, WriteAheadLog
 
 INSERT = "INSERT INTO rows VALUES (zeroblob(10000))"
 

@@ -1,7 +1,7 @@
 """
 A program for tests to run under strace. It persists one batch per line of input.
 
-Usage: python -m tests.unit.store.writer_process PATH local|remote
+Usage: python -m tests.unit.storage.writer_process PATH local|remote
 
 The program prints "open" when the store is ready. For each batch, it then prints either
 "stored" or "failed" followed by the error message.
@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 from gossipchat.base.errors import StoreError
-from tests.unit.store.builders import make_author, make_entry, open_store
+from tests.unit.storage.builders import make_author, make_entry, open_store
 
 
 def main(path: str, origin: str) -> None:

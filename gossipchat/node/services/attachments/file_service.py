@@ -43,14 +43,14 @@ from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.running import RunningMember
 from gossipchat.node.services.attachments.uploads import Upload
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
-from gossipchat.store.files.file_records import (
+from gossipchat.storage.files.file_records import (
     NoRecord,
     PersistEviction,
     PersistReplicas,
     RecordedFile,
     find_records,
 )
-from gossipchat.store.files.file_store import (
+from gossipchat.storage.files.file_store import (
     DiskFile,
     FileDraft,
     FileRole,

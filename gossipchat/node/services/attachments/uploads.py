@@ -25,7 +25,7 @@ from gossipchat.chat.model.attachments import (
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.store.files.file_store import FileDraft, FileStore
+from gossipchat.storage.files.file_store import FileDraft, FileStore
 from gossipchat.team.person import PersonId
 
 if TYPE_CHECKING:

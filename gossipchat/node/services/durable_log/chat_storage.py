@@ -55,9 +55,9 @@ from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
 from gossipchat.node.services.durable_log.maintenance import StoreMaintenance
 from gossipchat.node.services.durable_log.transfers import TransferManager
-from gossipchat.store.messages.broadcasts import has_messages_after
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.store import Store
+from gossipchat.storage.messages.broadcasts import has_messages_after
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.storage import Store
 from gossipchat.team.identity.handles import validate_handle
 from gossipchat.team.identity.people import People
 from gossipchat.team.sync.machine import TeamMachine

@@ -29,9 +29,9 @@ from gossipchat.member.async_utils import call_in_worker
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.peer import Event
-from gossipchat.store.config import StoreConfig
-from gossipchat.store.repair import salvage, salvage_arrivals, write_arrivals
-from gossipchat.store.store import Store
+from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.repair import salvage, salvage_arrivals, write_arrivals
+from gossipchat.storage.storage import Store
 
 log = Logger("gossipchat")
 

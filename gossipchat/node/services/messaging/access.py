@@ -16,8 +16,8 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.node.services.messaging.groups import Groups
 from gossipchat.node.services.messaging.rooms import RoomService
-from gossipchat.store.messages.scopes import ConversationScope, PartialRoom, Readable
-from gossipchat.store.reading.unread import is_mention
+from gossipchat.storage.messages.scopes import ConversationScope, PartialRoom, Readable
+from gossipchat.storage.reading.unread import is_mention
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import PersonId
 

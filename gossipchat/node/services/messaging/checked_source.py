@@ -11,8 +11,8 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.member.async_utils import Unsubscribe
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.scopes import Scope
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.scopes import Scope
 
 T = TypeVar("T")
 

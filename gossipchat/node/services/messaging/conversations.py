@@ -49,15 +49,15 @@ from gossipchat.node.services.people.choices import (
 )
 from gossipchat.node.services.people.preferences import Preferences
 from gossipchat.node.times import iso_time
-from gossipchat.store.messages.closing import arrival_of, first_arrival_after
-from gossipchat.store.messages.conversations import (
+from gossipchat.storage.messages.closing import arrival_of, first_arrival_after
+from gossipchat.storage.messages.conversations import (
     ConversationSummary,
     summarize_conversations,
 )
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.scopes import PartialRoom, Readable
-from gossipchat.store.reading.read_sets import Bookmark, BookmarkKey, save_skippable
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.scopes import PartialRoom, Readable
+from gossipchat.storage.reading.read_sets import Bookmark, BookmarkKey, save_skippable
+from gossipchat.storage.reading.unread import (
     MAX_COUNT,
     Unread,
     UnreadQuery,

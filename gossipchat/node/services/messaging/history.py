@@ -24,14 +24,14 @@ from gossipchat.node.services.messaging.conversation_names import ConversationNa
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.store.messages.amendments import read_message, read_target
-from gossipchat.store.messages.pages import read_history, read_pinned
-from gossipchat.store.messages.reader import Reader, in_display_order
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.scopes import Thread
-from gossipchat.store.messages.search import search
-from gossipchat.store.messages.written_since import Found, WrittenSince, find_page
-from gossipchat.store.reading.unread import recent_mentions
+from gossipchat.storage.messages.amendments import read_message, read_target
+from gossipchat.storage.messages.pages import read_history, read_pinned
+from gossipchat.storage.messages.reader import Reader, in_display_order
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.scopes import Thread
+from gossipchat.storage.messages.search import search
+from gossipchat.storage.messages.written_since import Found, WrittenSince, find_page
+from gossipchat.storage.reading.unread import recent_mentions
 from gossipchat.team.identity.people import People
 
 

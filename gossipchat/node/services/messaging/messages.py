@@ -35,10 +35,10 @@ from gossipchat.gossip.effects import BackfillRequest, Gap
 from gossipchat.member.async_utils import Signal, deferred
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.running import RunningMember
-from gossipchat.store.messages.pages import gaps_in, read_history
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.scopes import ConversationScope, Thread
+from gossipchat.storage.messages.pages import gaps_in, read_history
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.scopes import ConversationScope, Thread
 from gossipchat.team.person import PersonId
 
 BACKFILL_TIMEOUT = 2.0

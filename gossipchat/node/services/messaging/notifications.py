@@ -35,9 +35,9 @@ from gossipchat.node.services.messaging.reading import Reading
 from gossipchat.node.services.people.choices import NOTIFY
 from gossipchat.node.services.people.do_not_disturb import DoNotDisturb
 from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.reading.unread import (
     UnreadQuery,
     invitations_between,
     is_mention,

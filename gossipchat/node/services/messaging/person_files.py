@@ -19,7 +19,7 @@ from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.history import PersonHistory
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.node.services.messaging.sending import Sending
-from gossipchat.store.messages.pages import read_attachments
+from gossipchat.storage.messages.pages import read_attachments
 
 MAX_READ_BYTES = 1 << 20
 MAX_LISTED_FILES = 1000

@@ -16,7 +16,7 @@ from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.checked_source import CheckedSource
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.node.services.messaging.sidebar import PersonSidebar
-from gossipchat.store.messages.conversations import summarize_conversations
+from gossipchat.storage.messages.conversations import summarize_conversations
 from gossipchat.team.person import PersonId
 
 

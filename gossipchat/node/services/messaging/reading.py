@@ -29,15 +29,15 @@ from gossipchat.node.services.messaging.conversations import ConversationList
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.node.services.people.choices import MARKED_UNREAD
 from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.store.messages.conversations import last_arrival
-from gossipchat.store.messages.reader import Reader, in_display_order
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.scopes import PartialRoom, Thread
-from gossipchat.store.messages.threads import thread_key
-from gossipchat.store.reading import read_sets
-from gossipchat.store.reading.read_ranges import ranges_covering
-from gossipchat.store.reading.read_sets import Bookmark
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.messages.conversations import last_arrival
+from gossipchat.storage.messages.reader import Reader, in_display_order
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.scopes import PartialRoom, Thread
+from gossipchat.storage.messages.threads import thread_key
+from gossipchat.storage.reading import read_sets
+from gossipchat.storage.reading.read_ranges import ranges_covering
+from gossipchat.storage.reading.read_sets import Bookmark
+from gossipchat.storage.reading.unread import (
     Survey,
     UnreadQuery,
     all_marked_messages,

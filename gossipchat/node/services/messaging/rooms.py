@@ -41,7 +41,7 @@ from gossipchat.node.services.durable_log.out_of_date import (
     describe_discarding,
 )
 from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.store.messages.conversations import (
+from gossipchat.storage.messages.conversations import (
     count_room_members,
     read_topic,
     summarize_conversations,

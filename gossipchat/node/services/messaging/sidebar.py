@@ -16,9 +16,9 @@ from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.node.services.people.choices import NOTIFY, OPEN, Choice, OpenState
 from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.store.messages.closing import newest_order_key
-from gossipchat.store.messages.conversations import last_arrival
-from gossipchat.store.reading.read_sets import save_closing
+from gossipchat.storage.messages.closing import newest_order_key
+from gossipchat.storage.messages.conversations import last_arrival
+from gossipchat.storage.reading.read_sets import save_closing
 
 T = TypeVar("T")
 

@@ -19,15 +19,15 @@ from gossipchat.node.services.messaging.checked_source import (
 )
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.store.messages.pages import (
+from gossipchat.storage.messages.pages import (
     find_resume_position,
     find_stream_position,
     read_expiries,
     read_messages,
     read_news,
 )
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.scopes import Scope
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.scopes import Scope
 
 Position = TypeVar("Position", int, StreamPosition)
 

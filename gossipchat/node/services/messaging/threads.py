@@ -13,10 +13,10 @@ from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
 from gossipchat.node.services.messaging.conversations import ConversationList
 from gossipchat.node.services.messaging.messages import MessageService
-from gossipchat.store.messages.amendments import read_message, summarize_thread
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.messages.scopes import Thread
-from gossipchat.store.messages.threads import (
+from gossipchat.storage.messages.amendments import read_message, summarize_thread
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.messages.scopes import Thread
+from gossipchat.storage.messages.threads import (
     find_thread,
     is_followed,
     recent_threads,

@@ -22,7 +22,7 @@ from gossipchat.node.services.people.choices import (
     Subjects,
     Target,
 )
-from gossipchat.store.reading.read_sets import BookmarkKey
+from gossipchat.storage.reading.read_sets import BookmarkKey
 from gossipchat.team.person import PersonId
 
 MAX_MUTED = 1000

@@ -35,8 +35,8 @@ from gossipchat.chat.core.shared_items import (
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.member.async_utils import CoalescedCall, deferred
 from gossipchat.node.services.people.preferences import Preferences
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.reading.read_sets import set_devices, unshared_pages
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.reading.read_sets import set_devices, unshared_pages
 from gossipchat.team.person import PersonId
 
 if TYPE_CHECKING:

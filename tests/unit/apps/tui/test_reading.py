@@ -12,8 +12,8 @@ from gossipchat.apps.tui.outbox import now_ms
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.reading.unread import MAX_COUNT
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.reading.unread import MAX_COUNT
 from testbed.deferreds import result_of
 from tests.multinode.devices import Device, Devices
 from tests.multinode.phones import Phone

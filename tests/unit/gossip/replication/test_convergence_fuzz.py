@@ -21,11 +21,11 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.replication import events
 from gossipchat.gossip.replication.events import Event, Load, Loaded, SendFrames
 from gossipchat.gossip.wire.frames import Frame, decode_frame, encode_frame
-from gossipchat.store.messages.pages import read_messages
-from gossipchat.store.messages.reader import Reader
-from gossipchat.store.startup import read_state
-from gossipchat.store.writing.batch_writer import rename_feed, write_batches
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage.messages.pages import read_messages
+from gossipchat.storage.messages.reader import Reader
+from gossipchat.storage.startup import read_state
+from gossipchat.storage.writing.batch_writer import rename_feed, write_batches
+from gossipchat.storage.writing.tables import LogTables
 from testbed.databases import memory_database
 from tests.unit.gossip.replication.builders import (
     FEED,
@@ -34,7 +34,7 @@ from tests.unit.gossip.replication.builders import (
     batches_frame,
     key,
 )
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     WALL,
     corrupt_batches,
     expire_at,

@@ -74,9 +74,9 @@ from gossipchat.gossip.wire.frames import (
 )
 from gossipchat.gossip.wire.serf import encode_tags
 from gossipchat.member.peer import Peer
-from gossipchat.store.engine.database import SCHEMA
-from gossipchat.store.private_rooms.room_keys import NewBatch, RoomKeyTables
-from gossipchat.store.private_rooms.room_records import RoomRecords, write_record
+from gossipchat.storage.engine.database import SCHEMA
+from gossipchat.storage.private_rooms.room_keys import NewBatch, RoomKeyTables
+from gossipchat.storage.private_rooms.room_records import RoomRecords, write_record
 from gossipchat.team.identity.statements import NameStatement
 from gossipchat.team.person import AccountId, PersonId, PersonKind
 from gossipchat.team.roster.statements import TeamRank

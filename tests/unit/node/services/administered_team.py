@@ -11,7 +11,7 @@ from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.effects import Moment, Notify, RequestCompleted
 from gossipchat.node.services.team.hosting import Hosting
 from gossipchat.node.services.team.team_admin import TeamAdmin
-from gossipchat.store.startup import StoredState
+from gossipchat.storage.startup import StoredState
 from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.roster.events import RosterChanged
 from gossipchat.team.roster.statements import StatementId

@@ -24,8 +24,8 @@ from gossipchat.node.services.messaging.conversations import (
     MAX_UNOPENED,
     MIN_REFRESH_INTERVAL,
 )
-from gossipchat.store.messages.amendments import MAX_EMOJI, MAX_REACTIONS
-from gossipchat.store.people import read_people
+from gossipchat.storage.messages.amendments import MAX_EMOJI, MAX_REACTIONS
+from gossipchat.storage.people import read_people
 from gossipchat.team.identity.person_records import (
     MAX_RECALLED_PEOPLE,
     MAX_REMOTE_PEOPLE,

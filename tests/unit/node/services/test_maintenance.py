@@ -32,12 +32,12 @@ from gossipchat.node.services.durable_log.maintenance import (
     StoreMaintenance,
     shorten_log,
 )
-from gossipchat.store.config import StoreConfig
+from gossipchat.storage.config import StoreConfig
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.unit.node.builders import Reactor, logging_failures
-from tests.unit.store.builders import make_author, make_entry
+from tests.unit.storage.builders import make_author, make_entry
 
 MIB = 2**20
 AUTHOR = make_author()

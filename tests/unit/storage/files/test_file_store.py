@@ -17,7 +17,7 @@ from gossipchat.chat.files.config import FilesConfig
 from gossipchat.chat.files.format import FileEncryptor
 from gossipchat.chat.files.reference import CHUNK_BYTES, FileRef
 from gossipchat.member.monitoring.status import file_warnings
-from gossipchat.store.files.file_store import (
+from gossipchat.storage.files.file_store import (
     MIN_CHARGE,
     DiskFile,
     FileRole,

@@ -8,8 +8,8 @@ import pytest
 
 from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Author, FeedEnd, Segment, branch_of
-from gossipchat.store.log.local_feed import MAX_ALARMS
-from tests.unit.store.builders import (
+from gossipchat.storage.log.local_feed import MAX_ALARMS
+from tests.unit.storage.builders import (
     ANN,
     BOB,
     WALL,

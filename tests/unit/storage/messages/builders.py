@@ -16,7 +16,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Author
 from gossipchat.team.person import PersonId
 from tests.unit.gossip.replication.builders import ReplicationHarness
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     LOBBY,
     WALL,
     make_author,

@@ -24,15 +24,15 @@ from gossipchat.gossip.log.entry import MAX_SEQ, lock_of
 from gossipchat.gossip.log.feed import Segment, branch_of, derive_deletion_key
 from gossipchat.gossip.log.ranges import span
 from gossipchat.gossip.replication.events import BatchesErased, CorruptionFound
-from gossipchat.store.engine.database import fetch_value, get_mark
-from gossipchat.store.messages.amendments import read_message
-from gossipchat.store.messages.erasure import MAX_BATCHES_PER_STEP, MAX_STEP_BYTES
-from gossipchat.store.writing import revisions
-from gossipchat.store.writing.batch_writer import write_batches
-from gossipchat.store.writing.tables import LogTables
+from gossipchat.storage.engine.database import fetch_value, get_mark
+from gossipchat.storage.messages.amendments import read_message
+from gossipchat.storage.messages.erasure import MAX_BATCHES_PER_STEP, MAX_STEP_BYTES
+from gossipchat.storage.writing import revisions
+from gossipchat.storage.writing.batch_writer import write_batches
+from gossipchat.storage.writing.tables import LogTables
 from testbed.databases import memory_database
 from testbed.sqlite_pages import without_unused_space
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN,
     ANN_ID,
     BOB,
@@ -48,7 +48,7 @@ from tests.unit.store.builders import (
     stored_batch,
     wait_until,
 )
-from tests.unit.store.messages.builders import Sender, last_of
+from tests.unit.storage.messages.builders import Sender, last_of
 
 SENSITIVE = "xqzvortexw"
 """A word that is stored in full wherever it is stored, even in the search index."""

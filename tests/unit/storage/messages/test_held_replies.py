@@ -9,8 +9,8 @@ from gossipchat.chat.core.events import Reveal, Revealed
 from gossipchat.chat.model.bodies import Say
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Author
-from gossipchat.store.writing.message_writer import MAX_ENTRIES_PER_STEP
-from tests.unit.store.builders import (
+from gossipchat.storage.writing.message_writer import MAX_ENTRIES_PER_STEP
+from tests.unit.storage.builders import (
     BOB,
     DUE,
     BlockingStore,

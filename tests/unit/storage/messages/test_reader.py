@@ -23,27 +23,27 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.search_query import parse_query
 from gossipchat.gossip.effects import Gap
 from gossipchat.gossip.log.entry import Entry
-from gossipchat.store.messages.amendments import (
+from gossipchat.storage.messages.amendments import (
     MAX_LOADED_REACTIONS,
     read_message,
 )
-from gossipchat.store.messages.conversations import (
+from gossipchat.storage.messages.conversations import (
     MAX_LISTED_TOPIC_CHARACTERS,
     ConversationSummary,
     summarize_conversations,
 )
-from gossipchat.store.messages.pages import (
+from gossipchat.storage.messages.pages import (
     MAX_PAGE_BYTES,
     gaps_in,
     read_history,
     read_messages,
     read_pinned,
 )
-from gossipchat.store.messages.reader import in_display_order
-from gossipchat.store.messages.scopes import Readable
-from gossipchat.store.messages.search import INDEX_STEP, MAX_CANDIDATES, search
+from gossipchat.storage.messages.reader import in_display_order
+from gossipchat.storage.messages.scopes import Readable
+from gossipchat.storage.messages.search import INDEX_STEP, MAX_CANDIDATES, search
 from gossipchat.team.person import AccountId, person_id
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN,
     ANN_ID,
     BOB,

@@ -3,17 +3,17 @@
 from functools import partial
 
 from gossipchat.gossip.log.ranges import Ranges
-from gossipchat.store.messages.conversations import last_arrival
-from gossipchat.store.reading import read_sets
-from gossipchat.store.reading.read_ranges import ranges_covering
-from gossipchat.store.reading.read_sets import BookmarkKey
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.messages.conversations import last_arrival
+from gossipchat.storage.reading import read_sets
+from gossipchat.storage.reading.read_ranges import ranges_covering
+from gossipchat.storage.reading.read_sets import BookmarkKey
+from gossipchat.storage.reading.unread import (
     Unread,
     UnreadQuery,
     count_unread,
     with_bookmark,
 )
-from tests.unit.store.builders import BOB_ID, LOBBY, BlockingStore, call_and_wait
+from tests.unit.storage.builders import BOB_ID, LOBBY, BlockingStore, call_and_wait
 
 IN_LOBBY = UnreadQuery(person=BOB_ID, conversation=LOBBY)
 ANYWHERE = UnreadQuery(person=BOB_ID, conversation=LOBBY, within=None)

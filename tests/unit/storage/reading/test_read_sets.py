@@ -23,8 +23,8 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.gossip.log.feed import Segment, branch_of
 from gossipchat.gossip.log.ranges import Ranges, span
-from gossipchat.store.reading import read_sets
-from tests.unit.store.builders import (
+from gossipchat.storage.reading import read_sets
+from tests.unit.storage.builders import (
     BOB,
     BOB_ID,
     LOBBY,
@@ -34,7 +34,7 @@ from tests.unit.store.builders import (
     make_entry,
     open_store,
 )
-from tests.unit.store.reading.builders import count, mark_read
+from tests.unit.storage.reading.builders import count, mark_read
 
 EVERYTHING = span(1, MAX_SEQ)
 PHONE = frozenset([AuthorKey(bytes(32))])

@@ -10,10 +10,10 @@ from gossipchat.chat.model.bodies import Edit, Say, Written
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.ranges import NO_RANGES, span
-from gossipchat.store.messages.reader import in_display_order
-from gossipchat.store.messages.rows import Level
-from gossipchat.store.messages.threads import thread_of
-from gossipchat.store.reading.unread import (
+from gossipchat.storage.messages.reader import in_display_order
+from gossipchat.storage.messages.rows import Level
+from gossipchat.storage.messages.threads import thread_of
+from gossipchat.storage.reading.unread import (
     MAX_COUNT,
     UnreadQuery,
     first_unread,
@@ -21,7 +21,7 @@ from gossipchat.store.reading.unread import (
     update_unread,
 )
 from gossipchat.team.person import AccountId, person_id
-from tests.unit.store.builders import (
+from tests.unit.storage.builders import (
     ANN_ID,
     BOB,
     BOB_ID,
@@ -31,8 +31,8 @@ from tests.unit.store.builders import (
     make_author,
     make_entry,
 )
-from tests.unit.store.messages.builders import last_of
-from tests.unit.store.reading.builders import count, mark_read, query_of
+from tests.unit.storage.messages.builders import last_of
+from tests.unit.storage.reading.builders import count, mark_read, query_of
 
 BOT_ACCOUNT = AccountId("b0")
 BOT_ID = person_id(make_author().feed.author, BOT_ACCOUNT)
