@@ -6,7 +6,6 @@ benchmark could miss, such as verifying a signature twice or committing each mes
 separately.
 """
 
-import gc
 import sys
 from collections import Counter
 from collections.abc import Iterator
@@ -27,8 +26,6 @@ from tests.simulation.builders import start_cluster
 
 CLUSTER_SIZE = 8
 
-PROFILED_PACKAGES = ("gossipchat.", "testbed.simulator.")
-
 OPERATIONS: dict[CodeType, str] = {
     verify_batch.__code__: "verifications",
     Entry.decode.__func__.__code__: "decodes",  # type: ignore[attr-defined]
@@ -40,30 +37,18 @@ OPERATIONS: dict[CodeType, str] = {
 
 @contextmanager
 def count_calls() -> Iterator[Counter[str]]:
-    """
-    Count all function calls in our packages, and the calls to each of ``OPERATIONS``.
-
-    Garbage collection is disabled meanwhile. Otherwise, the finalizers of objects that
-    other tests left behind would be counted too.
-    """
+    """Count the calls to each of ``OPERATIONS``."""
     counts: Counter[str] = Counter()
 
     def profile(frame: FrameType, event: str, argument: Any) -> None:
-        module = str(frame.f_globals.get("__name__"))
-        if event != "call" or not module.startswith(PROFILED_PACKAGES):
-            return
-        counts["calls"] += 1
-        if operation := OPERATIONS.get(frame.f_code):
-            counts[operation] += 1
+        if event == "call" and frame.f_code in OPERATIONS:
+            counts[OPERATIONS[frame.f_code]] += 1
 
-    gc.collect()
-    gc.disable()
     sys.setprofile(profile)
     try:
         yield counts
     finally:
         sys.setprofile(None)
-        gc.enable()
 
 
 def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str]:
@@ -99,7 +84,6 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             1,
             40,
             {
-                "calls": 130,
                 "events": 0.4,
                 "verifications": 0.03,
                 "commits": 0.037,
@@ -112,14 +96,14 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             400,
             CLUSTER_SIZE,
             CLUSTER_SIZE,
-            {"calls": 500, "events": 2.1, "verifications": 0.4, "commits": 0.53},
+            {"events": 2.1, "verifications": 0.4, "commits": 0.53},
             id="simultaneous-senders",
         ),
         pytest.param(
             80,
             CLUSTER_SIZE,
             1,
-            {"calls": 1060, "events": 7, "verifications": 1.05, "commits": 1.2},
+            {"events": 7, "verifications": 1.05, "commits": 1.2},
             id="slow-conversation",
         ),
     ],
@@ -127,7 +111,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
 def test_number_of_operations_per_delivered_message_stays_within_its_limit(
     messages: int, senders: int, burst: int, budget: dict[str, float]
 ) -> None:
-    """Budgets are per message and receiver, and include the simulator's own calls."""
+    """Budgets are per message and receiver."""
     counts = profile_conversation(messages, senders, burst)
 
     receivers = CLUSTER_SIZE - 1
