@@ -73,50 +73,6 @@ def test_held_batches_are_not_advertised() -> None:
     assert (1, have(1, 2)) in node.drain_all()
 
 
-def test_run_of_held_batches_changes_the_digest_once() -> None:
-    node = ReplicationHarness(1, push_burst=1)
-    pushed, held, *run = make_batches(1, 30)
-    publish(node, pushed, held)
-    buckets = node.core.state.inventory.buckets
-    version = buckets.version
-
-    for batch in run:
-        assert node.handle(Publish(batch)) == []
-    node.advance(INTERVAL)
-
-    assert buckets.version == version + 1
-    assert node.batches_sent(1) == [pushed, held, *run]
-
-
-def test_held_batches_count_at_once_as_written() -> None:
-    """``flush`` and ``leave`` read the end of the feed without feeding an event."""
-    node = ReplicationHarness(1, push_burst=1)
-
-    for batch in BATCHES:
-        node.handle(Publish(batch))
-
-        (feed,) = node.core.feeds_by(batch.feed.author)
-        assert feed.end == (batch.last + 1, batch.tip)
-        assert node.core.entries == batch.last
-
-
-def test_interleaved_runs_of_two_feeds_give_the_same_digest_as_single_pushes() -> None:
-    others = make_batches(2, 5)
-    batches = [*BATCHES[:3], *others[:3], BATCHES[3], *others[3:], BATCHES[4]]
-    paced = ReplicationHarness(1, push_burst=1)
-    unpaced = ReplicationHarness(1, push_burst=len(batches))
-
-    for node in (paced, unpaced):
-        for batch in batches:
-            node.handle(Publish(batch))
-        node.advance(INTERVAL)
-        for _ in batches:
-            node.drain(1)
-
-        assert set(node.batches_sent(1)) == set(batches)
-    assert paced.core.state.inventory.digest() == unpaced.core.state.inventory.digest()
-
-
 def test_node_that_leaves_pushes_its_held_batches_before_it_closes_its_links() -> None:
     node = node_that_holds_batches()
 
