@@ -30,7 +30,7 @@ from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.base.errors import GossipChatError, RefusedError
-from gossipchat.base.status import MemoryStatus, NodeStatus, StoreStatus
+from gossipchat.base.status import MemoryStatus, NodeStatus, StorageStatus
 from gossipchat.base.types import Address, AuthorKey, NodeName, room_name
 from gossipchat.base.warnings import Problem
 from gossipchat.chat.config import ChatConfig
@@ -61,7 +61,7 @@ from gossipchat.member.changes import UserEvent
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.invites import InviteManager
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.startup import StoredState
 from gossipchat.team.person import PersonId
 from testbed.deferreds import result_of
@@ -71,7 +71,7 @@ from testbed.inline import (
     InlineMember,
     InlineNode,
     InlineReactor,
-    InlineStore,
+    InlineStorage,
 )
 from testbed.team_builder import TeamBuilder
 
@@ -256,7 +256,7 @@ class FakeMember(InlineMember):
             entries=self._node.stored_messages[-1].n
             if self._node.stored_messages
             else 0,
-            store=StoreStatus(bytes=4096),
+            storage=StorageStatus(bytes=4096),
             memory={usage.name: MemoryStatus.of(usage) for usage in memory},
             links=len(alive) - 1,
             uptime_s=1.5,
@@ -385,7 +385,7 @@ class FakeNode(InlineNode):
         self.store.trimmer.on_news_expired = _ignore
         if self._roster is not None:
             self.store.scrubber.on_erased = lambda erased: node._batches_erased(erased)
-        self.store.trimmer.enforce(StoreConfig(), on_floor=_ignore)
+        self.store.trimmer.enforce(RetentionConfig(), on_floor=_ignore)
         self._start()
         self.member.warnings.add_source(self._problems.copy)
 
@@ -491,7 +491,7 @@ class FakeNode(InlineNode):
     def expire_all(self) -> None:
         """Have retention delete everything that it may, as it would in two days."""
         trimmer = self.store.trimmer
-        config = StoreConfig(max_age=86_400, trim_interval=10**6)
+        config = RetentionConfig(max_age=86_400, trim_interval=10**6)
         trimmer.enforce(config, on_floor=_ignore)
         self.wall_ms += 2 * 86_400_000
         trimmer.trim(self.wall_ms, _ignore)
@@ -664,6 +664,6 @@ def _call_if_alive(reference: Callable[[], Callable[[], None] | None]) -> None:
         method()
 
 
-def _discard(store: InlineStore, data_dir: Path) -> None:
+def _discard(store: InlineStorage, data_dir: Path) -> None:
     store.close()
     shutil.rmtree(data_dir, ignore_errors=True)

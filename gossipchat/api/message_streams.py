@@ -430,9 +430,9 @@ class Tail(_MessageStream):
         # A late message or an edit may already have been redacted. Only the store
         # knows that, or a reply's parent, so these are always read back from there.
         may_be_redacted = message.late or isinstance(message.body, Edit)
-        needs_store = may_be_redacted or message.reply_to or message.thread
+        needs_storage = may_be_redacted or message.reply_to or message.thread
         queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES or self._queue.is_full
-        if self._is_behind or needs_store or queue_is_full:
+        if self._is_behind or needs_storage or queue_is_full:
             self._fall_behind(position._replace(n=message.n - 1))
         else:
             self._cursor = position

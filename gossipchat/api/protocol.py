@@ -14,7 +14,7 @@ from gossipchat.base.errors import (
     PositionError,
     RateLimitError,
     RefusedError,
-    StoreError,
+    StorageError,
     UnsupportedError,
     UsageError,
 )
@@ -37,7 +37,7 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "no_reachable_member": NoReachableMemberError,
     "no_team": NoTeamError,
     "confirmation_needed": ConfirmationNeededError,
-    "store": StoreError,
+    "storage": StorageError,
     "refused": RefusedError,
     "position": PositionError,
     "usage": UsageError,

@@ -2,8 +2,8 @@
 The exceptions that gossipchat raises.
 
 They are grouped by what is at fault: the caller (``UsageError``), another node
-(``PeerError``) or the disk (``StoreError``). Their messages are written to be shown to
-users.
+(``PeerError``) or the disk (``StorageError``). Their messages are written to be shown
+to users.
 """
 
 import reprlib
@@ -211,20 +211,20 @@ class UnreachableError(PeerError):
         self.refused = refused
 
 
-class StoreError(GossipChatError):
+class StorageError(GossipChatError):
     """The disk is full or failing, or the database is locked or unsupported."""
 
 
-class NotPersistedError(StoreError, RefusedError):
+class NotPersistedError(StorageError, RefusedError):
     """A request was refused because its entry could not be written to disk."""
 
 
-class StoreCorruptError(StoreError):
+class StorageCorruptError(StorageError):
     """The database is corrupt."""
 
 
 def check_data_format(path: str, version: int, *, supported: int) -> None:
-    """Raise ``StoreError`` unless this release can read a file's format version."""
+    """Raise ``StorageError`` unless this release can read a file's format version."""
     if version == supported:
         return
     if version > supported:
@@ -236,7 +236,7 @@ def check_data_format(path: str, version: int, *, supported: int) -> None:
             "start again in another data directory. To save the messages, run"
             " `gossipchat export --include-private` with the release that wrote them"
         )
-    raise StoreError(
+    raise StorageError(
         f"{path} has format {version} from {writer} gossipchat release, which this"
         f" release (format {supported}) cannot read. It has been left unchanged:"
         f" {advice}",

@@ -12,7 +12,7 @@ from gossipchat.base.warnings import WENT_OFFLINE
 from gossipchat.base.warnings import WarningSeverity as WarningSeverity
 
 
-class StoreStatus(Result, frozen=True, kw_only=True):
+class StorageStatus(Result, frozen=True, kw_only=True):
     """The health and size of the node's database."""
 
     ok: bool = True
@@ -164,7 +164,7 @@ class NodeStatus(Result, frozen=True, kw_only=True):
     """The number of entries that have not arrived yet, by the ID of their node."""
     backfill: BackfillProgress | None = None
     """The progress of backfill, or None if no other node is delivering history."""
-    store: StoreStatus = StoreStatus()
+    storage: StorageStatus = StorageStatus()
     files: FilesUsage = FilesUsage()
     memory: dict[str, MemoryStatus] = field(default_factory=dict)
     warnings: Stable[tuple[StatusWarning, ...]] = ()

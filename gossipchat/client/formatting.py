@@ -570,7 +570,7 @@ def format_status(status: schema.NodeStatus) -> list[str]:
         if count
     ]
     missing_count = sum(status.behind.values())
-    disk_state = "ok" if status.store.ok else "FAILING"
+    disk_state = "ok" if status.storage.ok else "FAILING"
     frontends = status.frontends
     rows = [
         ("id", status.id),
@@ -578,7 +578,7 @@ def format_status(status: schema.NodeStatus) -> list[str]:
         ("network", _format_reachability(status)),
         ("links", str(status.links)),
         ("entries", f"{status.entries} stored, {missing_count} missing"),
-        ("disk", f"{disk_state}, {format_size(status.store.bytes)}"),
+        ("disk", f"{disk_state}, {format_size(status.storage.bytes)}"),
         ("buffers", _format_memory(status.memory)),
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),

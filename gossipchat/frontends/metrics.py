@@ -135,7 +135,7 @@ class MetricsFrontend(Service):
         status = await self._node.status()
         if status.is_leaving:
             return HTTPStatus.SERVICE_UNAVAILABLE, "this node is leaving\n"
-        if not status.store.ok:
+        if not status.storage.ok:
             reason = "cannot write to disk; run `gossipchat status` for details\n"
             return HTTPStatus.SERVICE_UNAVAILABLE, reason
         return HTTPStatus.OK, "ok\n"

@@ -159,7 +159,7 @@ class Wait:
         if self._copies.has_loss:
             raise BroadcastLostError(
                 "retention has deleted broadcasts that no other member had confirmed:"
-                " send them again, and raise store.max_age or store.max_bytes"
+                " send them again, and raise retention.max_age or retention.max_bytes"
             )
 
     def _describe_delay(self, ends: Iterable[EntryId]) -> str:

@@ -194,7 +194,8 @@ def call_in_worker(
 
     Args:
         reactor: The reactor in whose thread the Deferred fires.
-        submit: A function such as ``Store.read``, whose last argument is the callback.
+        submit: A function such as ``Storage.read``, whose last argument is the
+            callback.
         *args: The arguments that precede the callback.
 
     Returns:

@@ -1,7 +1,7 @@
 """
 Manage the data directory's lock, the node's identity, its keyring and its member file.
 
-A file that cannot be opened or read causes a ``StoreError`` whose message is suitable
+A file that cannot be opened or read causes a ``StorageError`` whose message is suitable
 for showing to the user.
 """
 
@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
-from gossipchat.base.errors import GossipChatError, StoreError, UsageError
+from gossipchat.base.errors import GossipChatError, StorageError, UsageError
 from gossipchat.base.system.data_files import IDENTITY_FILE, MEMBERS_FILE
 from gossipchat.base.system.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.base.system.platforms import (
@@ -67,13 +67,13 @@ def lock_data_dir(path: Path) -> int:
         A file descriptor that holds the lock until it is closed.
 
     Raises:
-        StoreError: The directory is in use, inaccessible or writable by other users.
+        StorageError: The directory is in use, inaccessible or writable by other users.
     """
     try:
         create_private_directory(path)
         exposure = describe_exposure(path)
         if exposure is not None:
-            raise StoreError(exposure, option="data")
+            raise StorageError(exposure, option="data")
         lock = open_private(path / DATA_DIR_LOCK, os.O_RDWR | os.O_CREAT)
     except OSError as exc:
         raise _unusable_directory_error(path, exc) from None
@@ -82,7 +82,7 @@ def lock_data_dir(path: Path) -> int:
             return lock
     os.close(lock)
     option = shell_command(["--data", str(path)])
-    raise StoreError(
+    raise StorageError(
         f"{path} is in use by another node; stop that node"
         f" (`gossipchat stop {option}`) or choose another data directory",
         option="data",
@@ -122,20 +122,20 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
         encoded_keys = msgspec.json.decode(path.read_bytes(), type=list[str])
         return keyring.KeyRing([keyring.parse_key(key) for key in encoded_keys])
     except OSError as exc:
-        raise StoreError(f"cannot read the keyring {path}: {exc.strerror}") from None
+        raise StorageError(f"cannot read the keyring {path}: {exc.strerror}") from None
     except (UsageError, ValueError):
-        raise StoreError(
+        raise StorageError(
             f"{path} is not a valid keyring; expected a JSON array of base64 keys of"
             " 16, 24 or 32 bytes (`gossipchat keygen --write` creates one)"
         ) from None
 
 
 def create_keyring(path: Path, key: bytes) -> None:
-    """Durably write a keyring file with one key, or raise ``StoreError``."""
+    """Durably write a keyring file with one key, or raise ``StorageError``."""
     try:
         replace_file(path, keyring.format_keyring_file([key]).encode())
     except OSError as exc:
-        raise StoreError(f"cannot write the keyring {path}: {exc.strerror}") from None
+        raise StorageError(f"cannot write the keyring {path}: {exc.strerror}") from None
 
 
 class KeyringManager(Struct):
@@ -238,7 +238,7 @@ class MemberFile:
         return tuple(members), dict(self._counters)
 
     def remember(self, changes: Iterable[object]) -> None:
-        """Persist changes to members and counters, like ``Store.remember``."""
+        """Persist changes to members and counters, like ``Storage.remember``."""
         if not self._is_stored:
             return
         for change in changes:
@@ -348,8 +348,8 @@ def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> N
     operations[operation](key)
 
 
-def _unusable_directory_error(path: Path, exc: OSError) -> StoreError:
-    return StoreError(
+def _unusable_directory_error(path: Path, exc: OSError) -> StorageError:
+    return StorageError(
         f"cannot use the data directory {path}: {exc.strerror}; choose another",
         option="data",
     )

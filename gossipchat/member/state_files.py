@@ -25,7 +25,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import StoreError, check_data_format
+from gossipchat.base.errors import StorageError, check_data_format
 from gossipchat.base.system.data_files import TEAM_DIRECTORY, DataFile, IfDamaged
 from gossipchat.base.system.platforms import (
     move_file,
@@ -106,7 +106,7 @@ class StateFiles:
 
         Returns:
             A Deferred that fires when the change is durable, or fails with
-            ``StoreError``. Canceling it does not cancel the write.
+            ``StorageError``. Canceling it does not cancel the write.
         """
         if self.directory is None:
             return succeed(None)
@@ -138,7 +138,7 @@ class StateFiles:
         """Save the files that a commit depends on. The store's thread calls this."""
         while self._needed_by_commit:
             # Messages matter more, so a file that cannot be written does not stop them.
-            with suppress(StoreError):
+            with suppress(StorageError):
                 self._needed_by_commit.pop()._write_snapshot()
 
     def warnings(self) -> list[Problem]:
@@ -163,7 +163,7 @@ class StateFiles:
         # A thread cannot be interrupted, so canceling must not end its turn.
         done: Signal[Any] = Signal()
         if self._is_closed:
-            done.fire(Failure(StoreError("the node is shutting down")))
+            done.fire(Failure(StorageError("the node is shutting down")))
         else:
             self._queue.run(start).addBoth(done.fire)
         return done.wait()
@@ -221,7 +221,7 @@ class MirroredFile:
 
         Returns:
             A Deferred that fires when all changes so far are durable. If it fails with
-            ``StoreError``, they stay in effect, and are saved as soon as possible.
+            ``StorageError``, they stay in effect, and are saved as soon as possible.
         """
         self._timer.cancel()
         if self._saved_revision == self._revision and not self.failure:
@@ -234,7 +234,7 @@ class MirroredFile:
 
     def try_to_flush(self) -> Deferred[None]:
         """Call ``flush``, and leave it to the node's warnings to report a failure."""
-        return self.flush().addErrback(_ignore_store_error)
+        return self.flush().addErrback(_ignore_storage_error)
 
     @deferred
     async def _write(self) -> None:
@@ -243,9 +243,9 @@ class MirroredFile:
             self._take_snapshot()
             try:
                 await self._files._in_thread(self._write_snapshot)
-            except StoreError as exc:
+            except StorageError as exc:
                 self._handle_failure(exc)
-                raise StoreError(self.failure) from None
+                raise StorageError(self.failure) from None
         self.failure = ""
 
     def _take_snapshot(self) -> None:
@@ -259,7 +259,7 @@ class MirroredFile:
                 write_file(directory, self._file, snapshot.value)
                 self._saved_revision = snapshot.revision
 
-    def _handle_failure(self, exc: StoreError) -> None:
+    def _handle_failure(self, exc: StorageError) -> None:
         self.failure = _UNSAVED.format(error=exc)
         if self._files._is_closed:
             log.error("{error}", error=str(exc))
@@ -277,8 +277,8 @@ def read_file(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
         expected_type: ``bytes``, or the type of the JSON value.
 
     Raises:
-        StoreError: The file is damaged, and is declared with ``IfDamaged.STOP``. Or it
-            has a newer release's format, and its contents cannot be rebuilt.
+        StorageError: The file is damaged, and is declared with ``IfDamaged.STOP``. Or
+            it has a newer release's format, and its contents cannot be rebuilt.
     """
     try:
         return _load(data_dir, file, expected_type)
@@ -289,7 +289,7 @@ def read_file(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
 
 
 def refuse_newer_version(name: str, value: object) -> None:
-    """Raise ``StoreError`` if the value of a JSON file has a higher ``version``."""
+    """Raise ``StorageError`` if the value of a JSON file has a higher ``version``."""
     version = value.get("version") if isinstance(value, dict) else None
     if isinstance(version, int) and version > JSON_VERSION:
         check_data_format(name, version, supported=JSON_VERSION)
@@ -300,7 +300,7 @@ def write_file(data_dir: Path, file: DataFile, value: object) -> None:
     Durably replace a file, or delete it if the value is None.
 
     Raises:
-        StoreError: The file cannot be written.
+        StorageError: The file cannot be written.
     """
     path = data_dir / file
     try:
@@ -311,7 +311,7 @@ def write_file(data_dir: Path, file: DataFile, value: object) -> None:
             path.unlink()
             sync_directory(path.parent)
     except OSError as exc:
-        raise StoreError(f"cannot write {path}: {exc.strerror}") from None
+        raise StorageError(f"cannot write {path}: {exc.strerror}") from None
 
 
 def replace_file(path: Path, content: bytes) -> None:
@@ -338,9 +338,9 @@ def replace_file(path: Path, content: bytes) -> None:
     sync_directory(path.parent)
 
 
-class _DamagedFileError(StoreError):
-    def with_advice(self, file: DataFile) -> StoreError:
-        return StoreError(
+class _DamagedFileError(StorageError):
+    def with_advice(self, file: DataFile) -> StorageError:
+        return StorageError(
             f"{self}; restore it from a backup, or move it aside (without it,"
             f" {file.loss})"
         )
@@ -349,8 +349,8 @@ class _DamagedFileError(StoreError):
 class _UnknownLayoutError(_DamagedFileError):
     """A file is valid JSON, so it has probably been written or edited on purpose."""
 
-    def with_advice(self, file: DataFile) -> StoreError:
-        return StoreError(
+    def with_advice(self, file: DataFile) -> StorageError:
+        return StorageError(
             f"{self}; if a newer release wrote it, run that release again, and"
             " otherwise undo any edits or restore the file from a backup"
         )
@@ -371,7 +371,7 @@ def _load(data_dir: Path, file: DataFile, expected_type: Any) -> Any:
         message = f"cannot read {path}: {exc.strerror}"
         if file.if_damaged is IfDamaged.STOP:
             # The contents may be intact, so moving the file aside would be bad advice.
-            raise StoreError(message) from None
+            raise StorageError(message) from None
         raise _DamagedFileError(message) from None
     except (ValueError, RecursionError):
         raise _DamagedFileError(f"{path} is corrupt") from None
@@ -407,5 +407,5 @@ def _create_directories(data_dir: Path, file: DataFile) -> None:
             sync_directory(directory.parent)
 
 
-def _ignore_store_error(failure: Failure) -> None:
-    failure.trap(StoreError)
+def _ignore_storage_error(failure: Failure) -> None:
+    failure.trap(StorageError)

@@ -26,7 +26,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.errors import RefusedError, StoreError, check_data_format
+from gossipchat.base.errors import RefusedError, StorageError, check_data_format
 from gossipchat.base.system.data_files import (
     ATTACHMENT_FILES,
     DATA_FILES,
@@ -149,7 +149,7 @@ def write_backup(data_dir: Path, path: Path, report: Progress) -> BackupWritten:
 
     Raises:
         RefusedError: The directory has no node, or the file exists.
-        StoreError: The data cannot be read, or the archive cannot be written.
+        StorageError: The data cannot be read, or the archive cannot be written.
     """
     with _explained(f"cannot back up to {path}"):
         _require_node(data_dir)
@@ -191,7 +191,7 @@ def restore_backup(
 
     Raises:
         RefusedError: The directory is not empty.
-        StoreError: The archive's keys or messages are damaged, or a write has failed.
+        StorageError: The archive's keys or messages are damaged, or a write has failed.
     """
     label = str(path or "standard input")
     with _explained(f"cannot restore {label}"), ExitStack() as stack:
@@ -231,9 +231,9 @@ def _explained(failure: str) -> Iterator[None]:
         yield
     except OSError as exc:
         where = f" ({exc.filename})" if exc.filename else ""
-        raise StoreError(f"{failure}: {exc.strerror}{where}") from None
+        raise StorageError(f"{failure}: {exc.strerror}{where}") from None
     except sqlite3.Error as exc:
-        raise StoreError(f"{failure}: {exc}") from None
+        raise StorageError(f"{failure}: {exc}") from None
 
 
 # --- Backing up -----------------------------------------------------------------------
@@ -330,7 +330,7 @@ def _snapshot(data_dir: Path, copy: Path, report: Progress) -> dict[str, bytes |
             if _read_state_files(data_dir) == state:
                 _copy_database(source, copy, report)
                 return state
-    raise StoreError(f"the files in {data_dir} keep changing; try again")
+    raise StorageError(f"the files in {data_dir} keep changing; try again")
 
 
 def _read_state_files(data_dir: Path) -> dict[str, bytes | None]:
@@ -396,7 +396,7 @@ def _open_copy(path: Path) -> sqlite3.Connection:
 
 def _finish_copy(copy: sqlite3.Connection) -> None:
     if database.fetch_value(copy, "PRAGMA quick_check(1)") != "ok":
-        raise StoreError(
+        raise StorageError(
             "the node's database is corrupt, so no backup was written; to repair it,"
             f" stop the node, delete {DATABASE}.marker, and start the node"
         )
@@ -540,7 +540,7 @@ def _seekable(file: IO[bytes], directory: Path) -> Iterator[IO[bytes]]:
         yield copy
 
 
-class _DamagedArchiveError(StoreError):
+class _DamagedArchiveError(StorageError):
     pass
 
 
@@ -548,7 +548,7 @@ class _DamagedArchiveError(StoreError):
 def _reading_archive(label: str) -> Iterator[None]:
     try:
         yield
-    except StoreError:
+    except StorageError:
         raise
     except Exception as exc:
         # For damaged headers, zipfile and its decompressors raise many kinds of error.
@@ -563,9 +563,9 @@ def _blaming_archive(label: str, staging: Path) -> Iterator[None]:
     """Make errors name the archive, and not the copies that are about to be deleted."""
     try:
         yield
-    except StoreError as exc:
+    except StorageError as exc:
         reason = str(exc).replace(f"{staging}{os.sep}", "")
-        raise StoreError(f"cannot restore {label}: {reason}") from None
+        raise StorageError(f"cannot restore {label}: {reason}") from None
 
 
 def _read_manifest(archive: ZipFile, label: str) -> _Manifest:

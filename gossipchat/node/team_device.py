@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet.defer import DeferredLock
 from twisted.logger import Logger
 
-from gossipchat.base.errors import DecodeError, RefusedError, StoreError
+from gossipchat.base.errors import DecodeError, RefusedError, StorageError
 from gossipchat.base.types import Address
 from gossipchat.gossip.wire.keyring import KeyRing
 from gossipchat.member.async_utils import deferred
@@ -48,7 +48,7 @@ class TeamDevice:
         file: The file that stores the team's state.
 
     Raises:
-        StoreError: The team's state cannot be read.
+        StorageError: The team's state cannot be read.
         RefusedError: The settings are for a shared-key cluster.
     """
 
@@ -109,7 +109,7 @@ class TeamDevice:
         async with self._write_lock:
             try:
                 await self._in_thread(self.file.flush)
-            except StoreError as exc:
+            except StorageError as exc:
                 log.error("{error}", error=str(exc))
 
     def _dial_seed(self, dial: DialSeed) -> None:
@@ -151,7 +151,7 @@ class TeamDevice:
         async with self._write_lock:
             try:
                 await self._in_thread(self.file.save, write.revision)
-            except StoreError as exc:
+            except StorageError as exc:
                 if not self._is_failing:
                     log.error("{error}", error=str(exc))
                 self._is_failing = True

@@ -10,8 +10,8 @@ MIN_MAX_BYTES = 4_000_000
 
 
 @dataclass(frozen=True)
-class StoreConfig:
-    """Settings for the store. Durations are in seconds and sizes in bytes."""
+class RetentionConfig:
+    """The retention limits. Durations are in seconds and sizes in bytes."""
 
     max_age: Stable[float] = field(default=0, metadata={"least": 0})
     """Seconds after its arrival at which this node deletes a message. Other nodes keep
@@ -29,4 +29,4 @@ class StoreConfig:
     def __post_init__(self) -> None:
         if 0 < self.max_bytes < MIN_MAX_BYTES:
             reason = f"must be at least {MIN_MAX_BYTES}, or 0 for no limit"
-            raise ConfigError("store.max_bytes", self.max_bytes, reason)
+            raise ConfigError("retention.max_bytes", self.max_bytes, reason)

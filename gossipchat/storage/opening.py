@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from gossipchat.base.errors import StoreCorruptError, StoreError
-from gossipchat.base.system.database_errors import corruption_error, to_store_error
+from gossipchat.base.errors import StorageCorruptError, StorageError
+from gossipchat.base.system.database_errors import corruption_error, to_storage_error
 from gossipchat.base.system.platforms import path_exists
 from gossipchat.base.types import AuthorKey
 from gossipchat.storage import repair, startup
@@ -36,7 +36,7 @@ def open_or_replace(
     path: Path, wall_ms: int, local_author: AuthorKey | None, *, has_run: bool
 ) -> OpenedDatabase:
     """Create or check a database. Move a corrupt one aside, and start anew."""
-    with suppress(StoreCorruptError):
+    with suppress(StorageCorruptError):
         return _open_database(path, wall_ms, local_author, has_run=has_run)
     with ExitStack() as open_files:
         is_readable = repair.is_readable(path, open_files)
@@ -53,9 +53,9 @@ def _open_database(
     connection = database.connect(path)
     try:
         return _load_state(connection, path, wall_ms, local_author, has_run=has_run)
-    except (sqlite3.Error, StoreError, OSError) as exc:
+    except (sqlite3.Error, StorageError, OSError) as exc:
         connection.close()
-        raise to_store_error(exc, path) from exc
+        raise to_storage_error(exc, path) from exc
     except Exception as exc:
         # We wrote every value in the file, so one that makes no sense is corrupt.
         connection.close()

@@ -83,7 +83,8 @@ def check_file(database: sqlite3.Connection, path: Path, *, is_suspect: bool) ->
             seconds for a long history.
 
     Raises:
-        StoreCorruptError: The check failed, or corruption was found in an earlier run.
+        StorageCorruptError: The check failed, or corruption was found in an earlier
+            run.
         sqlite3.Error: The file cannot be read.
     """
     if get_mark(database, "damaged"):

@@ -1,5 +1,5 @@
 """
-Choose and delete the data that exceeds the limits in ``StoreConfig``.
+Choose and delete the data that exceeds the limits in ``RetentionConfig``.
 
 Entries are deleted in whole batches, from the start of their feed. The sequence number
 of the last deleted entry is the feed's *floor*. A node neither keeps nor requests
@@ -28,7 +28,7 @@ from gossipchat.chat.model.message import StreamPosition
 from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.feed import PERMANENT_EPOCHS
 from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.engine.database import (
     fetch_value,
     to_signed,
@@ -113,7 +113,7 @@ class Retention:
         self._database = database
         self._news = news
         self._clock = RetentionClock(database)
-        self.config = StoreConfig()
+        self.config = RetentionConfig()
         self.is_limit_too_low = False
 
     def kept_since(self, arrived_ms: int) -> int:

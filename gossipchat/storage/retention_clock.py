@@ -2,7 +2,7 @@
 
 import sqlite3
 
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.engine.database import get_mark, set_mark
 
 MAX_STEP_FRACTION = 1 / 10
@@ -33,7 +33,7 @@ class RetentionClock:
         self._wall_ms: int = get_mark(database, "clock_at")
         self._saved_at_ms = self._wall_ms
 
-    def read(self, wall_ms: int, config: StoreConfig) -> int:
+    def read(self, wall_ms: int, config: RetentionConfig) -> int:
         """Advance the clock to a wall time, and return it. Use a transaction."""
         if self._wall_ms:
             limit = _max_step_ms(config)
@@ -46,7 +46,7 @@ class RetentionClock:
         return self._elapsed_ms
 
 
-def _max_step_ms(config: StoreConfig) -> int:
+def _max_step_ms(config: RetentionConfig) -> int:
     seconds = (config.max_age or ASSUMED_MAX_AGE) * MAX_STEP_FRACTION
     # An idle node reads the clock only when it checks for expired messages.
     return int(1000 * max(seconds, 2 * config.trim_interval))

@@ -14,7 +14,12 @@ from gossipchat.gossip.effects import ExpiredEntries
 from gossipchat.gossip.log.feed import Feed, FeedEnd
 from gossipchat.gossip.membership.events import PersistCounter, PersistMember
 from gossipchat.gossip.membership.remembered import worth_remembering
-from gossipchat.storage.engine.database import fetch_value, get_mark, set_mark, stat_file
+from gossipchat.storage.engine.database import (
+    fetch_value,
+    get_mark,
+    set_mark,
+    stat_file,
+)
 from gossipchat.storage.handovers import read_shared_items
 from gossipchat.storage.log.feeds import read_feeds
 from gossipchat.storage.log.local_feed import read_local_end
@@ -67,7 +72,7 @@ class StoredState(StoredChat, frozen=True):
     """The cost of the batches that each author has had stored, deleted or not."""
     contacts: ContactState = field(default_factory=ContactState)
     is_restored: bool = False
-    """Whether the database is new or a copy, until ``Store.end_restore`` is called."""
+    """Whether the database is new or a copy, until ``Storage.end_restore`` runs."""
     recovery_notice: str = ""
     """A message for the user if the database was replaced during this startup."""
     salvage_from: Path | None = None

@@ -25,15 +25,15 @@ from msgspec.structs import replace
 
 from gossipchat.base.errors import (
     GossipChatError,
-    StoreCorruptError,
-    StoreError,
+    StorageCorruptError,
+    StorageError,
     UsageError,
 )
 from gossipchat.base.system.database_errors import (
     DELETED_MESSAGE,
     ERROR_MESSAGES,
     error_code,
-    to_store_error,
+    to_storage_error,
 )
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core import events
@@ -60,7 +60,7 @@ from gossipchat.storage.writing.facts import (
 from gossipchat.storage.writing.maintenance import Indexer, Scrubber, Trimmer
 from gossipchat.storage.writing.transactions import (
     Callback,
-    StoreJob,
+    StorageJob,
     Transactions,
     ignore_result,
 )
@@ -93,7 +93,7 @@ BACKLOG_DELAY = 0.02
 """Seconds between two steps of background work while there is a large backlog."""
 
 
-class Store:
+class Storage:
     """
     Run reads and writes on a node's database in background threads.
 
@@ -119,8 +119,8 @@ class Store:
         self._on_crash = on_crash
 
         # None in a queue stops its thread.
-        self._write_queue: SimpleQueue[StoreJob | None] = SimpleQueue()
-        self._read_queue: SimpleQueue[StoreJob | None] = SimpleQueue()
+        self._write_queue: SimpleQueue[StorageJob | None] = SimpleQueue()
+        self._read_queue: SimpleQueue[StorageJob | None] = SimpleQueue()
         self._threads: list[Thread] = []
         self._is_open = False
         self._open_lock = Lock()
@@ -160,7 +160,7 @@ class Store:
             has_run: Whether the node's other files show that it has run before.
 
         Raises:
-            StoreError: The database cannot be used. The message says what to do.
+            StorageError: The database cannot be used. The message says what to do.
         """
         if wall_ms is None:
             wall_ms = int(time.time() * 1000)
@@ -171,15 +171,15 @@ class Store:
             self.reader = Reader(database.connect(self.path, mode="ro"), self.path)
             self._chat_connection = database.connect(self.path, mode="ro")
         except (sqlite3.Error, OSError) as exc:
-            raise to_store_error(exc, self.path) from exc
+            raise to_storage_error(exc, self.path) from exc
         reserve.refill(self.path)
         # Invalid UTF-8 in one corrupt row must not make a whole page unreadable.
         self.reader.database.text_factory = lambda text: text.decode(errors="replace")
 
         self._is_open = True
-        self._start_thread("store-writer", self._run_writer)
-        self._start_thread("store-reader", self._run_reader)
-        self._start_thread("store-checkpointer", self._wal.run_checkpointer)
+        self._start_thread("storage-writer", self._run_writer)
+        self._start_thread("storage-reader", self._run_reader)
+        self._start_thread("storage-checkpointer", self._wal.run_checkpointer)
         rooms = RoomRecords(self._chat_connection, self._diagnose_read_error)
         return replace(opened.state, room_source=rooms)
 
@@ -251,8 +251,8 @@ class Store:
 
     def execute(
         self,
-        request: events.StoreRequest,
-        done: Callable[[events.StoreResponse], None],
+        request: events.StorageRequest,
+        done: Callable[[events.StorageResponse], None],
     ) -> None:
         """
         Do one step of chat's background work, after the writes that are queued.
@@ -260,8 +260,8 @@ class Store:
         ``done`` always receives a response, whose ``failed`` is set after an error.
         """
 
-        def respond(result: events.StoreResponse | StoreError) -> None:
-            if isinstance(result, StoreError):
+        def respond(result: events.StorageResponse | StorageError) -> None:
+            if isinstance(result, StorageError):
                 result = events.failure_of(request)
             done(result)
 
@@ -270,7 +270,7 @@ class Store:
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""
 
-        def finish(error: StoreError | None) -> None:
+        def finish(error: StorageError | None) -> None:
             self._finished_renames += 1
             if error is not None:
                 self.transactions.pending_renames.append(change)
@@ -316,7 +316,7 @@ class Store:
         if self._write_queue.qsize() < MAX_QUEUED_JOBS:
             self._queue_write(write, done)
         else:
-            done(StoreError(f"the disk that holds {self.path} is not responding"))
+            done(StorageError(f"the disk that holds {self.path} is not responding"))
 
     def end_salvage(self) -> None:
         """
@@ -344,7 +344,7 @@ class Store:
                 return revocations.find_revoked_by(connection, device, ids)
         except sqlite3.Error as exc:
             if error_code(exc) != sqlite3.SQLITE_CORRUPT:
-                raise to_store_error(exc, self.path) from exc
+                raise to_storage_error(exc, self.path) from exc
             self._queue_write(self.transactions.mark_corrupt)
             return set()
 
@@ -359,10 +359,10 @@ class Store:
         Args:
             query: A function that takes a ``Reader``.
             done: Called on the reader thread with the query's result, the
-                ``UsageError`` that it raised, or a ``StoreError``.
+                ``UsageError`` that it raised, or a ``StorageError``.
         """
         self._queue(
-            self._read_queue, StoreJob(work=lambda: query(self.reader), done=done)
+            self._read_queue, StorageJob(work=lambda: query(self.reader), done=done)
         )
 
     def write(
@@ -378,15 +378,15 @@ class Store:
     def _queue_write(
         self, work: Callable[[], T], done: Callback[T] = ignore_result
     ) -> None:
-        self._queue(self._write_queue, StoreJob(work=work, done=done))
+        self._queue(self._write_queue, StorageJob(work=work, done=done))
 
-    def _queue(self, queue: SimpleQueue[StoreJob | None], job: StoreJob) -> None:
+    def _queue(self, queue: SimpleQueue[StorageJob | None], job: StorageJob) -> None:
         # The lock ensures that no job is queued behind the stop signal.
         with self._open_lock:
             if self._is_open:
                 queue.put(job)
                 return
-        job.done(StoreError(f"{self.path} is closed: the node is stopping"))
+        job.done(StorageError(f"{self.path} is closed: the node is stopping"))
 
     # --- The writer thread ------------------------------------------------------------
 
@@ -414,9 +414,9 @@ class Store:
             except (sqlite3.Error, OSError) as exc:
                 self.transactions.record_failure(exc)
 
-    def _take_queued_writes(self) -> list[StoreJob | None]:
+    def _take_queued_writes(self) -> list[StorageJob | None]:
         """Wait for queued jobs, or return an empty list when background work is due."""
-        items: list[StoreJob | None] = []
+        items: list[StorageJob | None] = []
         with suppress(Empty):
             items.append(self._write_queue.get(timeout=self._idle_timeout()))
             while len(items) < MAX_JOBS_PER_COMMIT:
@@ -435,7 +435,7 @@ class Store:
 
     def _probe_disk(self) -> None:
         """Attempt a write, which clears ``failure`` if it succeeds."""
-        self.transactions.run([StoreJob(work=self._write_random_page)])
+        self.transactions.run([StorageJob(work=self._write_random_page)])
 
     def _write_random_page(self) -> None:
         # SQLite does not touch the disk for a transaction that changes nothing.
@@ -456,18 +456,18 @@ class Store:
                 result = self._diagnose_read_error(exc)
             job.done(result)
 
-    def _diagnose_read_error(self, exc: Exception) -> StoreError:
+    def _diagnose_read_error(self, exc: Exception) -> StorageError:
         """Convert a failed query into an error that names the most likely cause."""
         is_corrupt = error_code(exc) == sqlite3.SQLITE_CORRUPT
-        if is_corrupt or isinstance(exc, StoreCorruptError):
+        if is_corrupt or isinstance(exc, StorageCorruptError):
             # SQLite also reports corruption when the disk cannot read a page. Read the
             # whole file once to tell the two cases apart.
             if self._is_file_readable is None:
                 self._is_file_readable = repair.is_readable(self.path, self._open_files)
             if not self._is_file_readable:
                 template = ERROR_MESSAGES[sqlite3.SQLITE_IOERR]
-                return StoreError(template.format(path=self.path))
+                return StorageError(template.format(path=self.path))
             self._queue_write(self.transactions.mark_corrupt)
         if self.transactions.was_deleted():
-            return StoreError(DELETED_MESSAGE.format(path=self.path))
-        return to_store_error(exc, self.path)
+            return StorageError(DELETED_MESSAGE.format(path=self.path))
+        return to_storage_error(exc, self.path)

@@ -13,7 +13,7 @@ from queue import SimpleQueue
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.core.decoding import build_message
 from gossipchat.chat.core.events import Persist, Persisted, StoredBatch
@@ -22,7 +22,7 @@ from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.gossip.log.entry import SALT_BYTES, Entry, lock_of
 from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 from gossipchat.team.person import OWNER, person_id
 
 AUTHORS = 20
@@ -108,9 +108,9 @@ def stored_batch(
 
 def _store(data_dir: Path, requests: Iterable[Persist]) -> None:
     data_dir.mkdir(mode=0o700, exist_ok=True)
-    store = Store(data_dir / "gossipchat.db")
+    store = Storage(data_dir / "gossipchat.db")
     store.open()
-    results: SimpleQueue[Persisted | StoreError] = SimpleQueue()
+    results: SimpleQueue[Persisted | StorageError] = SimpleQueue()
     try:
         for request in requests:
             store.persist(request, results.put)

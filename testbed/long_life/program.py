@@ -31,7 +31,7 @@ class Settings(Struct, frozen=True, kw_only=True):
     seeds: list[str]
     data: str
     journal: str
-    store: dict[str, int]
+    retention: dict[str, int]
     """The retention settings."""
     rate: float
     """Broadcasts per second."""
@@ -64,7 +64,7 @@ class Service:
             name=settings.name,
             data=settings.data,
             broadcasts=True,
-            overrides={"store": settings.store},
+            overrides={"retention": settings.retention},
         )
         started_at = time.process_time()
         async with self._cluster, asyncio.TaskGroup() as group:
@@ -127,7 +127,9 @@ class Service:
                 read=self._read,
                 position=self._position,
                 entries=status.entries,
-                deleted=sum(n for key, n in counts if key.startswith("store.deleted")),
+                deleted=sum(
+                    n for key, n in counts if key.startswith("storage.deleted")
+                ),
                 warnings=[warning.text for warning in status.warnings],
             )
             journal.append(record)

@@ -94,7 +94,7 @@ class _Member(LabProcess):
             seeds=self._seeds,
             data=str(self.data),
             journal=str(self._journal_path),
-            store={"max_bytes": self._plan.max_bytes, "trim_interval": 1},
+            retention={"max_bytes": self._plan.max_bytes, "trim_interval": 1},
             rate=self._plan.rate / len(NAMES),
             payload_bytes=self._plan.payload_bytes,
             run=self.run,

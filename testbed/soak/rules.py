@@ -320,7 +320,7 @@ def health_is_honest(facts: Facts) -> Violations:
             and write.at < fault.at
         ]
         for first, second in pairwise(writes):
-            if not all(w.error.startswith("StoreError") for w in (first, second)):
+            if not all(w.error.startswith("StorageError") for w in (first, second)):
                 continue
             for listing in facts.all(MembersListed):
                 is_between = (

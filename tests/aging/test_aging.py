@@ -195,10 +195,10 @@ def live_and_report(team: AgingTeam) -> None:
             flush=True,
         )
         if report == EARLY_CHECK:
-            check_stores(team)
+            check_devices(team)
 
 
-def check_stores(team: AgingTeam) -> None:
+def check_devices(team: AgingTeam) -> None:
     """Check what the checked devices show, and how many feeds they store."""
     team.settle()
     assert team.problems() == []
@@ -207,7 +207,7 @@ def check_stores(team: AgingTeam) -> None:
 
 
 def check_aging(lab: Lab, team: TeamWithServer) -> None:
-    check_stores(team)
+    check_devices(team)
     for event, count in team.counts.items():
         lab.record_timing(event, count)
     for event in EVENTS:

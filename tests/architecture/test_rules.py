@@ -133,7 +133,7 @@ def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> 
 
 def test_global_reactor_import_is_rejected_only_in_layers_below_the_node() -> None:
     text = "from twisted.internet import reactor"
-    for path in ("member/net/transport.py", "member/running.py", "storage/store.py"):
+    for path in ("member/net/transport.py", "member/running.py", "storage/storage.py"):
         assert len(violations(reactor_violations, module(path, text))) == 1
     assert violations(reactor_violations, module("tap.py", text)) == []
 

@@ -218,7 +218,7 @@ def check_rollback_of_the_owners_laptop(team: MixedTeam) -> None:
     assert "butler" in anna.run_in_process("search", "butler").stdout
     assert "butler" in _export(anna, "#lobby")
     assert _reactions(anna, id) == []
-    assert not {"store_failing", "state_lost"} & set(anna.warning_codes())
+    assert not {"storage_failing", "state_lost"} & set(anna.warning_codes())
     assert not list(anna.data_dir.glob("*.damaged-*"))
     anna.request("redact", target=id)
     lab.wait_for_each([anna, team.bert], lambda node: _is_deleted(node, id))

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.gossip.kv.events import Marks, SaveRows
 from gossipchat.member.kv_file import KeyValueFile
 from gossipchat.storage.engine.database import (
@@ -14,12 +14,12 @@ from gossipchat.storage.engine.database import (
     SEARCH_INDEX,
     connect,
 )
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 from tests.compat.releases import RELEASES, Release
 
 
 def open_and_close(path: Path) -> None:
-    store = Store(path)
+    store = Storage(path)
     state = store.open()
     store.close()
     assert not state.recovery_notice
@@ -84,8 +84,8 @@ def test_newer_schema_that_sqlite_cannot_parse_is_not_mistaken_for_corruption(
         )
     before = path.read_bytes()
 
-    with pytest.raises(StoreError, match="newer gossipchat release"):
-        Store(path).open()
+    with pytest.raises(StorageError, match="newer gossipchat release"):
+        Storage(path).open()
 
     assert path.read_bytes() == before
     assert list(path.parent.glob("*.damaged-*")) == []

@@ -299,7 +299,7 @@ class MessagingTests(IntegrationTestCase):
     async def test_callback_that_misses_expired_broadcasts_makes_its_member_unhealthy(
         self,
     ) -> None:
-        retention = {"store": {"max_age": 0.5, "trim_interval": 0.1}}
+        retention = {"retention": {"max_age": 0.5, "trim_interval": 0.1}}
         alice = await self.start_member(
             "alice", broadcasts=True, data=self.make_directory(), overrides=retention
         )
@@ -333,7 +333,7 @@ class MessagingTests(IntegrationTestCase):
         self,
     ) -> None:
         """Everything had expired when it joined, and it left again at once."""
-        retention = {"store": {"max_age": 0.5, "trim_interval": 0.1}}
+        retention = {"retention": {"max_age": 0.5, "trim_interval": 0.1}}
         alice = await self.start_member(
             "alice", broadcasts=True, data=self.make_directory(), overrides=retention
         )

@@ -8,7 +8,7 @@ from unittest import SkipTest
 
 import pytest
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.types import EntryId
 from gossipchat.chat.files.reference import CHUNK_BYTES
 from gossipchat.chat.model.bodies import Invitation
@@ -219,13 +219,13 @@ class FileTests(NodeTestCase):
         upload = await view.files.start_upload(LOBBY, "unlucky", 2 << 20)
         await upload.write(bytes(1 << 20))
         (disk / "another program's file").write_bytes(bytes(3 << 20))
-        with self.raises(StoreError, "too full for this file; free some space"):
+        with self.raises(StorageError, "too full for this file; free some space"):
             await upload.write(bytes(1 << 20))
 
         await say(anna, "still working")
         self.assertEqual(len(files_on(anna)), 1)
         self.assertEqual(await read_file(view, earlier), CONTENT)
-        self.assertTrue((await anna.member.status()).store.ok)
+        self.assertTrue((await anna.member.status()).storage.ok)
 
     @pytest.mark.full
     async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:

@@ -304,7 +304,7 @@ class FileTests(KeyValueTestCase):
             await store.put("key", b"value")
 
         self.assertIsNone(store.get("key"))
-        self.assertIn("store_failing", await warning_texts(member))
+        self.assertIn("storage_failing", await warning_texts(member))
         (data / "kv.db").rmdir()
         await store.put("key", b"value")
         self.assertTrue((await member.status()).healthy)

@@ -210,7 +210,7 @@ class CountTests(ViewTestCase):
 
     async def test_mention_count_drops_when_retention_deletes_the_message(self) -> None:
         config = self.make_directory() / "config.toml"
-        config.write_text("[store]\nmax_age = 2\ntrim_interval = 0.1\n")
+        config.write_text("[retention]\nmax_age = 2\ntrim_interval = 0.1\n")
         node = await self.start_node("anna", f"--config={config}")
         updates: list[ConversationInfo] = []
         owner_of(node).conversations.watch(updates.append)

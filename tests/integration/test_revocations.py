@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from twisted.internet.task import deferLater
 
-from gossipchat.base.errors import GossipChatError, StoreError
+from gossipchat.base.errors import GossipChatError, StorageError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.bodies import (
     Invitation,
@@ -407,7 +407,7 @@ WRITTEN_FIRST = RIGHTS | {"session of a device"}
 
 
 def refuse_commit() -> None:
-    raise StoreError("the disk is full")
+    raise StorageError("the disk is full")
 
 
 class RevocationTests(NodeTestCase):
@@ -729,7 +729,7 @@ class AccountRemovalTests(NodeTestCase):
         store = self.service.node.storage.store
         before_commit = store.transactions.before_commit
         store.transactions.before_commit = refuse_commit
-        with self.assertRaises(StoreError):
+        with self.assertRaises(StorageError):
             await self.service.node.accounts.remove_bot(self.dora)
         self.assertFalse(await self.is_working())
 

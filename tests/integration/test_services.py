@@ -30,9 +30,9 @@ OF_CHAT = {
     "OutageLog.start",
     "PushSubscriptions.start",
     "Revocations.run",
-    "StoreMaintenance.count_uptime",
-    "StoreMaintenance.limit_log",
-    "StoreMaintenance.trim",
+    "StorageMaintenance.count_uptime",
+    "StorageMaintenance.limit_log",
+    "StorageMaintenance.trim",
     "WarningNotifications.start",
     "Webhooks.start",
 }
@@ -74,7 +74,7 @@ class ServiceTests(NodeTestCase):
 
     async def test_running_node_deletes_messages_that_exceed_max_age(self) -> None:
         config = self.make_directory() / "gossipchat.toml"
-        config.write_text("[store]\nmax_age = 0.01\ntrim_interval = 0.01\n")
+        config.write_text("[retention]\nmax_age = 0.01\ntrim_interval = 0.01\n")
         anna = await self.start_service("anna", f"--config={config}")
         history = owner_of(anna.node).history
 

@@ -30,7 +30,7 @@ pytestmark = pytest.mark.full
 SHORT = 0.3
 """The timeout of a call that must not succeed, in seconds."""
 
-EXPIRING = {"store": {"max_age": 1, "trim_interval": 0.1}}
+EXPIRING = {"retention": {"max_age": 1, "trim_interval": 0.1}}
 
 
 class WaitTestCase(IntegrationTestCase):
@@ -244,7 +244,7 @@ class FlushTests(WaitTestCase):
 
     async def wait_for_expiry(self, member: TwistedCluster) -> None:
         """Wait until a member has no readable broadcast. The test has a timeout."""
-        while (await member.status()).counts.get("store.deleted.age", 0) < 2:
+        while (await member.status()).counts.get("storage.deleted.age", 0) < 2:
             await deferLater(reactor, POLL_INTERVAL)
 
 

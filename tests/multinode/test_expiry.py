@@ -17,7 +17,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.clock import ceiling_at
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.messages.broadcasts import KnownLosses, read_broadcasts
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
@@ -56,7 +56,7 @@ def expire_all(team: InlineTeam, name: str) -> None:
         node.wall_ms += 2 * DAY_MS
     node = team[name]
     trimmer = node.store.trimmer
-    config = StoreConfig(max_age=86_400, trim_interval=10**6)
+    config = RetentionConfig(max_age=86_400, trim_interval=10**6)
     trimmer.enforce(config, on_floor=node.driver.feed_from_thread)
     trimmer.on_news_expired = node.driver.feed_from_thread
     trimmer.trim(node.wall_ms, lambda _: None)

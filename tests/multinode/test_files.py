@@ -14,7 +14,12 @@ from msgspec import msgpack
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import RateLimitError, RefusedError, StoreError, UsageError
+from gossipchat.base.errors import (
+    RateLimitError,
+    RefusedError,
+    StorageError,
+    UsageError,
+)
 from gossipchat.base.types import EntryId, RoomName, batched
 from gossipchat.chat.files.events import (
     CloseDownload,
@@ -49,7 +54,7 @@ from gossipchat.node.services.attachments.file_service import (
 )
 from gossipchat.node.services.attachments.uploads import IDLE_TIMEOUT, Upload
 from gossipchat.node.services.messaging.person_files import FileReader
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.files.file_records import PersistEviction
 from gossipchat.storage.messages.amendments import read_message
 from testbed.attachments import photo, read_file, send_file, stored_files
@@ -301,7 +306,7 @@ def test_retention_removes_a_file_together_with_its_message(devices: Devices) ->
     bert = devices.bert
     share(devices)
     bert.store.trimmer.enforce(
-        StoreConfig(max_age=1), on_floor=bert.storage._floor_raised
+        RetentionConfig(max_age=1), on_floor=bert.storage._floor_raised
     )
 
     bert.store.trimmer.trim(2 * bert.wall_ms, lambda _: None)
@@ -593,7 +598,7 @@ def test_read_fails_if_the_file_is_still_corrupt_after_its_repair(
     bert.file_service.handle_event(DownloadProgress(remote.ref, DownloadStage.COMPLETE))
 
     (error,) = read
-    assert isinstance(error, StoreError) and "corrupt" in str(error)
+    assert isinstance(error, StorageError) and "corrupt" in str(error)
 
 
 def test_missing_thumbnail_and_wrong_key_are_refused(devices: Devices) -> None:
@@ -647,7 +652,7 @@ def test_check_for_deleted_files_is_repeated_if_the_database_cannot_be_read(
     result_of(anna.owner.sending.delete(sent))
     store: Any = anna.store
     working_read = store.read
-    store.read = lambda query, done: done(StoreError("the disk is failing"))
+    store.read = lambda query, done: done(StorageError("the disk is failing"))
     anna.settle()
     assert count_files(anna) == 1
 

@@ -40,7 +40,7 @@ from gossipchat.storage.messages.discarding import (
 )
 from gossipchat.team.identity.statements import NameStatement
 from gossipchat.team.roster.edits import RosterEdit, RosterEditor
-from testbed.inline import InlineStore
+from testbed.inline import InlineStorage
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
@@ -835,7 +835,7 @@ def test_erased_message_has_a_placeholder_only_while_its_deletion_counts(
 
     team.remove("dora")
     team.announce("bert")
-    assert isinstance(bert.store, InlineStore)
+    assert isinstance(bert.store, InlineStorage)
     bert.store.finish_erasing()
     assert bert.texts() == [""]
 

@@ -10,7 +10,7 @@ from gossipchat.base.types import EntryId, RoomName
 from gossipchat.chat.model.bodies import Invitation, Kick, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.messages.rows import Level
 from gossipchat.storage.reading.unread import MIN_SKIPPED_ROWS
 from testbed.deferreds import result_of
@@ -315,7 +315,9 @@ def test_thread_continues_without_its_first_message(team: Devices, fate: str) ->
     elif fate == "hidden":
         result_of(anna.owner.sending.hide(first))
     else:
-        bert.store.trimmer.enforce(StoreConfig(max_age=500), bert.storage._floor_raised)
+        bert.store.trimmer.enforce(
+            RetentionConfig(max_age=500), bert.storage._floor_raised
+        )
         bert.store.trimmer.trim(thread(bert, first)[-1].arrived_ms, lambda _: None)
     sync(team)
 

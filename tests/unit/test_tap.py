@@ -230,7 +230,8 @@ INVALID_CONFIG_FILES = {
     "membership.tcp_pings = 1": "true or false",
     "chat.max_text_bytes = 99999": "chat.max_text_bytes",
     "chat.say_rate = nan": "nan",
-    "store.max_bytes = -1": "from 0",
+    "retention.max_bytes = -1": "from 0",
+    "[store]\nmax_age = 60": r"now called \[retention\]",
     "net.dead_peer_timeout = 1": "from 3",
 }
 

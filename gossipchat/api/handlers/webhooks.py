@@ -14,7 +14,7 @@ from gossipchat.base.errors import (
     ConfirmationNeededError,
     GossipChatError,
     RefusedError,
-    StoreError,
+    StorageError,
 )
 from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.chat.model.bodies import Invitation
@@ -124,7 +124,7 @@ async def _remove_webhook(
     # An earlier attempt may have removed the webhook without saving that.
     for host, listed in lists.items():
         if listed.unsaved:
-            raise StoreError(f"on {host.name}: {escape_invisible(listed.unsaved)}")
+            raise StorageError(f"on {host.name}: {escape_invisible(listed.unsaved)}")
     raise RefusedError(warnings[0]) if warnings else no_such_webhook(request.webhook)
 
 

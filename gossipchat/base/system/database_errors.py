@@ -5,7 +5,7 @@ import shutil
 import sqlite3
 from pathlib import Path
 
-from gossipchat.base.errors import DecodeError, StoreCorruptError, StoreError
+from gossipchat.base.errors import DecodeError, StorageCorruptError, StorageError
 from gossipchat.base.system.platforms import free_bytes, lacks_inodes
 
 MIN_FREE_BYTES = 16 << 20
@@ -46,30 +46,30 @@ ERROR_MESSAGES = {
 opposed to corrupt data."""
 
 
-def to_store_error(exc: Exception, path: Path) -> StoreError:
+def to_storage_error(exc: Exception, path: Path) -> StorageError:
     """Convert an exception from a database operation into an error for the user."""
-    if isinstance(exc, StoreError):
+    if isinstance(exc, StorageError):
         return exc
     if isinstance(exc, DecodeError):
         return corruption_error(path, str(exc))
     if _is_due_to_full_disk(exc, path):
-        return StoreError(ERROR_MESSAGES[sqlite3.SQLITE_FULL].format(path=path))
+        return StorageError(ERROR_MESSAGES[sqlite3.SQLITE_FULL].format(path=path))
     if isinstance(exc, OSError):
         reason = exc.strerror or exc
-        return StoreError(_UNWRITABLE_MESSAGE.format(path=path, reason=reason))
+        return StorageError(_UNWRITABLE_MESSAGE.format(path=path, reason=reason))
     code = error_code(exc)
     if code == sqlite3.SQLITE_CORRUPT:
         return corruption_error(path, "its pages are inconsistent")
     cannot_open = code == sqlite3.SQLITE_CANTOPEN
     if cannot_open and lacks_inodes(path.parent, FILES_PER_DATABASE):
-        return StoreError(
+        return StorageError(
             f"the disk that holds {path} has run out of inodes: delete some files and"
             " try again"
         )
     if code in ERROR_MESSAGES:
         template = ERROR_MESSAGES[code]
-        return StoreError(template.format(path=path, reason="permission denied"))
-    return StoreError(f"{path}: {exc}")
+        return StorageError(template.format(path=path, reason="permission denied"))
+    return StorageError(f"{path}: {exc}")
 
 
 def has_free_space(path: Path) -> bool:
@@ -91,9 +91,9 @@ def _is_due_to_full_disk(exc: Exception, path: Path) -> bool:
     return is_ambiguous and not has_free_space(path)
 
 
-def corruption_error(path: Path, detail: str) -> StoreCorruptError:
+def corruption_error(path: Path, detail: str) -> StorageCorruptError:
     """Build the error for a corrupt database."""
-    return StoreCorruptError(
+    return StorageCorruptError(
         f"{path} is corrupt ({detail}): restart the node to repair it, or restore a"
         " backup"
     )

@@ -3,8 +3,8 @@ Make messages erasable, and publish the keys that authorize erasing them.
 
 Publishing a message's *deletion key* lets every node erase the message's content. The
 hash of that key is called the message's *lock*. ``gossipchat.gossip.log.entry``
-describes both, and ``gossipchat.storage.messages.erasure`` does the erasing. This module
-decides what goes into an entry's header, which is never encrypted:
+describes both, and ``gossipchat.storage.messages.erasure`` does the erasing. This
+module decides what goes into an entry's header, which is never encrypted:
 
 - A message that can be deleted gets a lock of its own.
 - An edit gets the lock of its message, and so does the record of an attached file.

@@ -156,7 +156,7 @@ class ReadPage(Struct, frozen=True, array_like=True):
     """
     A part of what a person has read in one conversation.
 
-    See ``store.reading.read_sets``.
+    See ``storage.reading.read_sets``.
     """
 
     person: PersonId

@@ -17,7 +17,7 @@ from enum import StrEnum
 from hashlib import sha256
 from typing import NamedTuple, Protocol, TypeVar
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.types import BoundedDict, EntryId, RoomName
 from gossipchat.chat.model.bodies import (
     CHANGE_ID_BYTES,
@@ -77,7 +77,7 @@ class RoomRules(NamedTuple):
 
 
 class RuleSource(Protocol):
-    """The stored rules. The methods can raise ``StoreError``."""
+    """The stored rules. The methods can raise ``StorageError``."""
 
     def rule_value(self, key: RuleKey) -> RuleValue | None:
         """Return a rule's current value, or None if it has never been changed."""
@@ -216,5 +216,5 @@ def _hash_of(id: EntryId, *numbers: int) -> bytes:
 def _refusing_on_disk_error() -> Iterator[None]:
     try:
         yield
-    except StoreError as exc:
+    except StorageError as exc:
         raise RefusedError(str(exc)) from exc

@@ -3,8 +3,9 @@ Decrypt the messages of private rooms, with keys from memory or from disk.
 
 Room keys are stored in the database, and the recently used ones are cached here. A
 message whose key is not in the cache is stored undecrypted. The store then looks up the
-key and *rereads* the message (see ``store.private_rooms.room_keys``). It does the same
-if the key arrives after the message, or if the sender's standing in the room changes.
+key and *rereads* the message (see ``storage.private_rooms.room_keys``). It does the
+same if the key arrives after the message, or if the sender's standing in the room
+changes.
 """
 
 from collections.abc import Callable

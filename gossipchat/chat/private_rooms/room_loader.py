@@ -81,7 +81,7 @@ class RoomLoader:
         """The IDs of the admins' statements that the founder has declared valid."""
 
     def run(self) -> Steps:
-        """Load the room, or raise ``StoreError`` if the disk cannot be read."""
+        """Load the room, or raise ``StorageError`` if the disk cannot be read."""
         yield from self._read_statements()
         yield from self._read_snapshots()
         yield from self._evaluate()

@@ -29,7 +29,7 @@ from itertools import islice
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.errors import RefusedError, StoreError, UsageError
+from gossipchat.base.errors import RefusedError, StorageError, UsageError
 from gossipchat.base.memory import MIB, LruCache, MemoryCap, MemoryUsage
 from gossipchat.base.types import AuthorKey, EntryId, RoomName, new_private_room_name
 from gossipchat.base.warnings import ROSTER_UNREADABLE, Problem
@@ -203,7 +203,7 @@ class PrivateRooms:
         try:
             for _ in RoomLoader(room, self._source, self._state).run():
                 pass
-        except StoreError as exc:
+        except StorageError as exc:
             raise RefusedError(str(exc)) from exc
         self._update(room)
         return room
@@ -393,7 +393,7 @@ class PrivateRooms:
                 return  # The usual case, which is reported at every start.
         else:
             self._exceptions.add(device)
-        with suppress(StoreError):
+        with suppress(StorageError):
             if not self._source.has_changes_by(device):
                 return
         self._check_all()
@@ -436,12 +436,12 @@ class PrivateRooms:
         Check the changed rooms, up to the work limit of a reactor turn.
 
         Raises:
-            StoreError: The disk cannot be read. The next call tries again.
+            StorageError: The disk cannot be read. The next call tries again.
         """
         if self._checks is not None and self.can_continue:
             try:
                 step_count = sum(1 for _ in islice(self._checks, STEPS_PER_TURN))
-            except StoreError:
+            except StorageError:
                 self._position = self._checked.position
                 self._checks = self._check_rooms()
                 raise

@@ -16,7 +16,7 @@ from twisted.internet.defer import Deferred, maybeDeferred, succeed
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import IRC_CERTIFICATE_FILE
 from gossipchat.base.warnings import PORT_CHANGED
 from gossipchat.frontends.listening import listen_for_frontend
@@ -129,7 +129,7 @@ class IrcFrontend(Service):
         """Create the certificate now, so that people can be shown its fingerprint."""
         try:
             self._get_tls_options()
-        except (OSError, ValueError, StoreError, SslError, CryptoError) as exc:
+        except (OSError, ValueError, StorageError, SslError, CryptoError) as exc:
             log.warn("could not load the IRC certificate: {error}", error=str(exc))
 
     def _get_tls_options(self) -> CertificateOptions:

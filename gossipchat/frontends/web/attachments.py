@@ -28,7 +28,7 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from gossipchat.api.uploads import UploadRegistry
-from gossipchat.base.errors import GossipChatError, StoreError, UsageError
+from gossipchat.base.errors import GossipChatError, StorageError, UsageError
 from gossipchat.chat.model.attachments import image_type_of
 from gossipchat.frontends.http import send_text
 from gossipchat.frontends.preauth_limits import Slot
@@ -278,7 +278,7 @@ class _Exchange:
         except _HttpError as exc:
             self._fail(exc.status, str(exc))
         except GossipChatError as exc:
-            self._fail(507 if isinstance(exc, StoreError) else 503, _sentence(exc))
+            self._fail(507 if isinstance(exc, StorageError) else 503, _sentence(exc))
         except Exception:
             log.failure("Unhandled error in a request for a file")
             self._fail(500, "Internal error. See the node's log for details.")

@@ -26,7 +26,7 @@ from gossipchat.base.errors import (
     GossipChatError,
     RateLimitError,
     RefusedError,
-    StoreError,
+    StorageError,
     TooLargeError,
     UsageError,
 )
@@ -162,7 +162,7 @@ class WebhookRoutes:
     ) -> None:
         content_type = (request.getHeader(b"content-type") or b"").decode("latin-1")
         if self._waiting >= MAX_WAITING:
-            raise StoreError("too many alerts are waiting to be saved")
+            raise StorageError("too many alerts are waiting to be saved")
         # A sender whose connection is displaced now would post the alert again.
         slot.suspend()
         weight = 1 + len(body) // BYTES_PER_WAITING
@@ -234,7 +234,7 @@ def _refusal_for(failure: Failure) -> _Refusal:
     text = str(error)
     if isinstance(error, RateLimitError):
         return _Refusal(HTTPStatus.TOO_MANY_REQUESTS, text, error.retry_after)
-    if isinstance(error, StoreError):
+    if isinstance(error, StorageError):
         return _Refusal(HTTPStatus.SERVICE_UNAVAILABLE, text, RETRY_DELAY)
     if isinstance(error, TooLargeError):
         return _Refusal(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, text)

@@ -39,7 +39,7 @@ RUN_TAG = "gc-run"
 RUN_BITS = 63
 RUN_PATTERN = re.compile("[0-9a-f]{16}")
 
-STORE_TAG = "gc-store"
+STORAGE_TAG = "gc-store"
 """The tag that a member has, with the value ``failing``, while it stores nothing."""
 
 IPV6_TAG = "gc-ipv6"

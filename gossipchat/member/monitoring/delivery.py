@@ -62,7 +62,7 @@ def stuck_messages(
     )
 
 
-def failing_stores(members: Mapping[AuthorKey, NodeName]) -> Iterator[Problem]:
+def failing_storage(members: Mapping[AuthorKey, NodeName]) -> Iterator[Problem]:
     """Yield a problem for each of the members, which cannot store messages."""
     for key, name in list(members.items())[:MAX_WARNINGS]:
         yield warnings.MEMBER_CANNOT_STORE.problem(

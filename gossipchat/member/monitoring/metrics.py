@@ -249,14 +249,14 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             },
         )
         yield _single(
-            "store_size_bytes", "Size of the database on disk.", status.store.bytes
+            "storage_size_bytes", "Size of the database on disk.", status.storage.bytes
         )
         yield _labeled(
-            "store_deleted_entries_total",
+            "storage_deleted_entries_total",
             "Entries deleted by retention, by the limit that they exceeded.",
             "reason",
             {
-                reason: self._count(f"store.deleted.{reason}")
+                reason: self._count(f"storage.deleted.{reason}")
                 for reason in ("age", "size")
             },
         )
@@ -270,7 +270,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "files_evicted_total", "Files deleted to make room.", files.evictions
         )
         yield _histogram(
-            "store_commit_duration_seconds",
+            "storage_commit_duration_seconds",
             "Time from submitting a write until it is on disk.",
             commits,
         )

@@ -26,7 +26,7 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
 
     Raises:
         RefusedError: The directory belongs to a person or to a shared-key cluster.
-        StoreError: A file cannot be read.
+        StorageError: A file cannot be read.
     """
     stored = read_team(settings.data)
     try:
@@ -43,7 +43,7 @@ def prepare_server(settings: NodeSettings) -> KeyRing | None:
 
 
 def save_server_options(settings: NodeSettings) -> None:
-    """Save the options with which a server has started, or raise ``StoreError``."""
+    """Save the options with which a server has started, or raise ``StorageError``."""
     # A server has to start on a full disk too, if nothing has changed.
     if read_file(settings.data, SAVED_OPTIONS_FILE, dict) != settings.server_options:
         write_file(settings.data, SAVED_OPTIONS_FILE, settings.server_options)

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import (
     DATA_FILES,
     TEAM_DIRECTORY,
@@ -71,7 +71,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
         replaces_identity: Whether ``IDENTITY_FILES`` are to be moved aside.
 
     Raises:
-        StoreError: The files cannot be written.
+        StorageError: The files cannot be written.
     """
     staging = data_dir / STAGING_DIRECTORY
     try:
@@ -84,7 +84,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
         move_file(staging, data_dir / _COMMITTED)
         sync_directory(data_dir)
     except OSError as exc:
-        raise StoreError(f"cannot write to {data_dir}: {exc.strerror}") from None
+        raise StorageError(f"cannot write to {data_dir}: {exc.strerror}") from None
     finally:
         shutil.rmtree(staging, ignore_errors=True)
 
@@ -107,7 +107,7 @@ def finish_switch(data_dir: Path) -> None:
     The caller must hold the directory's lock. If nothing is staged, this does nothing.
 
     Raises:
-        StoreError: A file cannot be moved. The next start tries again.
+        StorageError: A file cannot be moved. The next start tries again.
     """
     try:
         for source, destination in pending_moves(data_dir):
@@ -119,7 +119,7 @@ def finish_switch(data_dir: Path) -> None:
             (data_dir / _COMMITTED).rmdir()
             sync_directory(data_dir)
     except OSError as exc:
-        raise StoreError(
+        raise StorageError(
             f"cannot finish joining or leaving a team in {data_dir}: {exc.strerror};"
             " fix that and start the node again"
         ) from None

@@ -27,7 +27,7 @@ def read_hosted_keys(data_dir: Path, roster: TeamRoster | None) -> list[HostedKe
     Return the keys of the hosted devices, oldest first.
 
     Raises:
-        StoreError: The file exists, but cannot be read.
+        StorageError: The file exists, but cannot be read.
     """
     if roster is None:
         return []

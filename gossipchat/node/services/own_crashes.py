@@ -12,7 +12,7 @@ from msgspec import Struct
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import CRASHES_FILE
 from gossipchat.member.monitoring.flapping import (
     FLAP_COUNT,
@@ -76,5 +76,5 @@ class OwnCrashes:
     def _save(self, crashes: _Crashes | None) -> Deferred[None]:
         saving = self._member.files.write(CRASHES_FILE, crashes)
         # A failing disk has a warning of its own.
-        saving.addErrback(Failure.trap, StoreError)
+        saving.addErrback(Failure.trap, StorageError)
         return saving

@@ -26,7 +26,12 @@ from typing import Literal
 from msgspec import Struct
 from twisted.internet.defer import Deferred, DeferredLock
 
-from gossipchat.base.errors import GossipChatError, RefusedError, StoreError, short_repr
+from gossipchat.base.errors import (
+    GossipChatError,
+    RefusedError,
+    StorageError,
+    short_repr,
+)
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.base.types import AuthorKey, room_name
 from gossipchat.base.warnings import (
@@ -177,7 +182,7 @@ class Webhooks:
         view: Returns the view of a local person.
 
     Raises:
-        StoreError: The file exists, but cannot be read.
+        StorageError: The file exists, but cannot be read.
     """
 
     def __init__(
@@ -238,7 +243,7 @@ class Webhooks:
         Raises:
             RateLimitError: The webhook's bot has posted too many alerts.
             RefusedError: The webhook may not post to its room.
-            StoreError: The alert cannot be stored now, but may be later.
+            StorageError: The alert cannot be stored now, but may be later.
         """
         await self._join_if_invited(webhook)
         if webhook not in self._by_hash.values():
@@ -307,7 +312,9 @@ class Webhooks:
         self._report_timer.schedule(REFUSAL_NOTICE_INTERVAL)
         for webhook, refusals in unreported:
             await self._post_refusal_notice(webhook, refusals)
-        with suppress(StoreError):  # The status reports it, and the write is repeated.
+        with suppress(
+            StorageError
+        ):  # The status reports it, and the write is repeated.
             await self._revocations.save(self)
 
     async def _post_refusal_notice(self, webhook: Webhook, refusals: _Refusals) -> None:
@@ -437,7 +444,7 @@ class Webhooks:
         self._by_hash[sha256(secret.encode()).digest()] = webhook
         try:
             await self._revocations.save(self)
-        except StoreError:
+        except StorageError:
             self.discard({webhook.id})  # Nobody will ever know its secret.
             raise
         self._announce()
@@ -448,7 +455,7 @@ class Webhooks:
         unsaved = ""
         try:
             await self._revocations.flush()
-        except StoreError as exc:
+        except StorageError as exc:
             unsaved = str(exc)
         webhooks = tuple(self._by_hash.values())
         return WebhookList(
@@ -570,7 +577,7 @@ def no_such_webhook(id: str) -> RefusedError:
 
 
 def read_webhooks(data_dir: Path) -> list[Webhook]:
-    """Return the webhooks that a data directory holds, or raise ``StoreError``."""
+    """Return the webhooks that a data directory holds, or raise ``StorageError``."""
     return [row.webhook for row in _read(data_dir)]
 
 

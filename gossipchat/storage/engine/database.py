@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Any
 
 from gossipchat.base.errors import (
-    StoreError,
+    StorageError,
     check_data_format,
 )
 from gossipchat.base.system.database_errors import ERROR_MESSAGES
@@ -861,7 +861,7 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     Check the schema version, enable WAL mode, and create the tables if there are none.
 
     Raises:
-        StoreError: The database has another schema version or belongs to another
+        StorageError: The database has another schema version or belongs to another
             application, or the SQLite library or the file system is not supported.
         sqlite3.Error: The database cannot be read or written.
     """
@@ -875,13 +875,13 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     has_tables = fetch_value(database, "SELECT count(*) FROM sqlite_schema") > 0
     is_blank = not application_id and not has_tables
     if application_id != APPLICATION_ID and not is_blank:
-        raise StoreError(ERROR_MESSAGES[sqlite3.SQLITE_NOTADB].format(path=path))
+        raise StorageError(ERROR_MESSAGES[sqlite3.SQLITE_NOTADB].format(path=path))
     if not has_tables:
         # This allows the file to shrink. It must be set before the first write.
         database.execute("PRAGMA auto_vacuum = INCREMENTAL")
 
     if fetch_value(database, "PRAGMA journal_mode = WAL") != "wal":
-        raise StoreError(
+        raise StorageError(
             f"{path} is on a file system that does not support SQLite's write-ahead log"
         )
     database.execute("PRAGMA synchronous = FULL")
@@ -893,11 +893,11 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
 
 
 def check_sqlite_version(version: tuple[int, ...]) -> None:
-    """Raise ``StoreError`` if the given version of SQLite is too old."""
+    """Raise ``StorageError`` if the given version of SQLite is too old."""
     if version < MIN_SQLITE_VERSION:
         found = ".".join(map(str, version))
         required = ".".join(map(str, MIN_SQLITE_VERSION))
-        raise StoreError(
+        raise StorageError(
             f"this Python uses SQLite {found}, but {required} or newer is required: use"
             " another build of Python, or upgrade the operating system"
         )

@@ -1,1 +1,1 @@
-"""Attachments on disk, and their index. Start reading at ``file_store``."""
+"""Attachments on disk, and their index. Start reading at ``file_storage``."""

@@ -24,7 +24,12 @@ from gossipchat.base.types import FeedId
 from gossipchat.chat.core.events import StoredBatch
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Feed, FeedEnd
-from gossipchat.storage.engine.database import fetch_value, get_mark, set_mark, to_signed
+from gossipchat.storage.engine.database import (
+    fetch_value,
+    get_mark,
+    set_mark,
+    to_signed,
+)
 from gossipchat.team.person import OWNER
 
 MARKER_SUFFIX = ".marker"

@@ -27,7 +27,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat.base.broadcast_id import BroadcastId
-from gossipchat.base.errors import PositionError, StoreError
+from gossipchat.base.errors import PositionError, StorageError
 from gossipchat.base.types import EntryId, FeedId
 from gossipchat.chat.core.decoding import decode_broadcasts
 from gossipchat.chat.core.events import Broadcast
@@ -247,7 +247,7 @@ def read_broadcasts(
 
     Raises:
         PositionError: The position is not valid, or broadcasts may be missing after it.
-        StoreError: A broadcast is corrupt.
+        StorageError: A broadcast is corrupt.
     """
     database = reader.database
     # In one snapshot, so that retention cannot intervene after the check.
@@ -388,7 +388,7 @@ def _read_page(reader: Reader, after: int, end: int) -> list[StoredBroadcast]:
     with closing(reader.database.execute(_SELECT_ROWS, (after, end))) as rows:
         for broadcasts in _read_entries(reader, rows):
             if not broadcasts and not page:
-                raise StoreError(
+                raise StorageError(
                     "the next broadcast is corrupt on disk, and has been requested from"
                     " the other members: subscribe again in a moment"
                 )

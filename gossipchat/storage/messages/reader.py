@@ -1,7 +1,7 @@
 """
 Select entries and batches as they were written, on the read-only connection.
 
-``Store.read`` passes a ``Reader`` to each query on the reader thread. The queries are
+``Storage.read`` passes a ``Reader`` to each query on the reader thread. The queries are
 functions in modules such as ``pages``, ``amendments`` and ``search``.
 """
 

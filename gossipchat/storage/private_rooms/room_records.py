@@ -13,7 +13,7 @@ from typing import Any
 
 from msgspec import msgpack
 
-from gossipchat.base.errors import DecodeError, StoreError
+from gossipchat.base.errors import DecodeError, StorageError
 from gossipchat.base.types import AuthorKey, EntryId, RoomName
 from gossipchat.chat.core.encryption import RoomKey
 from gossipchat.chat.core.events import (
@@ -80,7 +80,9 @@ class RoomRecords(RoomSource):
     def __init__(
         self,
         database: sqlite3.Connection,
-        to_error: Callable[[Exception], StoreError] = lambda exc: StoreError(str(exc)),
+        to_error: Callable[[Exception], StorageError] = lambda exc: StorageError(
+            str(exc)
+        ),
     ) -> None:
         self._database = database
         self._to_error = to_error

@@ -15,7 +15,7 @@ from itertools import chain
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.chat.core import events
 from gossipchat.chat.core.deletions import erased_arrivals
@@ -52,7 +52,7 @@ def write_batches(tables: LogTables, request: Persist) -> events.Persisted:
     and that of a remote action, which has to be judged.
 
     Raises:
-        StoreError: A different batch is stored at the same position, or a local
+        StorageError: A different batch is stored at the same position, or a local
             batch does not chain to the stored ones because an earlier write failed.
     """
     first_n = tables.counters.next_n
@@ -220,7 +220,7 @@ def _overwrite_if_stored(tables: LogTables, feed: FeedRow, batch: Batch) -> bool
         return False
     n, first, last, tip = overlapping
     if (first, last, tip) != (batch.first, batch.last, batch.tip):
-        raise StoreError("another branch of the feed is stored at this position")
+        raise StorageError("another branch of the feed is stored at this position")
     updated = tables.database.execute(
         "UPDATE batches SET encoded = ?1 WHERE n = ?2 AND encoded != ?1",
         (batch.encoded, n),
@@ -242,7 +242,7 @@ def _record_new_batch(
     batch = stored.batch
     is_chained = not feed.last or batch.prev == feed.tip
     if request.is_local and not (batch.first == feed.last + 1 and is_chained):
-        raise StoreError("the previous message could not be saved")
+        raise StorageError("the previous message could not be saved")
     if batch.last > feed.last:
         feed.last = batch.last
         feed.tip = batch.tip

@@ -12,11 +12,11 @@ from functools import partial
 from math import inf
 from typing import Any
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.system.database_errors import ERROR_MESSAGES, error_code
 from gossipchat.chat.core.events import NewsExpired
 from gossipchat.gossip.replication.events import BatchesErased, FloorRaised
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.engine.database import set_mark
 from gossipchat.storage.messages import search
 from gossipchat.storage.messages.reader import Reader
@@ -28,7 +28,7 @@ from gossipchat.storage.writing.facts import MAX_MEMBER_BYTES, trim_members
 from gossipchat.storage.writing.tables import LogTables
 from gossipchat.storage.writing.transactions import (
     Callback,
-    StoreJob,
+    StorageJob,
     Transactions,
     ignore_result,
 )
@@ -161,7 +161,7 @@ class Scrubber:
         """
         if self._tables.eraser.has_backlog:
             erase = partial(revisions.erase_queued, self._tables)
-            self._transactions.run([StoreJob(work=erase)])
+            self._transactions.run([StorageJob(work=erase)])
         if self._is_round_due():
             self._remove_traces()
 
@@ -187,7 +187,7 @@ class Scrubber:
         if self._shards_to_clear and self._indexer.indexed_up_to is not None:
             shard = self._shards_to_clear.pop()
             clear = partial(search.clear_shard, self._connection, shard)
-            self._transactions.run([StoreJob(work=clear)])
+            self._transactions.run([StorageJob(work=clear)])
             self._indexer.indexed_up_to = search.indexed_up_to(self._connection)
         elif self._wal.try_to_truncate():
             self._end_round(self._round_started_at)
@@ -206,7 +206,7 @@ class Scrubber:
         self._first_unerased_at = inf
         self._last_unerased_at = inf
         finish = partial(set_mark, self._connection, "unerased", 0)
-        self._transactions.run([StoreJob(work=finish)])
+        self._transactions.run([StorageJob(work=finish)])
 
 
 class Trimmer:
@@ -252,7 +252,7 @@ class Trimmer:
         return self._tables.retention.is_limit_too_low
 
     def enforce(
-        self, config: StoreConfig, on_floor: Callable[[FloorRaised], None]
+        self, config: RetentionConfig, on_floor: Callable[[FloorRaised], None]
     ) -> None:
         """
         Set the retention limits that ``trim`` enforces.
@@ -276,8 +276,8 @@ class Trimmer:
         The result is whether any space was freed, in which case there may be more.
         """
 
-        def report(step: Step | StoreError) -> None:
-            if isinstance(step, StoreError):
+        def report(step: Step | StorageError) -> None:
+            if isinstance(step, StorageError):
                 done(step)
                 return
             self._compare_with_arrivals(step)

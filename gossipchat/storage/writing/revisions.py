@@ -24,7 +24,9 @@ from gossipchat.storage.writing.message_writer import has_due_withheld
 from gossipchat.storage.writing.tables import LogTables
 
 
-def execute(tables: LogTables, request: events.StoreRequest) -> events.StoreResponse:
+def execute(
+    tables: LogTables, request: events.StorageRequest
+) -> events.StorageResponse:
     """Do one step of chat's background work."""
     match request:
         case events.Reveal():

@@ -13,13 +13,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from gossipchat.base.errors import DecodeError, StoreError
+from gossipchat.base.errors import DecodeError, StorageError
 from gossipchat.base.system.database_errors import (
     DELETED_MESSAGE,
     corruption_error,
     error_code,
     has_free_space,
-    to_store_error,
+    to_storage_error,
 )
 from gossipchat.gossip.effects import Rename
 from gossipchat.storage.engine.database import set_mark, stat_file
@@ -29,7 +29,7 @@ from gossipchat.storage.writing.wal import WriteAheadLog
 
 T = TypeVar("T")
 
-Callback = Callable[[T | StoreError], None]
+Callback = Callable[[T | StorageError], None]
 """Receives the result of a job, or the error with which it failed."""
 
 MAX_TRANSACTION_BYTES = 8 << 20
@@ -43,7 +43,7 @@ def ignore_result(result: object) -> None:
     """Do nothing, as the callback of a job that nobody waits for."""
 
 
-class StoreJob(NamedTuple):
+class StorageJob(NamedTuple):
     """A unit of work for the writer or the reader."""
 
     work: Callable[[], Any]
@@ -60,8 +60,8 @@ class Transactions:
         failure: A message for the user while writes are failing, and otherwise empty.
         corruption: A message for the user once the file has been found to be corrupt.
         before_commit: Called before changes are committed, to save other files that
-            those changes depend on. If it raises ``StoreError``, the jobs fail as they
-            would on a full disk.
+            those changes depend on. If it raises ``StorageError``, the jobs fail as
+            they would on a full disk.
         after_callbacks: Called when a transaction's jobs have received their results.
         pending_renames: Renames that failed. They are applied before the next write.
     """
@@ -78,7 +78,7 @@ class Transactions:
         self._path = path
         self._inodes_at_open = self._inodes()
 
-    def run(self, jobs: Sequence[StoreJob]) -> int:
+    def run(self, jobs: Sequence[StorageJob]) -> int:
         """
         Commit the first few jobs in one transaction, then call their callbacks.
 
@@ -103,7 +103,7 @@ class Transactions:
                 for job in jobs:
                     self.run([job])
                 return len(jobs)
-            results = [to_store_error(exc, self._path)]
+            results = [to_storage_error(exc, self._path)]
         for job, result in zip(jobs, results, strict=False):
             job.done(result)
         self.after_callbacks()
@@ -111,7 +111,7 @@ class Transactions:
 
     def record_failure(self, exc: sqlite3.Error | OSError) -> None:
         """Set ``failure``, and prepare to recover from an I/O error or corruption."""
-        self.failure = str(to_store_error(exc, self._path))
+        self.failure = str(to_storage_error(exc, self._path))
         if error_code(exc) == sqlite3.SQLITE_IOERR:
             self._wal.had_io_error = True
         elif error_code(exc) == sqlite3.SQLITE_CORRUPT:
@@ -128,18 +128,18 @@ class Transactions:
         """Return whether the database or its WAL has been deleted or replaced."""
         return self._inodes() != self._inodes_at_open
 
-    def _commit(self, jobs: Sequence[StoreJob]) -> list[Any]:
+    def _commit(self, jobs: Sequence[StorageJob]) -> list[Any]:
         """Run jobs until the transaction is large enough, and return their results."""
         if self.was_deleted():
             # Writes would still succeed, but they would be lost when the node exits.
             self.failure = DELETED_MESSAGE.format(path=self._path)
-            raise StoreError(self.failure)
+            raise StorageError(self.failure)
         if self._wal.had_io_error:
             # After a failed fsync, the kernel may treat unwritten pages as clean. A
             # later fsync would then succeed and leave a hole in the WAL. Copy the whole
             # WAL into the database before trusting it again.
             if not self._wal.truncate():
-                raise StoreError(f"{self._path} is locked by another program")
+                raise StorageError(f"{self._path} is locked by another program")
             self._wal.had_io_error = False
 
         written_before = self._tables.counters.written_bytes
@@ -173,7 +173,7 @@ class Transactions:
     def _save_other_files(self) -> None:
         try:
             self.before_commit()
-        except StoreError as exc:
+        except StorageError as exc:
             self.failure = str(exc)
             raise
 

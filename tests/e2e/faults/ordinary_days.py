@@ -41,7 +41,7 @@ RESTART_DELAY = 3.0
 
 SERVER_OPTIONS = ("--web", "tcp:8080", "--no-certificate")
 
-RETENTION = "[store]\nmax_age = 150\ntrim_interval = 5\n"
+RETENTION = "[retention]\nmax_age = 150\ntrim_interval = 5\n"
 """The public server's retention. It is longer than any absence, but a newcomer finds
 that older messages are gone."""
 

@@ -252,7 +252,7 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
         assert http_request(bert, "/livez")[0] == 200
         assert "disk" in bert.run_in_process("status", "--check").last_line
         lab.assert_holds(
-            lambda: "store_failing" in bert.warning_codes(), "the store stays down", 6
+            lambda: "storage_failing" in bert.warning_codes(), "the store stays down", 6
         )
         assert bert.output().count("[error] cannot store messages: ") in (1, 2)
 
@@ -363,7 +363,8 @@ def test_metric_names_are_valid_and_documented(lab: Lab, chat: bool) -> None:
     library_metrics = lab.run("python", "-c", LIBRARY_SCRIPT.format(chat=chat)).stdout
     assert metric_names(library_metrics) == metric_names(text)
     assert (
-        bool(parse_samples(library_metrics).get("gossipchat_store_size_bytes")) == chat
+        bool(parse_samples(library_metrics).get("gossipchat_storage_size_bytes"))
+        == chat
     )
 
 

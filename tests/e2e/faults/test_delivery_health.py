@@ -37,7 +37,7 @@ short_and_long = pytest.mark.parametrize(
 
 LONG_TEXT = "a pasted log " * 150
 
-SHORT_RETENTION = "[store]\nmax_age = 4\ntrim_interval = 1\n"
+SHORT_RETENTION = "[retention]\nmax_age = 4\ntrim_interval = 1\n"
 
 
 @pytest.fixture
@@ -96,7 +96,7 @@ def test_everyone_is_told_of_a_computer_with_a_full_disk(lab: Lab) -> None:
 
     def overflows() -> bool:
         anna.say("x" * 4000)
-        return not bert.status()["store"]["ok"]
+        return not bert.status()["storage"]["ok"]
 
     def has_recovered() -> bool:
         bert.run_in_process("say", "#lobby", "there is room again")

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.disks import fill, small_disk
 from testbed.lab.namespaces import OPEN, NamespaceLab
@@ -157,7 +157,7 @@ def test_node_starts_and_reads_on_a_full_disk(lab: Lab, options: list[str]) -> N
             anna.restart()
 
             wait_for_contents([anna], flag=str(number))
-            with pytest.raises(StoreError, match=r"disk .* is full"):
+            with pytest.raises(StorageError, match=r"disk .* is full"):
                 put(anna, "flag", "refused" * 4000)
             filler.unlink()
         anna.kill()
@@ -170,14 +170,14 @@ def test_full_disk_refuses_a_write_keeps_the_old_value_and_recovers(lab: Lab) ->
         put(bert, "flag", "old")
         filler = fill(bert.data_dir)
 
-        with pytest.raises(StoreError, match=r"disk .* is full"):
+        with pytest.raises(StorageError, match=r"disk .* is full"):
             put(bert, "flag", "refused" * 4000)
         put(anna, "other", "arrives")
         wait_for_contents([anna, bert], flag="old", other="arrives")
-        lab.wait_for(lambda: "store_failing" in bert.warning_codes())
+        lab.wait_for(lambda: "storage_failing" in bert.warning_codes())
 
         filler.unlink()
-        lab.wait_for(lambda: "store_failing" not in bert.warning_codes())
+        lab.wait_for(lambda: "storage_failing" not in bert.warning_codes())
         put(bert, "after", "new")
         wait_for_contents([anna, bert], flag="old", other="arrives", after="new")
 

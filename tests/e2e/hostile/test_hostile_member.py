@@ -246,7 +246,7 @@ def run_attack(
         assert anna.stop() == 0
         team.set_max_bytes(scale.max_bytes)
         anna.restart()
-        lab.wait_for(lambda: anna.status()["counts"].get("store.deleted.size"))
+        lab.wait_for(lambda: anna.status()["counts"].get("storage.deleted.size"))
         read_everything(anna)
         check_memory(anna, "while it deletes the flood", memory_limit)
     return watchdog
@@ -298,7 +298,7 @@ def send_flood(
 def check_flood_was_stored(node: NodeProcess, min_bytes: int) -> None:
     """Check that the attack filled the node's storage instead of just being dropped."""
     # Honest messages overtake the flood, so the node may still be working through it.
-    node.lab.wait_for(lambda: node.status()["store"]["bytes"] > min_bytes)
+    node.lab.wait_for(lambda: node.status()["storage"]["bytes"] > min_bytes)
 
 
 def check_memory(node: NodeProcess, when: str, limit: int) -> None:
@@ -355,8 +355,8 @@ class HonestTeam:
         # During the attack, each check reads thousands of invented members.
         trim_interval = 1 if max_bytes else 10
         settings = (
-            f"store.max_bytes = {max_bytes}\n"
-            f"store.trim_interval = {trim_interval}\n"
+            f"retention.max_bytes = {max_bytes}\n"
+            f"retention.trim_interval = {trim_interval}\n"
             "chat.say_rate = 0\n"
             f"{self._extra_settings}"
         )

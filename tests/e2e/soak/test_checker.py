@@ -276,7 +276,7 @@ def test_node_may_refuse_a_message_while_it_stops_but_not_after_its_restart(
 def test_node_must_not_be_healthy_between_two_refusals_for_a_full_disk(
     story: Story, is_healthy: bool
 ) -> None:
-    refusal = {"outcome": Outcome.REFUSED, "id": "", "error": "StoreError('full')"}
+    refusal = {"outcome": Outcome.REFUSED, "id": "", "error": "StorageError('full')"}
     story.fault(FaultKind.FULL_DISK, 0, 100, device="anna")
     story.send("anna", "#lobby", to=(), **refusal)
     story.events.append(listing("anna", story.tick(), is_healthy=is_healthy))

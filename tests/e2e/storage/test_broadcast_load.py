@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat import Cluster, PositionError, StoreError
+from gossipchat import Cluster, PositionError, StorageError
 from testbed.lab import Lab
 from testbed.lab.disks import disk_with_power_switch, fill, small_disk
 from testbed.lab.lab_process import Program
@@ -154,7 +154,7 @@ def test_full_disk_ends_a_call_without_a_gap_and_says_where(lab: Lab) -> None:
         filler = fill(disk)
         (disk / "room").unlink()
 
-        with pytest.raises(StoreError) as failure:
+        with pytest.raises(StorageError) as failure:
             sender.broadcast_many(numbered(0, 30_000))
         (count,) = re.findall(r"the first (\d+) of 30000", str(failure.value))
         filler.unlink()
@@ -191,7 +191,7 @@ def test_restored_sender_repeats_nothing_and_refuses_its_lost_positions(
 
 
 def test_retention_under_load_skips_nothing_without_an_error(lab: Lab) -> None:
-    overrides = {"store": {"max_bytes": 4_000_000, "trim_interval": 0.05}}
+    overrides = {"retention": {"max_bytes": 4_000_000, "trim_interval": 0.05}}
     with (
         member(lab.home / "sender") as sender,
         Cluster(

@@ -26,7 +26,7 @@ from tests.e2e.chat.private_rooms import (
     member_ranks,
     start_people,
 )
-from tests.unit.storage.builders import make_entry, open_store
+from tests.unit.storage.builders import make_entry, open_storage
 
 pytestmark = pytest.mark.processes
 
@@ -271,7 +271,7 @@ def cloned_author(node: NodeProcess, replica: NodeProcess) -> Author:
     """
     key = read_identity(node.data_dir)
     public_key = key.public_key().public_bytes_raw()
-    with open_store(replica.data_dir / "gossipchat.db") as store:
+    with open_storage(replica.data_dir / "gossipchat.db") as store:
         feeds = [feed for feed in store.state.feeds if feed.author == public_key]
         last_segment = store.state.feeds[feeds[-1]].segments[-1]
     end = FeedEnd(feed=feeds[-1], last=last_segment.last, tip=last_segment.tip)
@@ -292,7 +292,7 @@ def test_every_node_shows_both_branches_of_a_forked_feed(lab: Lab) -> None:
     now_ms = time.time_ns() // 1_000_000
     entries = [make_entry(f"twin {number}", wall_ms=now_ms) for number in range(3)]
     batches = [clone.compose([entry]) for entry in entries]
-    with open_store(ben.data_dir / "gossipchat.db") as store:
+    with open_storage(ben.data_dir / "gossipchat.db") as store:
         store.put(*batches)
     assert EntryId(*batches[0].feed, batches[0].first) == EntryId.parse(original_ids[0])
     ben.restart()

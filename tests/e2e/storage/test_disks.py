@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.disks import fill, injected_faults, small_disk
 
@@ -50,7 +50,7 @@ def wait_for_recovery(lab: Lab, sick: NodeProcess, others: list[NodeProcess]) ->
     A node retries a failing disk every 5 s and requests missed messages within 30 s.
     """
     lab.wait_for(lambda: not try_send(sick, [], "recovered"), "writes succeed")
-    lab.wait_for(lambda: sick.status()["store"]["ok"])
+    lab.wait_for(lambda: sick.status()["storage"]["ok"])
     lab.wait_for_each(
         others, lambda node: sorted(node.ids()) == sorted(sick.ids()), timeout=90
     )
@@ -67,7 +67,8 @@ def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(
     # A shorter message may still fit, so keep sending until one is rejected.
     assert "is full" in lab.wait_for(lambda: try_send(sick, acked_ids, "short"))
     lab.wait_for(
-        lambda: not sick.status()["store"]["ok"], "the status reports the store failure"
+        lambda: not sick.status()["storage"]["ok"],
+        "the status reports the store failure",
     )
     lab.wait_for(lambda: None in [row["member"] for row in sick.status()["warnings"]])
 
@@ -76,11 +77,11 @@ def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(
     assert not sick.names("dead")
     assert set(acked_ids) <= set(sick.ids()), "stored messages must stay readable"
     assert "is full" in try_send(sick, [], "again")
-    with pytest.raises(StoreError, match="is full"):
+    with pytest.raises(StorageError, match="is full"):
         sick.say("again")
     assert sick.run_in_process("kv", "put", "key", "x" * 30_000).returncode == 1
     codes = [row["code"] for row in sick.status()["warnings"]]
-    assert codes.count("store_failing") == 1
+    assert codes.count("storage_failing") == 1
 
     filler.unlink()
     wait_for_recovery(lab, sick, [ben, cleo])
@@ -121,7 +122,7 @@ def test_node_with_failing_disk_rejects_messages_and_recovers(
     with injected_faults(sick, calls, f"error={error}"):
         assert "the disk" in try_send(sick, [], "not on disk")
         lab.wait_for(
-            lambda: not sick.status()["store"]["ok"],
+            lambda: not sick.status()["storage"]["ok"],
             "the status reports the store failure",
         )
         missed_id = ben.say("meanwhile")

@@ -59,7 +59,9 @@ def history_page(node: NodeProcess, before: str | None = None) -> list[str]:
 
 def test_short_retention_on_one_node_does_not_affect_the_others(lab: Lab) -> None:
     """Ben deletes messages after 8 s and does not fetch them again. Anna keeps them."""
-    short_retention = lab.config_option("[store]\nmax_age = 8\ntrim_interval = 0.5\n")
+    short_retention = lab.config_option(
+        "[retention]\nmax_age = 8\ntrim_interval = 0.5\n"
+    )
     anna = lab.start("anna")
     ben = lab.start("ben", *short_retention, seeds=[anna])
     follower = ben.follow("tail", "lobby")  # Its output outlasts retention.

@@ -28,8 +28,8 @@ def arrival_numbers(node: NodeProcess, text: str) -> set[int]:
     return {row["n"] for row in node.messages_by_arrival() if row["text"] == text}
 
 
-def is_store_failing(node: NodeProcess) -> bool:
-    return not node.status()["store"]["ok"]
+def is_storage_failing(node: NodeProcess) -> bool:
+    return not node.status()["storage"]["ok"]
 
 
 def start_new_member(lab: Lab, team: TeamBuilder, seed: NodeProcess) -> NodeProcess:
@@ -55,7 +55,7 @@ def test_message_is_not_delivered_twice_if_the_admission_of_its_sender_was_not_s
     with unwritable_roster(anna):
         bert = start_new_member(lab, team, seed=anna)
         bert.say("hello")
-        lab.wait_for(lambda: is_store_failing(anna) or anna.texts())
+        lab.wait_for(lambda: is_storage_failing(anna) or anna.texts())
         numbers = arrival_numbers(anna, "hello")
         anna.kill()
 
@@ -82,7 +82,7 @@ def test_message_is_not_delivered_twice_if_the_removal_of_its_sender_was_not_sav
     team.install("anna", lab.home / "anna")
     with unwritable_roster(bert):
         anna = lab.start("anna", seeds=[bert])
-        lab.wait_for(lambda: is_store_failing(bert) or not bert.texts())
+        lab.wait_for(lambda: is_storage_failing(bert) or not bert.texts())
         lab.wait_for(lambda: "cara" not in bert.members())
         for node in (anna, bert, cara):
             node.kill()
@@ -102,11 +102,11 @@ def test_node_catches_up_without_a_restart_once_it_can_save_its_roster(
     with unwritable_roster(anna):
         bert = start_new_member(lab, team, seed=anna)
         bert.say("hello")
-        lab.wait_for(lambda: is_store_failing(anna))
+        lab.wait_for(lambda: is_storage_failing(anna))
         assert "state.msgpack" in anna.run_cli("say", "lobby", "refused").stderr
 
     lab.wait_for_texts([anna], "hello")
     anna.say("welcome")
 
     lab.wait_for_texts([anna, bert], "hello", "welcome")
-    assert not is_store_failing(anna)
+    assert not is_storage_failing(anna)

@@ -263,7 +263,7 @@ def test_admin_is_told_of_a_servers_private_address_and_of_its_full_disk(
 
     def overflows() -> bool:
         anna.say("x" * 4000)
-        return not hub.status()["store"]["ok"]
+        return not hub.status()["storage"]["ok"]
 
     with small_disk(lab.home / "hub", "64m"):
         hub = start_server(lab, "hub")

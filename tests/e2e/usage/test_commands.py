@@ -96,10 +96,10 @@ def test_status_json_has_the_fields_that_scripts_rely_on(lab: Lab) -> None:
     assert re.fullmatch("[0-9a-f]{64}", status["id"])
     assert status["members"] == {"alive": 2, "suspect": 0, "dead": 0, "left": 0}
     assert status["unreachable"] == []
-    assert status["store"]["ok"] is True
+    assert status["storage"]["ok"] is True
     assert status["entries"] >= 1
     assert {"links", "behind", "warnings", "uptime_s", "counts"} <= set(status)
-    assert {"bytes"} <= set(status["store"])
+    assert {"bytes"} <= set(status["storage"])
 
 
 def test_members_json_describes_the_local_node(anna: NodeProcess) -> None:

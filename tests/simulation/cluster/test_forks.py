@@ -26,7 +26,7 @@ from tests.simulation.builders import (
 )
 from tests.simulation.cluster.forks import fork_feed, numbered, wait_for_convergence
 from tests.unit.gossip.replication.builders import author, batches_frame
-from tests.unit.storage.builders import make_entry, open_store
+from tests.unit.storage.builders import make_entry, open_storage
 
 pytestmark = pytest.mark.full
 
@@ -160,7 +160,7 @@ def react_to_latest_message(node: SimulatedNode) -> None:
 
 def reactions_by_text(node: SimulatedNode, directory: Path) -> dict[str, list[str]]:
     """Load a node's batches into a real store, and read the reactions back from it."""
-    with open_store(directory / f"{node.name}.db") as store:
+    with open_storage(directory / f"{node.name}.db") as store:
         for feed in node.disk.feeds():
             store.put(*node.disk.load(feed, first=1, last=1 << 62, max_bytes=1 << 30))
         messages = read_messages(store.reader, None, since=None, limit=1000)

@@ -17,7 +17,7 @@ from gossipchat.api.message_streams import (
     Tail,
 )
 from gossipchat.api.schema import Done
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.types import AuthorKey, EntryId, Reference, RoomName
 from gossipchat.chat.core.events import DeliverNews
 from gossipchat.chat.model.bodies import Edit, Say
@@ -149,7 +149,7 @@ LOBBY_MESSAGE = ChatMessage(
 )
 
 
-class SlowStore:
+class SlowStorage:
     """A source of messages whose reads complete only when the test allows it."""
 
     def __init__(self) -> None:
@@ -236,7 +236,7 @@ def test_late_messages_and_edits_are_read_back_from_the_store(
     A delayed message or an edit may already have been redacted when it arrives, so the
     stream sends the stored version instead of the one that arrived.
     """
-    store = SlowStore()
+    store = SlowStorage()
     tail = store.follow(since=None)
     tail.start(lambda: None)
 
@@ -249,15 +249,15 @@ def test_late_messages_and_edits_are_read_back_from_the_store(
 
 
 def test_store_error_ends_the_stream() -> None:
-    store = SlowStore()
+    store = SlowStorage()
     tail = store.follow(since=0)
     TailReader(tail)
 
-    store.pending_reads[0][0].errback(StoreError("the disk has failed"))
+    store.pending_reads[0][0].errback(StorageError("the disk has failed"))
 
     assert tail.finished
     assert tail.failure is not None
-    assert tail.failure.type is StoreError
+    assert tail.failure.type is StorageError
 
 
 class TailReader:
@@ -306,7 +306,7 @@ def test_tail_delivers_each_message_exactly_once_and_in_order(
     unordered: bool,
 ) -> None:
     """Arrivals, store reads and client pauses may be interleaved in any order."""
-    store = SlowStore()
+    store = SlowStorage()
     store.receive_messages(stored_count)
     tail = store.follow(since, last, unordered)
     reader = TailReader(tail)

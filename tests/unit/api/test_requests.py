@@ -11,7 +11,7 @@ from zope.interface import directlyProvides
 
 from gossipchat.api import schema
 from gossipchat.api.protocol import ENVELOPE_FIELDS
-from gossipchat.base.errors import RateLimitError, RefusedError, StoreError
+from gossipchat.base.errors import RateLimitError, RefusedError, StorageError
 from tests.fakes import FakeNode, key_of
 from tests.unit.api.builders import InMemoryClient, items, stall_requests
 
@@ -270,10 +270,13 @@ def test_chain_stays_failed_after_another_chain_fails() -> None:
 
 @pytest.mark.parametrize(
     ("error", "kind"),
-    [(RefusedError("not allowed"), "refused"), (StoreError("disk is full"), "store")],
+    [
+        (RefusedError("not allowed"), "refused"),
+        (StorageError("disk is full"), "storage"),
+    ],
 )
 def test_node_error_is_reported_with_its_kind_and_text(
-    error: RefusedError | StoreError, kind: str
+    error: RefusedError | StorageError, kind: str
 ) -> None:
     node = FakeNode()
     node.next_error = error

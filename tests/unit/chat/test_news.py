@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from gossipchat.base.errors import PositionError, StoreError
+from gossipchat.base.errors import PositionError, StorageError
 from gossipchat.base.types import Reference
 from gossipchat.chat.core.events import BroadcastRequest
 from gossipchat.chat.delivery.news import CHECK_INTERVAL, WAIT
@@ -286,7 +286,7 @@ def test_corrupt_broadcast_ends_a_page_and_is_never_skipped() -> None:
     ann.database.execute(query, (ann.batches()[-2].encoded,))
 
     assert payloads(ann) == "a"
-    with pytest.raises(StoreError, match="next broadcast is corrupt"):
+    with pytest.raises(StorageError, match="next broadcast is corrupt"):
         payloads(ann, after=before)
 
 

@@ -59,7 +59,7 @@ def test_idle_node_releases_a_held_reply_when_the_reply_wait_expires() -> None:
     ids=["private room", "direct"],
 )
 def test_reply_stays_held_while_stored_messages_are_being_decrypted(
-    step: events.StoreResponse,
+    step: events.StorageResponse,
 ) -> None:
     node = node_with_held_reply()
 

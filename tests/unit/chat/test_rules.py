@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.types import Reference
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.bodies import Replacing
@@ -13,7 +13,10 @@ from gossipchat.chat.model.conversation import LOBBY
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.rules import Rules, change_id
 from gossipchat.gossip.log.entry import MAX_ORDER_KEY
-from gossipchat.storage.messages.conversations import read_topic, summarize_conversations
+from gossipchat.storage.messages.conversations import (
+    read_topic,
+    summarize_conversations,
+)
 from testbed.simulator.disk import StoredRules
 from tests.multinode.authority import Forger, Office
 from tests.multinode.room_nodes import WALL, Node, play
@@ -100,7 +103,7 @@ def test_changes_on_both_sides_of_a_partition_merge_rule_by_rule() -> None:
 
 def test_unreadable_rules_are_not_mistaken_for_an_open_room() -> None:
     def fail() -> list[ChatMessage]:
-        raise StoreError("the disk is failing")
+        raise StorageError("the disk is failing")
 
     with pytest.raises(RefusedError, match="the disk is failing"):
         Rules(StoredRules(fail)).for_room(LOBBY)

@@ -17,7 +17,7 @@ from gossipchat.api import schema
 from gossipchat.base.errors import (
     NodeNotRunningError,
     RefusedError,
-    StoreError,
+    StorageError,
     UnsupportedError,
     UsageError,
 )
@@ -131,9 +131,9 @@ def test_response_from_another_api_version_raises_a_clear_error(
 async def test_store_failure_raises_store_error_with_the_original_message(
     served: ServedNode,
 ) -> None:
-    served.node.next_error = StoreError("the disk is full")
+    served.node.next_error = StorageError("the disk is full")
 
-    with pytest.raises(StoreError, match="the disk is full"):
+    with pytest.raises(StorageError, match="the disk is full"):
         await request(served, schema.SayRequest(room="lobby", text="x"))
 
 

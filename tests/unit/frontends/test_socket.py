@@ -12,7 +12,7 @@ from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
 from gossipchat.api.chat_api import ChatApi
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.client.connection import connect
 from gossipchat.frontends.socket import (
     MAX_CONNECTIONS,
@@ -120,14 +120,14 @@ def test_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path = tmp_path / "api.sock"
     path.write_text("precious", encoding="ascii")
 
-    with pytest.raises(StoreError, match=r"api\.sock.*not a socket"):
+    with pytest.raises(StorageError, match=r"api\.sock.*not a socket"):
         SocketFrontend(ChatApi(FakeNode()), path, reactor).startService()
 
     assert path.read_text(encoding="ascii") == "precious"
 
 
 def test_missing_directory_raises_an_error_that_names_the_path(tmp_path: Path) -> None:
-    with pytest.raises(StoreError, match=r"nowhere/api\.sock"):
+    with pytest.raises(StorageError, match=r"nowhere/api\.sock"):
         SocketFrontend(
             ChatApi(FakeNode()), tmp_path / "nowhere" / "api.sock", reactor
         ).startService()

@@ -86,6 +86,7 @@ def test_name_and_topic_must_be_passed_by_keyword() -> None:
         ({"discover": True}, "requires a cluster key"),
         ({"overrides": {"membership": {"haste": 1}}}, "unknown setting"),
         ({"overrides": {"kitchen": {}}}, "membership, replication"),
+        ({"overrides": {"store": {"max_age": 60}}}, r"now called \[retention\]"),
     ],
 )
 def test_cluster_constructor_rejects_an_invalid_argument(

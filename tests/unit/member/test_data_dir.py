@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import execute
 from twisted.internet.task import Clock, deferLater
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip.membership.events import (
     ForgetMember,
@@ -29,7 +29,7 @@ from gossipchat.member.data_dir import (
     read_keyring,
 )
 from gossipchat.member.state_files import replace_file
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 from testbed.inline import inline_files
 from tests.privileges import requires_other_users
 from tests.unit.node.builders import outcome
@@ -74,7 +74,7 @@ def test_files_are_private_even_if_restored_with_loose_permissions(
     assert file_modes(tmp_path) == {0o600}
 
     for _ in range(2):
-        store = Store(tmp_path / "gossipchat.db")
+        store = Storage(tmp_path / "gossipchat.db")
         store.open()
         assert read_identity(tmp_path).public_key() == public_key
         read_keyring(tmp_path / "keyring.json", is_ours=True)
@@ -102,7 +102,7 @@ def test_invalid_keyring_error_explains_the_format_without_quoting_the_file(
     expected = r"ring is not a valid keyring; expected .* creates one\)$"
     for content in contents:
         (tmp_path / "ring").write_text(content)
-        with pytest.raises(StoreError, match=expected):
+        with pytest.raises(StorageError, match=expected):
             read_keyring(tmp_path / "ring", is_ours=False)
 
 
@@ -128,7 +128,7 @@ def test_data_dir_may_be_writable_by_our_group_but_not_by_others(
     os.close(lock_data_dir(tmp_path))
 
     tmp_path.chmod(0o757)
-    with pytest.raises(StoreError, match=r"chmod go-w .*another data directory"):
+    with pytest.raises(StorageError, match=r"chmod go-w .*another data directory"):
         lock_data_dir(tmp_path)
 
 
@@ -138,7 +138,7 @@ def test_data_dir_owned_by_another_user_is_rejected(tmp_path: Path) -> None:
     """The owner of a directory can replace every file in it."""
     os.chown(tmp_path, 65534, 65534)
 
-    with pytest.raises(StoreError, match=r"belongs to another user.*chown"):
+    with pytest.raises(StorageError, match=r"belongs to another user.*chown"):
         lock_data_dir(tmp_path)
 
     assert list(tmp_path.iterdir()) == []
@@ -289,7 +289,7 @@ def test_identity_is_not_replaced_when_its_file_cannot_be_examined(
     path = tmp_path / "identity.json"
     path.symlink_to(path)
 
-    with pytest.raises(StoreError, match=r"cannot read .*identity\.json"):
+    with pytest.raises(StorageError, match=r"cannot read .*identity\.json"):
         read_identity(tmp_path)
 
     assert path.is_symlink()

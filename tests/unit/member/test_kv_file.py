@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.gossip.kv.events import Marks, SavedRows, SaveRows
 from gossipchat.gossip.wire.frames import Row
@@ -98,7 +98,7 @@ def test_file_of_a_newer_release_is_refused_and_left_unchanged(path: Path) -> No
         connection.execute("PRAGMA user_version = 2")
     content = path.read_bytes()
 
-    with pytest.raises(StoreError, match="from a newer gossipchat release"):
+    with pytest.raises(StorageError, match="from a newer gossipchat release"):
         load(path)
 
     assert path.read_bytes() == content
@@ -111,5 +111,5 @@ def test_saving_fails_once_the_file_has_been_deleted(path: Path) -> None:
         file.save(change)
         path.unlink()
 
-        with pytest.raises(StoreError, match="was deleted or replaced"):
+        with pytest.raises(StorageError, match="was deleted or replaced"):
             file.save(change)

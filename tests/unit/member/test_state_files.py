@@ -9,7 +9,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock, deferLater
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import (
     DATA_FILES,
     INVITES_FILE,
@@ -90,7 +90,7 @@ def test_failed_write_is_reported_until_a_retry_succeeds(disk: SlowDisk) -> None
     disk.change(1, delay=60)
     flushed = outcome(disk.mirror.flush())
     disk.clock.advance(1)
-    assert isinstance(flushed[0], StoreError)
+    assert isinstance(flushed[0], StorageError)
     (warning,) = disk.files.warnings()
     assert "members.json" in warning.detail
 
@@ -123,7 +123,7 @@ def test_closing_saves_delayed_changes_and_refuses_later_writes(disk: SlowDisk) 
     assert closed == []
     disk.clock.advance(1)
     assert (disk.saved(), closed) == (1, [None])
-    assert isinstance(refusal, StoreError)
+    assert isinstance(refusal, StorageError)
     assert disk.clock.getDelayedCalls() == []
 
 
@@ -133,7 +133,7 @@ def test_write_never_creates_the_directory_that_puts_a_node_into_a_team(
     written = outcome(disk.files.write(INVITES_FILE, 1))
     disk.clock.advance(1)
 
-    assert isinstance(written[0], StoreError)
+    assert isinstance(written[0], StorageError)
     assert list(disk.directory.iterdir()) == []
 
 
@@ -141,7 +141,7 @@ def test_damaged_file_gets_its_declared_response(disk: SlowDisk) -> None:
     for file in (WEBHOOKS_FILE, PUSH_FILE, MEMBERS_FILE):
         (disk.directory / file).write_text("[" * 9999)
 
-    with pytest.raises(StoreError, match=r"webhooks\.json is corrupt.*stop working"):
+    with pytest.raises(StorageError, match=r"webhooks\.json is corrupt.*stop working"):
         disk.files.read(WEBHOOKS_FILE, list)
     assert disk.files.read(PUSH_FILE, list) is None
     assert disk.files.read(MEMBERS_FILE, list) is None
@@ -156,7 +156,7 @@ def test_file_with_a_higher_version_is_refused_without_advice_that_loses_it(
 ) -> None:
     (disk.directory / file).write_text('{"version": 2, "items": []}')
 
-    with pytest.raises(StoreError, match="format 2 from a newer") as error:
+    with pytest.raises(StorageError, match="format 2 from a newer") as error:
         disk.files.read(file, dict)
 
     assert not re.search("corrupt|aside|backup", str(error.value))
@@ -165,7 +165,7 @@ def test_file_with_a_higher_version_is_refused_without_advice_that_loses_it(
 def test_valid_json_that_cannot_be_read_is_not_called_corrupt(disk: SlowDisk) -> None:
     (disk.directory / WEBHOOKS_FILE).write_text('{"version": 1, "kind": "new"}')
 
-    with pytest.raises(StoreError, match="run that release again") as error:
+    with pytest.raises(StorageError, match="run that release again") as error:
         disk.files.read(WEBHOOKS_FILE, dict[str, int])
 
     assert not re.search("corrupt|aside", str(error.value))

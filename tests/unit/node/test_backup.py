@@ -10,14 +10,14 @@ from zipfile import ZipFile
 
 import pytest
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.gossip.kv.events import Marks, SaveRows
 from gossipchat.gossip.wire.frames import FOREVER, Row
 from gossipchat.member import kv_file
 from gossipchat.member.data_dir import read_identity
 from gossipchat.node.backup import MANIFEST, restore_backup, stream_backup, write_backup
 from gossipchat.storage.engine.database import SCHEMA_VERSION, connect
-from tests.unit.storage.builders import WALL, open_store
+from tests.unit.storage.builders import WALL, open_storage
 
 ATTACHMENT = "files/ab/cd-4-ef.persistent"
 
@@ -38,7 +38,7 @@ def archive(tmp_path: Path) -> Path:
     attachment.write_bytes(b"ciphertext")
     read_identity(data)
     (data / "webhooks.json").write_text('{"version": 1, "webhooks": []}')
-    with open_store(data / "gossipchat.db") as store:
+    with open_storage(data / "gossipchat.db") as store:
         store.write("before")
 
         def interfere(stage: str, done: int, total: int) -> None:
@@ -69,7 +69,7 @@ def test_restore_brings_back_one_moment_and_overwrites_nothing(archive: Path) ->
         assert not any(
             each.stat().st_mode & 0o77 for each in (archive, *data.rglob("*"))
         )
-    with open_store(data / "gossipchat.db") as store:
+    with open_storage(data / "gossipchat.db") as store:
         assert store.texts() == ["before"]
         assert store.state.last_n >= WALL
     with pytest.raises(RefusedError, match="never overwrites"):
@@ -91,7 +91,7 @@ def test_damaged_archive_restores_nothing(archive: Path, damage: str) -> None:
             forged.writestr("../../x", "")
             forged.writestr(MANIFEST, '{"version":1,"created":"","files":["../../x"]}')
 
-    with pytest.raises(StoreError, match="is damaged"):
+    with pytest.raises(StorageError, match="is damaged"):
         restore_backup(archive, archive.with_name("restored"), ignore_progress)
 
     assert sorted(os.listdir(archive.parent)) == ["backup", "data"]
@@ -109,7 +109,7 @@ def test_damaged_file_that_is_not_essential_is_named_and_skipped(
     assert skipped.name == name
     assert skipped.loss
     assert not (data / name).exists()
-    with open_store(data / "gossipchat.db") as store:
+    with open_storage(data / "gossipchat.db") as store:
         assert store.texts() == ["before"]
 
 
@@ -131,7 +131,7 @@ def test_backup_from_a_newer_release_is_not_called_damaged(
         for name, content in files.items():
             later.writestr(name, content)
 
-    with pytest.raises(StoreError, match=r"backup has format 2 from a newer"):
+    with pytest.raises(StorageError, match=r"backup has format 2 from a newer"):
         restore_backup(tmp_path / "backup", tmp_path / "restored", ignore_progress)
 
     assert os.listdir(tmp_path) == ["backup"]
@@ -146,7 +146,9 @@ def test_backup_with_a_newer_database_is_refused_by_its_own_name(archive: Path) 
         for name, content in (files | {"gossipchat.db": bytes(database)}).items():
             later.writestr(name, content)
 
-    with pytest.raises(StoreError, match=r"backup: gossipchat\.db has .* from a newer"):
+    with pytest.raises(
+        StorageError, match=r"backup: gossipchat\.db has .* from a newer"
+    ):
         restore_backup(archive, archive.with_name("restored"), ignore_progress)
 
 
@@ -156,7 +158,7 @@ def test_newer_release_is_left_to_back_up_its_own_directory(archive: Path) -> No
     with closing(connect(data / "gossipchat.db")) as database:
         database.execute(f"PRAGMA user_version = {SCHEMA_VERSION + 1}")
 
-    with pytest.raises(StoreError, match="from a newer"):
+    with pytest.raises(StorageError, match="from a newer"):
         write_backup(data, archive.with_name("second"), ignore_progress)
 
 
@@ -196,9 +198,9 @@ def test_newer_key_value_store_is_neither_backed_up_nor_restored(archive: Path) 
         for name in names:
             later.write(data / name, name)
 
-    with pytest.raises(StoreError, match=r"kv\.db has format 2 from a newer"):
+    with pytest.raises(StorageError, match=r"kv\.db has format 2 from a newer"):
         write_backup(data, archive.with_name("second"), ignore_progress)
-    with pytest.raises(StoreError, match=r"backup: kv\.db has format 2 from a newer"):
+    with pytest.raises(StorageError, match=r"backup: kv\.db has format 2 from a newer"):
         restore_backup(archive, archive.with_name("restored"), ignore_progress)
 
     assert sorted(os.listdir(archive.parent)) == ["backup", "data"]
@@ -255,9 +257,9 @@ def test_full_disk_leaves_nothing_behind(archive: Path) -> None:
         if stage != "Copying":
             raise OSError(errno.ENOSPC, "No space left")
 
-    with pytest.raises(StoreError, match="No space left"):
+    with pytest.raises(StorageError, match="No space left"):
         write_backup(archive.with_name("data"), archive.with_name("new"), fill_disk)
-    with pytest.raises(StoreError, match="No space left"):
+    with pytest.raises(StorageError, match="No space left"):
         restore_backup(archive, archive.with_name("new"), fill_disk)
 
     assert sorted(os.listdir(archive.parent)) == ["backup", "data"]
@@ -289,7 +291,7 @@ def test_archive_that_does_not_describe_a_node_restores_nothing(
         forged.writestr("webhooks.json", '{"version": 1, "webhooks": []}')
         forged.writestr(MANIFEST, json.dumps(manifest | changes))
 
-    with pytest.raises(StoreError):
+    with pytest.raises(StorageError):
         restore_backup(tmp_path / "backup", tmp_path / "restored", ignore_progress)
 
     assert not (tmp_path / "restored").exists()

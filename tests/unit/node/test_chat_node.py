@@ -11,7 +11,7 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.status import NodeStatus
 from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from gossipchat.chat.core.events import MessagesDiscarded, SendRequest
@@ -289,7 +289,7 @@ def test_failed_refresh_of_one_persons_list_does_not_affect_the_next_list(
 
     def fail_once(query: object, done: Callable[[object], None]) -> None:
         reads.side_effect = None
-        done(StoreError("the disk is failing"))
+        done(StorageError("the disk is failing"))
 
     reads.side_effect = fail_once
     node.clock.advance(MIN_REFRESH_INTERVAL)

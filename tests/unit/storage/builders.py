@@ -21,8 +21,8 @@ from gossipchat.chat.core.events import (
     Persisted,
     Reveal,
     Revealed,
+    StorageRequest,
     StoredBatch,
-    StoreRequest,
 )
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.bodies import SendableBody
@@ -34,7 +34,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_SEQ, Entry
 from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.replication.events import CorruptionFound, FloorRaised
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.engine.database import (
     SHARD_SIZE,
     connect,
@@ -49,7 +49,7 @@ from gossipchat.storage.messages.scopes import Scope
 from gossipchat.storage.messages.search import indexed_up_to, search, update_index
 from gossipchat.storage.retention import Step
 from gossipchat.storage.startup import StoredState
-from gossipchat.storage.storage import MAX_IDLE_BACKLOG, Store
+from gossipchat.storage.storage import MAX_IDLE_BACKLOG, Storage
 from gossipchat.storage.writing.facts import Fact
 from gossipchat.storage.writing.tables import LogTables
 from gossipchat.team.person import OWNER, AccountId, person_id
@@ -169,15 +169,15 @@ def persist_request_with(batch: Batch, **fields: Any) -> Persist:
 def expire_at(tables: LogTables, wall_ms: int, max_age: float) -> Step:
     """Run retention at a certain time, without letting it take that for a jump."""
     retention = tables.retention
-    retention.config = StoreConfig(max_age=max_age, trim_interval=WALL)
+    retention.config = RetentionConfig(max_age=max_age, trim_interval=WALL)
     step = retention.trim(wall_ms)
-    retention.config = StoreConfig(trim_interval=WALL)
+    retention.config = RetentionConfig(trim_interval=WALL)
     return step
 
 
-class BlockingStore:
+class BlockingStorage:
     """
-    A ``Store`` wrapper whose methods block, then return a result or raise an error.
+    A ``Storage`` wrapper whose methods block, then return a result or raise an error.
 
     Attributes:
         raw: The underlying store.
@@ -188,7 +188,7 @@ class BlockingStore:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self.raw = Store(path)
+        self.raw = Storage(path)
         self.ann = make_author()
         self.restart()
 
@@ -205,7 +205,7 @@ class BlockingStore:
         for statement in statements:
             with closing(sqlite3.connect(self.path)) as database:
                 database.executescript(f"PRAGMA writable_schema = ON; {statement}")
-        self.raw = Store(self.path)
+        self.raw = Storage(self.path)
         self.state = self.raw.open(wall_ms, local_author)
         self.reader = self.read(lambda reader: reader)
         return self.state
@@ -256,7 +256,7 @@ class BlockingStore:
             has_more = self.execute(judge).has_more
         return persisted
 
-    def execute(self, request: StoreRequest) -> Any:
+    def execute(self, request: StorageRequest) -> Any:
         response = call_and_wait(self.raw.execute, request)
         assert not response.failed
         return response
@@ -277,7 +277,7 @@ class BlockingStore:
         Set the retention limits, and return a list that records each feed's trimming.
         """
         floors: list[FloorRaised] = []
-        self.raw.trimmer.enforce(StoreConfig(**settings), floors.append)
+        self.raw.trimmer.enforce(RetentionConfig(**settings), floors.append)
         self.flush()
         return floors
 
@@ -356,9 +356,9 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 
 @contextmanager
-def open_store(path: Path) -> Iterator[BlockingStore]:
+def open_storage(path: Path) -> Iterator[BlockingStorage]:
     """Open the store at a path, and close it afterward."""
-    store = BlockingStore(path)
+    store = BlockingStorage(path)
     try:
         yield store
     finally:

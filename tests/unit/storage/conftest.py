@@ -5,11 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.storage.builders import BlockingStore, open_store
+from tests.unit.storage.builders import BlockingStorage, open_storage
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[BlockingStore]:
+def store(tmp_path: Path) -> Iterator[BlockingStorage]:
     """Open an empty store."""
-    with open_store(tmp_path / "chat.db") as store:
+    with open_storage(tmp_path / "chat.db") as store:
         yield store

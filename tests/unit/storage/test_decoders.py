@@ -18,9 +18,9 @@ import sys
 from pathlib import Path
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.storage.decoders import DECODED_TYPES
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 
-Store(Path("never opened"))
+Storage(Path("never opened"))
 calls = set()
 sys.setprofile(lambda frame, event, _: event == "call" and calls.add(frame.f_code))
 for decoded_type in DECODED_TYPES:

@@ -10,15 +10,15 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.chat.core.events import OpenMessages
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 from tests.privileges import requires_other_users
 from tests.unit.storage.builders import (
-    BlockingStore,
+    BlockingStorage,
     call_and_wait,
     make_entry,
-    open_store,
+    open_storage,
 )
 
 PROJECT_ROOT = Path(__file__).parents[3]
@@ -84,7 +84,7 @@ def test_failed_sync_rejects_the_write_and_forces_a_checkpoint(tmp_path: Path) -
     synced_files = re.findall(r"sync\(\d+<\S*(chat\.db\S*)>", after_failure)
     # A checkpoint syncs the WAL and then the database.
     assert synced_files[:2] == ["chat.db-wal", "chat.db"]
-    with open_store(path) as store:
+    with open_storage(path) as store:
         assert store.texts() == [str(number) for number in range(1, 27)]
 
 
@@ -101,12 +101,12 @@ def test_full_disk_rejects_writes_until_space_is_freed(small_disk: Path) -> None
     """Acknowledged batches survive, and the rejected batch leaves nothing behind."""
     filler = small_disk / "filler"
     filler.write_bytes(bytes(1 << 20))
-    with open_store(small_disk / "chat.db") as store:
-        with pytest.raises(StoreError, match="is full: free some space"):
+    with open_storage(small_disk / "chat.db") as store:
+        with pytest.raises(StorageError, match="is full: free some space"):
             while True:
                 batch = store.ann.compose([make_entry()] * 64)
                 store.put(batch, is_local=True)
-        with pytest.raises(StoreError, match="is full: free some space"):
+        with pytest.raises(StorageError, match="is full: free some space"):
             store.put(batch, is_local=True)
         assert len(store.texts()) == batch.first - 1
 
@@ -117,7 +117,7 @@ def test_full_disk_rejects_writes_until_space_is_freed(small_disk: Path) -> None
 
 
 def test_store_opens_repeatedly_on_a_disk_that_stays_full(small_disk: Path) -> None:
-    with open_store(small_disk / "chat.db") as store:
+    with open_storage(small_disk / "chat.db") as store:
         store.put(store.ann.compose([make_entry()]), is_local=True)
 
         for number in range(10):
@@ -132,20 +132,20 @@ def test_store_opens_repeatedly_on_a_disk_that_stays_full(small_disk: Path) -> N
 def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
     (small_disk / "filler").write_bytes(bytes(2 << 20))
 
-    with pytest.raises(StoreError, match=r"chat\.db.*full"):
-        Store(small_disk / "chat.db").open()
+    with pytest.raises(StorageError, match=r"chat\.db.*full"):
+        Storage(small_disk / "chat.db").open()
 
 
 def test_corrupt_database_is_salvaged_once_disk_space_is_freed(
     small_disk: Path,
 ) -> None:
     """The old file must stay in place until its replacement has been created."""
-    with open_store(small_disk / "chat.db") as store:
+    with open_storage(small_disk / "chat.db") as store:
         store.raw.close()
         filler = small_disk / "filler"
         filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - 65536))
 
-        with pytest.raises(StoreError, match="is full"):
+        with pytest.raises(StorageError, match="is full"):
             store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
         filler.unlink()
@@ -155,14 +155,14 @@ def test_corrupt_database_is_salvaged_once_disk_space_is_freed(
 OPEN_AS_NOBODY = """
 import os, sys
 from pathlib import Path
-from gossipchat.base.errors import StoreError
-from gossipchat.storage.storage import Store
+from gossipchat.base.errors import StorageError
+from gossipchat.storage.storage import Storage
 os.setgroups([])
 os.setgid(65534)
 os.setuid(65534)
 try:
-    Store(Path(sys.argv[1])).open()
-except StoreError as exc:
+    Storage(Path(sys.argv[1])).open()
+except StorageError as exc:
     print(exc)
 """
 
@@ -179,7 +179,7 @@ def test_opening_the_store_fails_without_write_permission(
         Path(directory).chmod(0o755)
         path = Path(directory) / "chat.db"
         if file_mode is not None:
-            Store(path).open()
+            Storage(path).open()
             path.chmod(file_mode)
         command = [sys.executable, "-c", OPEN_AS_NOBODY, str(path)]
         output = subprocess.check_output(command, text=True, cwd=PROJECT_ROOT)
@@ -188,15 +188,15 @@ def test_opening_the_store_fails_without_write_permission(
 
 
 def test_writes_fail_but_reads_succeed_while_a_required_file_cannot_be_saved(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     def fail() -> None:
-        raise StoreError("cannot write the roster")
+        raise StorageError("cannot write the roster")
 
     batch = store.ann.compose([make_entry("hello")])
     store.raw.transactions.before_commit = fail
 
-    with pytest.raises(StoreError, match="cannot write the roster"):
+    with pytest.raises(StorageError, match="cannot write the roster"):
         store.put(batch)
     assert store.raw.transactions.failure == "cannot write the roster"
     assert store.texts() == []

@@ -22,7 +22,7 @@ from tests.unit.storage.builders import (
     DUE,
     TIMEOUT,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     corrupt_batches,
     make_author,
     make_entry,
@@ -47,7 +47,7 @@ def branch_id(batch: Batch) -> FeedId:
     return branch_of(batch.signed, batch.first, batch.tip)
 
 
-def move_to_branch(store: BlockingStore, batch: Batch, **overrides: object) -> None:
+def move_to_branch(store: BlockingStorage, batch: Batch, **overrides: object) -> None:
     """Move a batch and its successors to the branch that starts with that batch."""
     part = Segment(first=batch.first, last=3, prev=batch.prev, tip=LEFT_NEXT.tip)
     rename = Rename(old=FEED, new=branch_id(batch), part=part, first_hash=batch.tip)
@@ -56,7 +56,7 @@ def move_to_branch(store: BlockingStore, batch: Batch, **overrides: object) -> N
 
 
 def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.put(TRUNK, LEFT)
     store.persist(persist_request_with(LEFT_NEXT, is_withheld=True))
@@ -81,7 +81,7 @@ def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
     assert branch_segment.prev == trunk_segment.tip
 
 
-def test_long_branch_is_moved_completely(store: BlockingStore) -> None:
+def test_long_branch_is_moved_completely(store: BlockingStorage) -> None:
     author = make_author()
     trunk, *moved = (
         author.compose([make_entry(order_key=number)])
@@ -99,7 +99,7 @@ def test_long_branch_is_moved_completely(store: BlockingStore) -> None:
 
 
 def test_batches_are_read_from_their_branch_although_the_writer_is_behind(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.put(TRUNK, LEFT)
     branch = branch_id(LEFT)
@@ -118,7 +118,7 @@ def test_batches_are_read_from_their_branch_although_the_writer_is_behind(
 
 
 def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     original_id = EntryId(*FEED, 2)
     store.put(LEFT)
@@ -131,7 +131,7 @@ def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
         store.message(original_id)
 
 
-def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> None:
+def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStorage) -> None:
     """The reference has the ID from before the fork, which both messages share."""
     reference = Reference(FEED.entry(2), order_key=3)
     store.put(TRUNK, LEFT)
@@ -153,7 +153,7 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     assert reply() == (Reference(branch_id(RIGHT).entry(2), order_key=3), "ann: right")
 
 
-def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStore) -> None:
+def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStorage) -> None:
     reply = Say(text="yes", reply_to=Reference(FEED.entry(2), order_key=3))
     store.put(TRUNK, LEFT)
     store.write(make_entry(body=reply), by=make_author(BOB))
@@ -167,7 +167,7 @@ def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStore) ->
 
 
 def test_request_to_move_entries_to_a_branch_is_ignored_unless_it_matches_the_store(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.put(TRUNK, LEFT)
 
@@ -180,7 +180,7 @@ def test_request_to_move_entries_to_a_branch_is_ignored_unless_it_matches_the_st
 
 
 def test_truncated_batch_is_moved_to_its_branch_like_an_intact_one(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.put(TRUNK, LEFT, LEFT_NEXT)
     store.restart("UPDATE batches SET encoded = x'00' WHERE first = 2")
@@ -191,7 +191,7 @@ def test_truncated_batch_is_moved_to_its_branch_like_an_intact_one(
 
 
 def test_batch_that_ends_after_the_moved_range_stays_with_all_of_its_messages(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     longer = sign_batch(ANN, FEED, 3, LEFT.tip, LEFT_NEXT.contents * 2)
     store.put(TRUNK, LEFT, longer)
@@ -205,7 +205,7 @@ def test_batch_that_ends_after_the_moved_range_stays_with_all_of_its_messages(
     ("last", "old_floor"), [(LEFT, 3), (LEFT_NEXT, 1)], ids=["inside", "at the end"]
 )
 def test_expired_entries_that_move_to_a_branch_are_not_fetched_again(
-    store: BlockingStore, last: Batch, old_floor: int
+    store: BlockingStorage, last: Batch, old_floor: int
 ) -> None:
     """If the floor lies in the moved range, the feed can take other entries there."""
     store.put_earlier(TRUNK, LEFT, LEFT_NEXT)
@@ -218,7 +218,7 @@ def test_expired_entries_that_move_to_a_branch_are_not_fetched_again(
     assert (feeds[FEED].floor, feeds[branch_id(LEFT)].floor) == (old_floor, last.last)
 
 
-def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
+def test_branch_can_be_merged_back_into_its_feed(store: BlockingStorage) -> None:
     store.put(TRUNK, LEFT_NEXT)
     move_to_branch(store, LEFT_NEXT)
     store.put(LEFT)
@@ -236,7 +236,7 @@ def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
 )
 @pytest.mark.parametrize("order_key", [2, 3])
 def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_order_key(
-    store: BlockingStore, feed: FeedId, order_key: int
+    store: BlockingStorage, feed: FeedId, order_key: int
 ) -> None:
     """
     The reference can use any branch's ID, and can arrive before or after the fork.
@@ -263,7 +263,7 @@ def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_order_
 
 
 def deliver(
-    replication: ReplicationHarness, store: BlockingStore, batches: list[Batch]
+    replication: ReplicationHarness, store: BlockingStorage, batches: list[Batch]
 ) -> None:
     """Deliver batches to replication, and carry out its effects on the store."""
     effects = replication.receive_batches(1, *batches)
@@ -278,7 +278,7 @@ def deliver(
                 store.put(*arrived)
 
 
-def report_corruption(replication: ReplicationHarness, store: BlockingStore) -> None:
+def report_corruption(replication: ReplicationHarness, store: BlockingStorage) -> None:
     for corruption in corrupt_batches(store.reader):
         replication.handle(corruption)
 
@@ -290,7 +290,7 @@ def report_corruption(replication: ReplicationHarness, store: BlockingStore) -> 
     ids=["left", "left then right", "right then left", "right"],
 )
 def test_fork_at_a_corrupt_batch_shows_each_message_once(
-    store: BlockingStore, incoming: list[Batch], is_detected_first: bool
+    store: BlockingStorage, incoming: list[Batch], is_detected_first: bool
 ) -> None:
     """Corruption that has not been detected yet must not be mistaken for a branch."""
     store.put(TRUNK, LEFT, LEFT_NEXT)
@@ -312,7 +312,7 @@ def test_fork_at_a_corrupt_batch_shows_each_message_once(
 
 
 def test_same_entries_with_other_batch_boundaries_are_a_fork(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents
     whole = sign_batch(ANN, FEED, 1, TRUNK.prev, contents)

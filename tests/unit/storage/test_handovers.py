@@ -9,7 +9,7 @@ from tests.unit.storage.builders import (
     BOB,
     BOB_ID,
     DUE,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
     persist_request_with,
@@ -20,7 +20,7 @@ BOBS_DEVICE = make_author(BOB).feed.author
 
 
 def test_search_for_keys_passes_over_a_malformed_envelope_and_a_corrupt_batch(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """These entries are not encrypted, so their bodies are not envelopes."""
     store.write(make_entry(room=DIRECT.id))
@@ -41,7 +41,7 @@ def test_search_for_keys_passes_over_a_malformed_envelope_and_a_corrupt_batch(
 
 
 def test_long_conversation_of_a_removed_device_is_erased_in_steps(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The public messages stay, including one that is not shown yet."""
     store.write(*[make_entry("private", room=DIRECT.id)] * MAX_ROWS_PER_STEP)

@@ -56,11 +56,11 @@ from tests.unit.storage.builders import (
     BOB_ID,
     LOBBY,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     call_and_wait,
     make_author,
     make_entry,
-    open_store,
+    open_storage,
     wait_until,
 )
 from tests.unit.storage.messages.builders import Sender
@@ -85,7 +85,7 @@ ATTACHMENT = Attachment(size=1, digest=bytes(32), key=bytes(32), name="notes")
 
 IO_COUNTERS = Path("/proc/self/io")
 
-Histories = tuple[BlockingStore, BlockingStore]
+Histories = tuple[BlockingStorage, BlockingStorage]
 
 
 def entry_number(number: int, age: int) -> Entry:
@@ -107,7 +107,7 @@ def entry_number(number: int, age: int) -> Entry:
     return make_entry(body=bodies[number % 4], wall_ms=wall_ms, token=f"t{number}")
 
 
-def write_history(store: BlockingStore, shards: int) -> None:
+def write_history(store: BlockingStorage, shards: int) -> None:
     """Write one message per batch in a single feed, which has a gap near its end."""
     count = shards * MESSAGES_PER_SHARD
     long_ago_ms = WALL - (count + 1) * MESSAGE_INTERVAL_MS
@@ -128,15 +128,15 @@ def write_history(store: BlockingStore, shards: int) -> None:
 def histories(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Histories]:
     directory = tmp_path_factory.mktemp("histories")
     with (
-        open_store(directory / "short") as short,
-        open_store(directory / "long") as long,
+        open_storage(directory / "short") as short,
+        open_storage(directory / "long") as long,
     ):
         write_history(short, SHORT_SHARDS)
         write_history(long, LONG_SHARDS)
         yield short, long
 
 
-def count_steps(store: BlockingStore, query: Callable[[Reader], object]) -> int:
+def count_steps(store: BlockingStorage, query: Callable[[Reader], object]) -> int:
     """Return the number of instructions that SQLite executes for a query."""
     steps = 0
 
@@ -263,7 +263,7 @@ def test_restart_reads_no_more_of_a_longer_history(histories: Histories) -> None
 def test_deleting_a_message_reads_no_more_of_a_longer_history(
     histories: Histories,
 ) -> None:
-    def bytes_to_delete(store: BlockingStore) -> int:
+    def bytes_to_delete(store: BlockingStorage) -> int:
         sender = Sender(make_author(epoch=8))
         message = sender.send("delete me")
         store.put(message)
@@ -282,7 +282,7 @@ def test_deleting_a_message_reads_no_more_of_a_longer_history(
     assert long < 1.3 * short
 
 
-def write_threads(store: BlockingStore, count: int) -> None:
+def write_threads(store: BlockingStorage, count: int) -> None:
     """Write threads in which only Ann takes part."""
     for _ in range(0, count, THREADS_PER_BATCH):
         entries = []
@@ -294,7 +294,7 @@ def write_threads(store: BlockingStore, count: int) -> None:
         store.put(store.ann.compose(entries))
 
 
-def follow(store: BlockingStore, seq: int) -> None:
+def follow(store: BlockingStorage, seq: int) -> None:
     """Make Bob follow the thread that starts at one of Ann's messages."""
     key = thread_key(Reference(store.ann.feed.entry(seq), seq))
     following = Following(thread=key, is_followed=True, order_key=1)
@@ -313,13 +313,13 @@ def test_listing_and_following_threads_does_not_examine_other_peoples(
         query = with_bookmark(reader, IN_LOBBY, key_of(IN_LOBBY))
         return Survey(reader, query).unread_threads(PAGE)
 
-    def work_after_more_threads(store: BlockingStore) -> tuple[int, int]:
+    def work_after_more_threads(store: BlockingStorage) -> tuple[int, int]:
         write_threads(store, MAX_EXAMINED_THREADS + THREADS_PER_BATCH)
         count_and_remember(store)
         follow(store, store.ann.next_seq - 2)
         return count_steps(store, list_threads), count_steps(store, count_replies)
 
-    with open_store(tmp_path / "store") as store:
+    with open_storage(tmp_path / "store") as store:
         follow(store, 1)
         short_list, short_count = work_after_more_threads(store)
         middle = store.ann.next_seq - 2

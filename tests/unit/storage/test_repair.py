@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.errors import StoreCorruptError, StoreError
+from gossipchat.base.errors import StorageCorruptError, StorageError
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Segment
 from gossipchat.gossip.membership.events import PersistCounter
@@ -32,11 +32,11 @@ from tests.multinode.room_nodes import Node, sync
 from tests.unit.storage.builders import (
     LOBBY,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     corrupt_batches,
     make_author,
     make_entry,
-    open_store,
+    open_storage,
     persist_request_with,
     wait_until,
 )
@@ -63,7 +63,7 @@ CORRUPTION_MISSED_AT_STARTUP = {
 
 
 @pytest.fixture
-def batches(store: BlockingStore) -> list[Batch]:
+def batches(store: BlockingStorage) -> list[Batch]:
     """Store 300 batches, which fill many pages."""
     text = "hello " + "x" * 399
     batches = [
@@ -74,7 +74,7 @@ def batches(store: BlockingStore) -> list[Batch]:
     return batches
 
 
-def find_corruption(store: BlockingStore) -> list[CorruptionFound]:
+def find_corruption(store: BlockingStorage) -> list[CorruptionFound]:
     return store.read(corrupt_batches)
 
 
@@ -94,7 +94,7 @@ def salvaged_batches(path: Path | None) -> list[Batch]:
     ids=["first batch", "last batch", "truncated", "zeroed"],
 )
 def test_corrupt_batch_is_repaired_without_changing_its_messages(
-    store: BlockingStore, batches: list[Batch], seq: int, corrupt_value: str
+    store: BlockingStorage, batches: list[Batch], seq: int, corrupt_value: str
 ) -> None:
     messages_before = store.messages()
     batch = batches[seq - 1]
@@ -112,7 +112,7 @@ def test_corrupt_batch_is_repaired_without_changing_its_messages(
 
 
 def test_invalid_utf8_in_one_message_does_not_hide_the_others(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write("1", "2", "3")
 
@@ -124,14 +124,14 @@ def test_invalid_utf8_in_one_message_does_not_hide_the_others(
 @pytest.mark.full
 @pytest.mark.parametrize("corruption", CORRUPTION_MISSED_AT_STARTUP)
 def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
-    store: BlockingStore, batches: list[Batch], corruption: str
+    store: BlockingStorage, batches: list[Batch], corruption: str
 ) -> None:
     store.wait_for_index()
     state = store.restart(*CORRUPTION_MISSED_AT_STARTUP[corruption])
 
     assert state.salvage_from is None
 
-    with pytest.raises(StoreCorruptError, match="restart the node"):
+    with pytest.raises(StorageCorruptError, match="restart the node"):
         find_corruption(store)
         store.search("hello")
         store.read(
@@ -145,7 +145,7 @@ def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
 
 @pytest.mark.full
 def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
-    store: BlockingStore, batches: list[Batch]
+    store: BlockingStorage, batches: list[Batch]
 ) -> None:
     """The feed's next batch would otherwise look like a fork."""
     state = store.restart("UPDATE batches SET tip = zeroblob(32) WHERE first = 300")
@@ -153,7 +153,7 @@ def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
     assert salvaged_batches(state.salvage_from) == batches
 
 
-def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> None:
+def test_messages_are_still_stored_if_indexing_fails(store: BlockingStorage) -> None:
     store.restart(
         "CREATE TRIGGER broken BEFORE INSERT ON shards BEGIN SELECT * FROM missing; END"
     )
@@ -167,7 +167,7 @@ def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> No
 
 
 def test_unwritable_disk_is_not_mistaken_for_a_corrupt_search_index(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write("word")
     store.raw.close()
@@ -186,7 +186,7 @@ def test_unwritable_disk_is_not_mistaken_for_a_corrupt_search_index(
     assert not transactions.corruption
 
 
-def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> None:
+def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStorage) -> None:
     """SQLite reports corruption, but neither a restart nor a restore would help."""
 
     def corrupt_query(reader: object) -> None:
@@ -197,13 +197,13 @@ def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> 
     store.raw.path = UNREADABLE_FILE
 
     for _ in range(2):
-        with pytest.raises(StoreError, match="dmesg"):
+        with pytest.raises(StorageError, match="dmesg"):
             store.read(corrupt_query)
     assert store.restart().salvage_from is None
 
 
 def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """SQLite's error message is invalid UTF-8 because it quotes the corrupt schema."""
     batch = store.write("1")
@@ -221,7 +221,7 @@ def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
 
 
 def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.remember(PersistCounter("clock", 5))
     batch = store.write("1")
@@ -234,7 +234,7 @@ def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
 
 @pytest.mark.parametrize(("damage", "kept"), [("entries", 1), ("bookmarks", 0)])
 def test_repair_keeps_what_was_read_unless_its_conversation_is_unknown(
-    store: BlockingStore, damage: str, kept: int
+    store: BlockingStorage, damage: str, kept: int
 ) -> None:
     state = store.restart(
         "INSERT INTO bookmarks (id, person, subject) VALUES (1, 'ann', '#ops')",
@@ -247,7 +247,7 @@ def test_repair_keeps_what_was_read_unless_its_conversation_is_unknown(
     assert len(ranges) == kept
 
 
-def test_recovered_message_keeps_its_first_arrival(store: BlockingStore) -> None:
+def test_recovered_message_keeps_its_first_arrival(store: BlockingStorage) -> None:
     batch = store.write("1")
     old_path = store.restart(
         "UPDATE entries SET arrived = 5, outage = 7",
@@ -263,7 +263,7 @@ def test_recovered_message_keeps_its_first_arrival(store: BlockingStore) -> None
 
 
 def test_corrupt_withheld_message_is_dropped_and_the_database_is_rebuilt(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     Restored messages wait in a queue until they are shown. A corrupt message
@@ -278,7 +278,7 @@ def test_corrupt_withheld_message_is_dropped_and_the_database_is_rebuilt(
 
 
 def test_second_repair_within_a_second_does_not_overwrite_the_first_file(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     batch = store.write("1")
     first = store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
@@ -313,7 +313,7 @@ def test_corrupt_record_of_a_person_is_skipped(record: str) -> None:
 
 
 def test_corrupt_table_of_revocations_lets_the_node_start_and_causes_a_rebuild(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     query = "SELECT rootpage FROM sqlite_schema WHERE tbl_name = 'revocations'"
     pages = store.reader.database.execute(query).fetchall()
@@ -328,16 +328,16 @@ def test_corrupt_table_of_revocations_lets_the_node_start_and_causes_a_rebuild(
 
 
 def test_revocations_that_cannot_be_read_for_another_reason_are_an_error(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.path.rename(store.path.with_name("elsewhere"))
 
-    with pytest.raises(StoreError):
+    with pytest.raises(StorageError):
         store.raw.find_revoked(["id"])
 
 
 def test_truncated_database_is_replaced(
-    store: BlockingStore, batches: list[Batch]
+    store: BlockingStorage, batches: list[Batch]
 ) -> None:
     store.raw.close()
     os.truncate(store.path, 60 * PAGE_SIZE)
@@ -349,7 +349,7 @@ def test_truncated_database_is_replaced(
 
 @pytest.mark.full
 def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
-    store: BlockingStore, batches: list[Batch]
+    store: BlockingStorage, batches: list[Batch]
 ) -> None:
     """Salvage does not modify the old file, and resumes at each startup until done."""
     store.raw.close()
@@ -412,7 +412,7 @@ def test_tables_without_rowid_declare_their_primary_key_first(tmp_path: Path) ->
     Its integrity check finds "NULL value" in such a table once the table has a row.
     """
     path = tmp_path / "chat.db"
-    with open_store(path):
+    with open_storage(path):
         pass
 
     with closing(sqlite3.connect(path)) as database:

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.types import RoomName
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.rules import Rules
@@ -13,7 +13,7 @@ from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.replication.allowance import batch_cost
 from gossipchat.gossip.replication.events import FloorRaised
-from gossipchat.storage.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.storage.config import MIN_MAX_BYTES, RetentionConfig
 from gossipchat.storage.engine.database import connect
 from gossipchat.storage.retention import MAX_DELETIONS_PER_STEP
 from gossipchat.storage.startup import resume_arrival_numbers
@@ -21,7 +21,7 @@ from gossipchat.storage.writing.tables import LogTables
 from tests.unit.storage.builders import (
     BOB,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     call_and_wait,
     make_author,
     make_entry,
@@ -34,7 +34,7 @@ DAY_MS = 1000 * DAY
 PADDING = " " + "x" * 30_000
 
 
-def write_daily_batches(store: BlockingStore, days: int) -> list[Batch]:
+def write_daily_batches(store: BlockingStorage, days: int) -> list[Batch]:
     """Write one batch of two messages per day, ending today."""
     batches = []
     for days_ago in reversed(range(days)):
@@ -44,13 +44,13 @@ def write_daily_batches(store: BlockingStore, days: int) -> list[Batch]:
     return batches
 
 
-def unpadded_texts(store: BlockingStore) -> list[str]:
+def unpadded_texts(store: BlockingStorage) -> list[str]:
     return [text.removesuffix(PADDING) for text in store.texts()]
 
 
 @pytest.mark.full
 def test_retention_is_outpaced_only_until_it_has_deleted_as_much_as_has_arrived(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """A backlog from before the start is deleted at leisure."""
 
@@ -73,7 +73,7 @@ def test_retention_is_outpaced_only_until_it_has_deleted_as_much_as_has_arrived(
 
 
 def test_few_large_arrivals_outpace_the_deletion_of_many_small_entries(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     count = MAX_DELETIONS_PER_STEP + 1
     store.put_earlier(*(store.ann.compose([make_entry()]) for _ in range(count)))
@@ -89,7 +89,7 @@ def test_few_large_arrivals_outpace_the_deletion_of_many_small_entries(
 
 
 @pytest.mark.full
-def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> None:
+def test_search_shard_is_dropped_with_its_last_message(store: BlockingStorage) -> None:
     store.write_earlier(make_entry("word old"))
     store.start_next_shard()
     store.write("word new")
@@ -107,7 +107,7 @@ def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> 
 
 @pytest.mark.full
 def test_age_limit_deletes_old_messages_and_their_index_entries(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     Deletion raises the feed's floor, which is its last deleted sequence number.
@@ -135,7 +135,7 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
 
 
 def test_arrival_numbers_of_deleted_messages_are_not_reused_after_a_crash(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write_earlier(make_entry())
     store.trim(max_age=DAY)
@@ -148,7 +148,7 @@ def test_arrival_numbers_of_deleted_messages_are_not_reused_after_a_crash(
 
 
 def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     old_rule = make_entry(kind="archive")
     store.write_earlier(old_rule, make_entry(), is_local=True)
@@ -168,7 +168,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
 @pytest.mark.full
 @pytest.mark.promise("limits")
 def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """A node that joins late fetches the newest messages first, then the history."""
     authors = [make_author(epoch=1), make_author(epoch=2), make_author(BOB)] * 25
@@ -186,7 +186,7 @@ def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
 
 
 def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_allowance(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     earlier = store.write("earlier")
     # Let the writer become idle, so that the test can borrow its connection.
@@ -197,7 +197,7 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_allowance(
     database.execute(f"PRAGMA max_page_count = {page_count}")
     batch = store.ann.compose([make_entry("x" * 4000)] * 8)
     for is_local in (False, True) * 5:
-        with pytest.raises(StoreError, match="is full"):
+        with pytest.raises(StorageError, match="is full"):
             store.put(batch, is_local=is_local)
 
     database.execute("PRAGMA max_page_count = 100000")
@@ -207,7 +207,9 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_allowance(
     assert store.restart().received == {batch.feed.author: received}
 
 
-def test_deleted_batches_still_count_toward_the_allowance(store: BlockingStore) -> None:
+def test_deleted_batches_still_count_toward_the_allowance(
+    store: BlockingStorage,
+) -> None:
     batch = store.write_earlier(make_entry())
 
     store.trim(max_age=DAY)
@@ -216,7 +218,7 @@ def test_deleted_batches_still_count_toward_the_allowance(store: BlockingStore) 
 
 
 def test_work_of_checking_max_age_does_not_grow_with_the_history(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The work is measured in instructions of SQLite's virtual machine."""
 
@@ -225,7 +227,7 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
         with closing(connect(store.path)) as database:
             database.set_progress_handler(lambda: instructions.append(None), 1)
             retention = LogTables(database, 1, None).retention
-            retention.config = StoreConfig(max_age=DAY)
+            retention.config = RetentionConfig(max_age=DAY)
             step = retention.trim(WALL)
         assert step.deleted_entries == 1
         return len(instructions)
@@ -241,7 +243,7 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
 
 
 def test_batch_without_messages_expires(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     old = store.write_earlier(Entry(1 << 16, WALL, "x-unknown", b""))
     store.write(Entry(WALL << 16, WALL, "x-unknown", b""))
@@ -261,7 +263,7 @@ YEAR_MS = 365 * DAY_MS
 class Calendar:
     """A store that keeps messages for 30 days, and the wall clock that it follows."""
 
-    def __init__(self, store: BlockingStore) -> None:
+    def __init__(self, store: BlockingStorage) -> None:
         self.store = store
         self.wall_ms = WALL
         self.restart()
@@ -289,7 +291,7 @@ class Calendar:
 @pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, -YEAR_MS, 50 * YEAR_MS])
 @pytest.mark.parametrize("database_days", [0, 1])
 def test_age_counts_from_arrival_whatever_the_senders_clock_says(
-    store: BlockingStore, error_ms: int, database_days: int
+    store: BlockingStorage, error_ms: int, database_days: int
 ) -> None:
     calendar = Calendar(store)
     calendar.pass_days(database_days)
@@ -306,7 +308,7 @@ def test_age_counts_from_arrival_whatever_the_senders_clock_says(
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, 50 * YEAR_MS])
 def test_jump_of_the_local_clock_neither_expires_messages_nor_stops_expiry(
-    store: BlockingStore, error_ms: int, restarts: bool
+    store: BlockingStorage, error_ms: int, restarts: bool
 ) -> None:
     calendar = Calendar(store)
     calendar.pass_days(1)

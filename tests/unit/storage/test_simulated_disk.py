@@ -32,10 +32,10 @@ from tests.unit.storage.builders import (
     BOB,
     BOB_ID,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
-    open_store,
+    open_storage,
     persist_request_with,
 )
 
@@ -79,17 +79,17 @@ def apply_step(disk: SimulatedDisk, step: Step) -> object:
     return None
 
 
-def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
+def have_same_contents(disk: SimulatedDisk, store: BlockingStorage) -> bool:
     """
     Return whether the disk and the store have the same messages and startup state.
     """
     state = store.state
     disk_segments = {feed.id: feed.segments for feed in disk.feeds().values()}
-    store_segments = {feed.id: feed.segments for feed in state.feeds.values()}
+    storage_segments = {feed.id: feed.segments for feed in state.feeds.values()}
     streamed = {message.n: message for message in disk.read_news(first_number=1)}
     return (
         store.messages() == [streamed.get(each.n, each) for each in disk.messages]
-        and store_segments == disk_segments
+        and storage_segments == disk_segments
         and {member.name: member for member in state.members} == disk.members
         and state.counters == disk.counters
         and state.highest_order_key == disk.highest_order_key
@@ -99,7 +99,7 @@ def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_simulated_disk_and_store_give_the_same_results(
-    store: BlockingStore, seed: int
+    store: BlockingStorage, seed: int
 ) -> None:
     disk = SimulatedDisk()
     rng = Random(seed)
@@ -134,7 +134,7 @@ def test_store_that_is_killed_retains_a_prefix_of_its_writes(tmp_path: Path) -> 
     while applied < len(steps):
         acknowledged = applied + run_and_kill(path, seed, start=applied)
         assert acknowledged > applied
-        with open_store(path) as store:
+        with open_storage(path) as store:
             while applied < acknowledged or not have_same_contents(disk, store):
                 assert applied < len(steps), "the store matches no prefix of the script"
                 apply_step(disk, steps[applied])
@@ -159,7 +159,7 @@ def main(path: str, seed: str, start: str) -> None:
         os.write(1, b"\n")
         writes_in_flight.release()
 
-    with open_store(Path(path)) as store:
+    with open_storage(Path(path)) as store:
         for step in make_script(int(seed))[int(start) :]:
             writes_in_flight.acquire()
             if isinstance(step, Persist):

@@ -18,7 +18,7 @@ from gossipchat.chat.model.rules import Rules
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
-from gossipchat.storage.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.storage.config import MIN_MAX_BYTES, RetentionConfig
 from gossipchat.storage.engine.database import get_mark
 from gossipchat.storage.private_rooms.room_records import RoomRecords, read_room_records
 from gossipchat.team.person import OWNER, person_id
@@ -30,7 +30,7 @@ from tests.unit.storage.builders import (
     BOB,
     DUE,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
     persist_request,
@@ -96,7 +96,7 @@ def files_containing(directory: Path, text: str) -> list[str]:
 @pytest.mark.full
 @pytest.mark.promise("limits")
 def test_store_reports_when_permanent_data_exceeds_max_bytes(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     keys = [store.ann.compose([room_key(Random(seed))]) for seed in range(220)]
     store.persist(request_for(*keys))
@@ -110,7 +110,7 @@ def test_store_reports_when_permanent_data_exceeds_max_bytes(
 
 @pytest.mark.full
 def test_database_file_shrinks_to_max_bytes_and_no_further(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     padding = raw_entry("x-pad", bytes(31_000))
     store.put(*(store.ann.compose([padding]) for _ in range(300)))
@@ -125,7 +125,7 @@ def test_database_file_shrinks_to_max_bytes_and_no_further(
 
 
 def test_message_from_a_clock_that_is_ahead_is_as_old_as_its_arrival(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.put_earlier(make_author(BOB).compose([make_entry("old", wall_ms=2 * WALL)]))
     padding = raw_entry("x-pad", bytes(31_000))
@@ -138,7 +138,7 @@ def test_message_from_a_clock_that_is_ahead_is_as_old_as_its_arrival(
 
 
 def test_large_withheld_messages_become_visible_a_few_at_a_time(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     for _ in range(50):
         request = persist_request(store.ann.compose([make_entry("x" * 20_000)]))
@@ -154,7 +154,7 @@ def test_large_withheld_messages_become_visible_a_few_at_a_time(
 
 def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None:
     with pytest.raises(ConfigError, match="at least 4000000"):
-        StoreConfig(max_bytes=MIN_MAX_BYTES - 1)
+        RetentionConfig(max_bytes=MIN_MAX_BYTES - 1)
 
 
 # --- Statements that grant or revoke access -------------------------------------------
@@ -163,7 +163,7 @@ def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None
 @pytest.mark.full
 @pytest.mark.promise("limits")
 def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """No local user has been invited to the private room yet."""
     removal = change_entry(store.ann, OUR_ROOM)
@@ -183,7 +183,7 @@ def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
 
 
 def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write_earlier(make_entry(kind="archive"))
     store.trim(max_age=DAY)
@@ -201,7 +201,7 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
 @pytest.mark.promise("limits")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_text_deleted_by_retention_is_erased_from_every_file(
-    store: BlockingStore, restarts: bool
+    store: BlockingStorage, restarts: bool
 ) -> None:
     """The deleted and the remaining messages share pages and search index shards."""
     bob = make_author(BOB)

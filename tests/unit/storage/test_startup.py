@@ -9,7 +9,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.types import Address, NodeName, batched
 from gossipchat.gossip.log.entry import MAX_SEQ
 from gossipchat.gossip.log.feed import Feed, Segment
@@ -33,7 +33,7 @@ from tests.unit.storage.builders import (
     ANN,
     BOB,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     call_and_wait,
     make_author,
     make_entry,
@@ -53,7 +53,7 @@ def member(name: str, wall_ms: int = WALL) -> PersistMember:
 
 
 def test_new_store_is_empty_and_accessible_only_to_its_owner(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     assert not store.state.feeds
     assert not store.state.members
@@ -64,7 +64,7 @@ def test_new_store_is_empty_and_accessible_only_to_its_owner(
 
 @pytest.mark.parametrize("seed", range(5))
 def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
-    store: BlockingStore, seed: int
+    store: BlockingStorage, seed: int
 ) -> None:
     rng = Random(seed)
     expected = []
@@ -87,7 +87,7 @@ def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
     assert [(feed.id, list(feed.segments)) for feed in feeds] == expected
 
 
-def test_arrival_numbers_continue_after_a_crash(store: BlockingStore) -> None:
+def test_arrival_numbers_continue_after_a_crash(store: BlockingStorage) -> None:
     batch = store.ann.compose([make_entry("1"), make_entry()])
     store.persist(persist_request_with(batch, is_withheld=True))
 
@@ -98,7 +98,7 @@ def test_arrival_numbers_continue_after_a_crash(store: BlockingStore) -> None:
 
 
 def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """SQLite converts an integer sum to a float if it overflows."""
     store.restart("UPDATE marks SET value = 1500 WHERE what = 'n'")
@@ -109,7 +109,7 @@ def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence
 
 @pytest.mark.full
 def test_number_of_rooms_is_limited_in_the_room_list(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The list has the rooms that were active most recently."""
     names = [f"#{number:05}" for number in range(MAX_CONVERSATIONS + 256)]
@@ -121,7 +121,7 @@ def test_number_of_rooms_is_limited_in_the_room_list(
 
 
 def test_highest_order_key_of_the_node_survives_a_restart_whatever_the_time(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     for key in (9, 5):
         request = persist_request_with(
@@ -132,7 +132,7 @@ def test_highest_order_key_of_the_node_survives_a_restart_whatever_the_time(
     assert store.restart(wall_ms=0).highest_order_key == 9
 
 
-def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
+def test_latest_members_and_counters_are_restored(store: BlockingStorage) -> None:
     """Members never expire, and a name can contain any bytes."""
     ten_years_ago_ms = WALL - 3650 * 24 * 3600 * 1000
     departed = replace(member("päule 🦆", ten_years_ago_ms), key=None, left=True)
@@ -149,7 +149,7 @@ def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
 
 @pytest.mark.full
 def test_stored_members_are_limited_to_those_seen_most_recently(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.remember(member("bob", WALL - 2))
     count = MAX_MEMBERS + 1500
@@ -163,7 +163,7 @@ def test_stored_members_are_limited_to_those_seen_most_recently(
     assert [member.name for member in members[:2]] == ["bob", f"m{count - 1}"]
 
 
-def test_stored_members_are_limited_in_size(store: BlockingStore) -> None:
+def test_stored_members_are_limited_in_size(store: BlockingStorage) -> None:
     """Each row takes about 3,000 bytes, because its name counts three times."""
     members = [member(str(age) * 1000, WALL - age) for age in range(3)]
     store.remember(*members)
@@ -185,14 +185,14 @@ def test_stored_members_are_limited_in_size(store: BlockingStore) -> None:
     ids=["older", "newer", "other application", "not SQLite", "invalid header"],
 )
 def test_unsupported_or_foreign_database_file_is_rejected_and_left_unchanged(
-    store: BlockingStore, offset: int, replacement: bytes, message: str
+    store: BlockingStorage, offset: int, replacement: bytes, message: str
 ) -> None:
     store.raw.close()
     content = bytearray(store.path.read_bytes())
     content[offset : offset + len(replacement)] = replacement
     store.path.write_bytes(content)
 
-    with pytest.raises(StoreError, match=f"^{store.path} .*{message}.*$"):
+    with pytest.raises(StorageError, match=f"^{store.path} .*{message}.*$"):
         store.restart()
 
     assert not store.raw.ok
@@ -201,7 +201,7 @@ def test_unsupported_or_foreign_database_file_is_rejected_and_left_unchanged(
 
 def test_old_sqlite_is_rejected_with_the_found_and_required_versions() -> None:
     check_sqlite_version((3, 37, 0))
-    with pytest.raises(StoreError, match=r"SQLite 3\.34\.1, but 3\.37 or newer"):
+    with pytest.raises(StorageError, match=r"SQLite 3\.34\.1, but 3\.37 or newer"):
         check_sqlite_version((3, 34, 1))
 
 
@@ -209,6 +209,6 @@ def test_database_that_cannot_have_a_wal_is_rejected() -> None:
     """SQLite reports that only by keeping its old mode, as it does here in memory."""
     with (
         closing(sqlite3.connect(":memory:")) as database,
-        pytest.raises(StoreError, match="does not support SQLite's write-ahead log"),
+        pytest.raises(StorageError, match="does not support SQLite's write-ahead log"),
     ):
         prepare(database, Path("chat.db"))

@@ -11,19 +11,19 @@ import os
 import sys
 from pathlib import Path
 
-from gossipchat.base.errors import StoreError
-from tests.unit.storage.builders import make_author, make_entry, open_store
+from gossipchat.base.errors import StorageError
+from tests.unit.storage.builders import make_author, make_entry, open_storage
 
 
 def main(path: str, origin: str) -> None:
     author = make_author()
-    with open_store(Path(path)) as store:
+    with open_storage(Path(path)) as store:
         report("open")
         for _ in sys.stdin:
             batch = author.compose([make_entry(str(author.next_seq))])
             try:
                 store.put(batch, is_local=origin == "local")
-            except StoreError as exc:
+            except StorageError as exc:
                 author.roll_back(batch)
                 report(f"failed {exc}")
             else:

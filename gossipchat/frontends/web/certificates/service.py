@@ -23,7 +23,7 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
+from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.system.data_files import (
     ACME_ACCOUNT_FILE,
     ACME_ATTEMPTS_FILE,
@@ -192,7 +192,7 @@ class CertificateService(Service):
             await maybeDeferred(port.stopListening)
         try:
             await self._member.files.run(self._files.write_attempts, schedule.attempts)
-        except StoreError as exc:
+        except StorageError as exc:
             log.warn("{error}", error=str(exc))
 
     async def _install(self, pem: bytes) -> None:
@@ -218,7 +218,7 @@ class CertificateFiles:
     """
     The files for one name at one authority. Changing either of them starts afresh.
 
-    The methods that write raise ``StoreError``.
+    The methods that write raise ``StorageError``.
     """
 
     def __init__(self, data_dir: Path, authority_url: str, name: str) -> None:

@@ -27,7 +27,7 @@ from twisted.internet.defer import (
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
+from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.system.platforms import path_exists
 from gossipchat.base.types import AuthorKey, BoundedDict, FileUsage, batched
 from gossipchat.chat.core.events import MessagesDiscarded
@@ -50,11 +50,11 @@ from gossipchat.storage.files.file_records import (
     RecordedFile,
     find_records,
 )
-from gossipchat.storage.files.file_store import (
+from gossipchat.storage.files.file_storage import (
     DiskFile,
     FileDraft,
     FileRole,
-    FileStore,
+    FileStorage,
     SpacePurpose,
 )
 from gossipchat.team.person import PersonId
@@ -152,7 +152,7 @@ class FileService:
         self._store = storage.store
         self._config: FilesConfig = member.settings.config_for("files")
         self._directory = member.settings.data / "files"
-        self._disk = FileStore(
+        self._disk = FileStorage(
             self._directory,
             self._config,
             member.key,
@@ -189,7 +189,7 @@ class FileService:
         """Find the files on disk, and offer them to other members."""
         try:
             if path_exists(self._directory):
-                await self.on_disk(FileStore.load)
+                await self.on_disk(FileStorage.load)
                 await self._check_all()
         except (GossipChatError, OSError) as exc:
             log.error("cannot load attachments: {reason}", reason=str(exc))
@@ -214,7 +214,7 @@ class FileService:
         """Return how much of the disk quota for attachments is in use."""
         return self._disk.usage()
 
-    def on_disk(self, work: Callable[[FileStore], T]) -> Deferred[T]:
+    def on_disk(self, work: Callable[[FileStorage], T]) -> Deferred[T]:
         """Run a function in the file store's thread, after all earlier calls."""
         if self._is_closed:
             return fail(RefusedError("the node is shutting down"))
@@ -278,7 +278,7 @@ class FileService:
         same idempotency token succeeds without sending anything.
         """
 
-        def release(disk: FileStore) -> None:
+        def release(disk: FileStorage) -> None:
             for draft in drafts:
                 disk.discard_draft(draft)
             disk.release(committed)
@@ -386,7 +386,7 @@ class FileService:
         Read and decrypt a byte range of a file, downloading it if missing or corrupt.
         """
 
-        def read_range(disk: FileStore) -> bytes | None:
+        def read_range(disk: FileStorage) -> bytes | None:
             return disk.read_range(file, key, offset, length)
 
         data = await self.on_disk(read_range) if file in self._stored else None
@@ -398,7 +398,9 @@ class FileService:
             await attempt.wait()
             data = await self.on_disk(read_range)
         if data is None:
-            raise StoreError("this node's copy of the file is corrupt; try again later")
+            raise StorageError(
+                "this node's copy of the file is corrupt; try again later"
+            )
         return data
 
     def _request(
@@ -499,11 +501,11 @@ class FileService:
                 done = self.on_disk(lambda disk: disk.close_download(file))
         done.addErrback(self._download_failed, file)
 
-    def _read_blocks(self, effect: events.ReadBlocks, disk: FileStore) -> None:
+    def _read_blocks(self, effect: events.ReadBlocks, disk: FileStorage) -> None:
         blocks = tuple(disk.read_block(effect.file, each) for each in effect.numbers)
         self._driver.feed_from_thread(events.BlocksRead(effect, blocks))
 
-    def _write_blocks(self, effect: events.WriteBlocks, disk: FileStore) -> None:
+    def _write_blocks(self, effect: events.WriteBlocks, disk: FileStorage) -> None:
         disk.write_blocks(effect.file, effect.blocks)
         written = events.BlocksWritten(effect.file, count=len(effect.blocks))
         self._driver.feed_from_thread(written)
@@ -594,7 +596,7 @@ class FileService:
             return
         async with self._check_turn:
             with suppress(RefusedError):
-                on_disk = await self.on_disk(FileStore.locks)
+                on_disk = await self.on_disk(FileStorage.locks)
                 await self._check(dict.fromkeys(self._wanted, b"") | on_disk)
 
     async def _check(self, locks: Mapping[FileRef, bytes]) -> None:
@@ -644,7 +646,7 @@ class FileService:
             return
 
         # A start adopts every file, and switching threads costs more than the work.
-        def adopt_all(disk: FileStore) -> list[DiskFile | None]:
+        def adopt_all(disk: FileStorage) -> list[DiskFile | None]:
             return [
                 disk.adopt(file, record.lock, has_copies=bool(record.replicas))
                 for file, record in new.items()

@@ -25,7 +25,7 @@ from gossipchat.chat.model.attachments import (
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.member.net.reactor import INodeReactor
-from gossipchat.storage.files.file_store import FileDraft, FileStore
+from gossipchat.storage.files.file_storage import FileDraft, FileStorage
 from gossipchat.team.person import PersonId
 
 if TYPE_CHECKING:
@@ -57,7 +57,7 @@ class UploadHost(Protocol):
     in_thread: Callable[..., Deferred[Any]]
     decoders: DeferredSemaphore
 
-    def on_disk(self, work: Callable[[FileStore], T]) -> Deferred[T]:
+    def on_disk(self, work: Callable[[FileStorage], T]) -> Deferred[T]:
         """Run a function in the thread that owns the files."""
 
     async def end_upload(

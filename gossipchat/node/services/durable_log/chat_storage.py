@@ -19,8 +19,8 @@ from twisted.python.failure import Failure
 
 from gossipchat import __version__
 from gossipchat.base import warnings
-from gossipchat.base.errors import GossipChatError, StoreError
-from gossipchat.base.status import BackfillProgress, FilesUsage, StoreStatus
+from gossipchat.base.errors import GossipChatError, StorageError
+from gossipchat.base.status import BackfillProgress, FilesUsage, StorageStatus
 from gossipchat.base.system.data_files import DATABASE_FILE, LOG_FILE
 from gossipchat.base.types import AuthorKey, DurationHistogram, FileUsage, NodeName
 from gossipchat.base.warnings import Problem
@@ -53,11 +53,11 @@ from gossipchat.member.state_files import StateFiles
 from gossipchat.node.datadir.default_handle import default_handle
 from gossipchat.node.datadir.hosted_keys import read_hosted_keys
 from gossipchat.node.services.durable_log.chat_effects import ChatEffects
-from gossipchat.node.services.durable_log.maintenance import StoreMaintenance
+from gossipchat.node.services.durable_log.maintenance import StorageMaintenance
 from gossipchat.node.services.durable_log.transfers import TransferManager
 from gossipchat.storage.messages.broadcasts import has_messages_after
 from gossipchat.storage.messages.reader import Reader
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 from gossipchat.team.identity.handles import validate_handle
 from gossipchat.team.identity.people import People
 from gossipchat.team.sync.machine import TeamMachine
@@ -120,13 +120,13 @@ class ChatStorage:
         return self.effects.commit_durations
 
     def open(self, transport: Transport, files: StateFiles) -> Remembered:
-        """Open the database and load its state, or raise ``StoreError``."""
+        """Open the database and load its state, or raise ``StorageError``."""
         self._transport = transport
         self._reactor = transport.reactor
         self.transfers = TransferManager(transport, transport.links)
-        self.store = Store(
+        self.store = Storage(
             self._settings.data / DATABASE_FILE,
-            on_crash=partial(self._reactor.callFromThread, self._store_crashed),
+            on_crash=partial(self._reactor.callFromThread, self._storage_crashed),
         )
         self._spare = SpareMemberFile(files, self._settings.data)
         spare, _ = self._spare.open()
@@ -191,20 +191,20 @@ class ChatStorage:
     @deferred
     async def report(self) -> StorageReport:
         """Return the state of the log and the database."""
-        counts = {f"store.{name}": n for name, n in self.store.trimmer.counts.items()}
+        counts = {f"storage.{name}": n for name, n in self.store.trimmer.counts.items()}
         behind, backfill = await self._count_missing_entries()
-        store_bytes = 0
+        storage_bytes = 0
         try:
-            store_bytes = await self.read(lambda reader: reader.bytes_on_disk())
-            store_ok = self.store.ok
+            storage_bytes = await self.read(lambda reader: reader.bytes_on_disk())
+            storage_ok = self.store.ok
         except GossipChatError:
-            store_ok = False
+            storage_ok = False
         files = self.file_usage()
         return StorageReport(
             counts=counts,
             behind=behind,
             backfill=backfill,
-            store=StoreStatus(ok=store_ok, bytes=store_bytes),
+            storage=StorageStatus(ok=storage_ok, bytes=storage_bytes),
             files=FilesUsage(
                 count=files.files,
                 bytes=files.used_bytes,
@@ -282,10 +282,10 @@ class ChatStorage:
         return call_in_worker(self._reactor, self.store.write, change)
 
     async def flush(self) -> None:
-        """Wait for the queued writes, and raise ``StoreError`` if they are failing."""
+        """Wait for the queued writes, and raise ``StorageError`` if they fail."""
         await call_in_worker(self._reactor, self.store.when_written)
         if not self.store.ok:
-            raise StoreError(self.store.transactions.failure)
+            raise StorageError(self.store.transactions.failure)
 
     def _capacity_warnings(self) -> list[Problem]:
         """Return a warning for each limit on stored data that is close."""
@@ -314,16 +314,16 @@ class ChatStorage:
         stored = self.stored
         if stored.recovery_notice:
             member.warnings.add(warnings.DATA_DAMAGED.problem(stored.recovery_notice))
-        maintenance = StoreMaintenance(
+        maintenance = StorageMaintenance(
             reactor=self._reactor,
             store=self.store,
             feed=member.driver.feed,
         )
         self.store.reader.on_corruption = maintenance.report_corruption
-        store_config = self._settings.config_for("store")
-        self.store.trimmer.enforce(store_config, on_floor=self._floor_raised)
+        retention = self._settings.config_for("retention")
+        self.store.trimmer.enforce(retention, on_floor=self._floor_raised)
         add_job = member.resources.add_job
-        add_job(maintenance.trim, store_config)
+        add_job(maintenance.trim, retention)
         add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
         add_job(maintenance.limit_log, self._settings.data / LOG_FILE)
         if stored.salvage_from is not None:
@@ -343,7 +343,7 @@ class ChatStorage:
         self._member.driver.feed_from_thread(floor)
         self._reactor.callFromThread(self.on_trimmed)
 
-    def _store_crashed(self, exc: BaseException) -> None:
+    def _storage_crashed(self, exc: BaseException) -> None:
         log.failure("the database stopped working", Failure(exc))
         self._on_crash()
 
@@ -389,12 +389,12 @@ class ChatStorage:
     def _refusals(self) -> Iterator[Problem]:
         """Describe every reason why the node refuses to store or show messages."""
         if self.store.transactions.failure:
-            yield warnings.STORE_FAILING.problem(
+            yield warnings.STORAGE_FAILING.problem(
                 f"{self.store.transactions.failure}; until this is fixed, the node"
                 " cannot send or store messages"
             )
         elif self.store.transactions.corruption:
-            yield warnings.STORE_FAILING.problem(self.store.transactions.corruption)
+            yield warnings.STORAGE_FAILING.problem(self.store.transactions.corruption)
         yield from refusal_warnings(
             self._refused_authors(is_admitted=True), self._name_author
         )

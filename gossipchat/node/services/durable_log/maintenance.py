@@ -29,9 +29,9 @@ from gossipchat.member.async_utils import call_in_worker
 from gossipchat.member.net.connections import wall_ms
 from gossipchat.member.net.reactor import INodeReactor
 from gossipchat.member.peer import Event
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from gossipchat.storage.repair import salvage, salvage_arrivals, write_arrivals
-from gossipchat.storage.storage import Store
+from gossipchat.storage.storage import Storage
 
 log = Logger("gossipchat")
 
@@ -72,11 +72,11 @@ MAX_SALVAGE_ROUNDS = 5
 this many times is assumed to be unusable."""
 
 
-class StoreMaintenance(Struct):
+class StorageMaintenance(Struct):
     """The database's background jobs. Each runs until it finishes or is canceled."""
 
     reactor: INodeReactor
-    store: Store
+    store: Storage
     feed: Callable[[Event], None]
     """Passes an event to the peer."""
 
@@ -85,7 +85,7 @@ class StoreMaintenance(Struct):
         self.reactor.callFromThread(_log_corruption, corruption)
         self.reactor.callFromThread(self.feed, corruption)
 
-    async def trim(self, config: StoreConfig) -> None:
+    async def trim(self, config: RetentionConfig) -> None:
         """Periodically delete the entries that exceed ``max_age`` or ``max_bytes``."""
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:

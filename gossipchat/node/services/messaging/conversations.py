@@ -22,7 +22,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.base.errors import GossipChatError, StoreError
+from gossipchat.base.errors import GossipChatError, StorageError
 from gossipchat.base.types import AuthorKey, BoundedDict
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -307,7 +307,7 @@ class ConversationList:
 
         if bookmarks:
             # It is only a cache, so the counts need not wait for it or fail with it.
-            self._messages.write(save).addErrback(Failure.trap, StoreError)
+            self._messages.write(save).addErrback(Failure.trap, StorageError)
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationInfo:
         conversation = counted.summary.conversation

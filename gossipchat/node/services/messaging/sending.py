@@ -47,7 +47,11 @@ from gossipchat.node.services.messaging.mention_warnings import describe_missed_
 from gossipchat.node.services.messaging.messages import MessageService
 from gossipchat.node.services.messaging.rooms import RoomService
 from gossipchat.node.services.messaging.threads import PersonThreads
-from gossipchat.storage.messages.amendments import MAX_EMOJI, MAX_REACTIONS, reactions_by
+from gossipchat.storage.messages.amendments import (
+    MAX_EMOJI,
+    MAX_REACTIONS,
+    reactions_by,
+)
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import PersonId
 

@@ -6,7 +6,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.chat.model.conversation import Conversation, NotifyLevel, PublicRoom
 from gossipchat.member.async_utils import deferred
 from gossipchat.node.services.messaging.access import Access
@@ -73,7 +73,7 @@ class PersonSidebar:
         )
         key = self._preferences.bookmark_key(conversation)
         # Without this, the position is found by its order key, as on other devices.
-        with suppress(StoreError):
+        with suppress(StorageError):
             await self._messages.write(
                 partial(save_closing, key=key, n=newest, order_key=order_key)
             )

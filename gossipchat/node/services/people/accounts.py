@@ -28,7 +28,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.base.warnings import PASSWORD_EXPOSED, Problem
 from gossipchat.member.async_utils import Unsubscribe, Watchers, deferred
@@ -149,7 +149,7 @@ class Accounts:
     The sessions of the people and bots who use this node.
 
     A change takes effect as soon as it has been validated. Its Deferred fires when the
-    change is on disk, or fails with ``StoreError``. This class does not check
+    change is on disk, or fails with ``StorageError``. This class does not check
     permissions, so its callers must.
 
     Args:
@@ -159,7 +159,7 @@ class Accounts:
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
 
     Raises:
-        StoreError: The credentials file exists, but cannot be read.
+        StorageError: The credentials file exists, but cannot be read.
     """
 
     def __init__(
@@ -547,12 +547,12 @@ class Accounts:
     @deferred
     async def _try_to_save(self, *, revoking: list[str]) -> None:
         # A full disk must not lock people out of the UI that reports it.
-        with suppress(StoreError):
+        with suppress(StorageError):
             await self._revocations.save(self, revoking=revoking)
 
 
 def read_sessions(data_dir: Path) -> list[Session]:
-    """Return the sessions that a data directory holds, or raise ``StoreError``."""
+    """Return the sessions that a data directory holds, or raise ``StorageError``."""
     saved = read_file(data_dir, CREDENTIALS_FILE, _Credentials)
     return [] if saved is None else [row.session for row in saved.sessions]
 

@@ -151,7 +151,7 @@ class DoNotDisturb:
 
         Raises:
             UsageError: A value is invalid. Nothing has changed.
-            StoreError: The change is in effect, but could not be saved yet.
+            StorageError: The change is in effect, but could not be saved yet.
         """
         hours = self._choices.get(QUIET_HOURS, self._person)
         override = self._choices.get(OVERRIDE, self._person)

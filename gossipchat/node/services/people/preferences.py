@@ -2,7 +2,7 @@
 Each local person's ``Choices``, and the names under which their reading is stored.
 
 What a person has read grows with the history, so it is in the database. See
-``store.reading.read_sets``.
+``storage.reading.read_sets``.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.base.errors import GossipChatError, RefusedError, StoreError
+from gossipchat.base.errors import GossipChatError, RefusedError, StorageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.base.warnings import STATE_UNSAVED, Problem
 from gossipchat.member.async_utils import CoalescedCall, Signal, deferred
@@ -63,7 +63,7 @@ class Issuer(Protocol):
         """Stop accepting some of those credentials, and disconnect their users."""
 
     def write(self) -> Deferred[None]:
-        """Durably write the file, or fail with ``StoreError``."""
+        """Durably write the file, or fail with ``StorageError``."""
 
 
 class RevocationFeed:
@@ -162,7 +162,7 @@ class Revocations:
         """Stop retrying, and make a last attempt to write the files."""
         self._is_closed = True
         self._retry.cancel()
-        with suppress(StoreError):
+        with suppress(StorageError):
             await self._write_files()
 
     # --- Revoking and saving ----------------------------------------------------------
@@ -216,7 +216,7 @@ class Revocations:
         Wait until all changes so far are on disk.
 
         Raises:
-            StoreError: A write failed. The changes stay in effect, and the write is
+            StorageError: A write failed. The changes stay in effect, and the write is
                 repeated in the background.
         """
         async with self._flush_lock:
@@ -229,13 +229,13 @@ class Revocations:
                     await self._write_files()
             except GossipChatError as exc:
                 self._handle_failure(exc)
-                raise StoreError(self._failure) from None
+                raise StorageError(self._failure) from None
             self._failure = ""
 
     @deferred
     async def try_to_flush(self) -> None:
         """Call ``flush``, and leave it to ``warnings`` to report a failure."""
-        with suppress(StoreError):
+        with suppress(StorageError):
             await self.flush()
 
     # --- Checks -----------------------------------------------------------------------

@@ -23,7 +23,7 @@ from gossipchat.base.errors import (
     ConfirmationNeededError,
     DecodeError,
     RefusedError,
-    StoreError,
+    StorageError,
     UsageError,
 )
 from gossipchat.base.system.data_files import (
@@ -200,7 +200,7 @@ class Enrollment:
         if name is None:
             return
         # After a failure, the next start tries again.
-        with suppress(StoreError):
+        with suppress(StorageError):
             if self._chat is not None:
                 people = self._chat.people
                 with suppress(UsageError):

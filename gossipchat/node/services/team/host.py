@@ -14,7 +14,7 @@ from msgspec import Meta, Struct
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import HOSTED_KEYS_FILE
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.core.events import AddHostedDevice
@@ -139,7 +139,7 @@ class Host:
     The devices that this node of a team hosts.
 
     Raises:
-        StoreError: The file with their keys cannot be read.
+        StorageError: The file with their keys cannot be read.
     """
 
     def __init__(self, node: HostingNode) -> None:
@@ -187,7 +187,7 @@ class Host:
                 remaining = dict(self._keys)
                 del remaining[device]
                 await self._save(remaining)
-            except StoreError as exc:
+            except StorageError as exc:
                 # The next start tries again.
                 log.error("cannot erase a hosted device: {error}", error=str(exc))
 

@@ -22,7 +22,7 @@ from gossipchat.base.errors import (
     NoReachableMemberError,
     NoTeamError,
     RefusedError,
-    StoreError,
+    StorageError,
     UsageError,
 )
 from gossipchat.base.system.data_files import INVITES_FILE
@@ -114,7 +114,7 @@ class InviteManager:
         order_key: Returns the order key that this node has reached.
 
     Raises:
-        StoreError: The file of invites exists, but cannot be read.
+        StorageError: The file of invites exists, but cannot be read.
     """
 
     def __init__(
@@ -166,7 +166,7 @@ class InviteManager:
             NoReachableMemberError: No member has an address that a joining device could
                 use.
             RefusedError: This device cannot invite.
-            StoreError: The invite cannot be saved.
+            StorageError: The invite cannot be saved.
         """
         refuse_on_new_server(self._member)
         mode = admission_mode_of(self._member)
@@ -205,7 +205,7 @@ class InviteManager:
             self._add(invite)
             try:
                 await self._revocations.save(self)
-            except StoreError:
+            except StorageError:
                 self._invites.pop(invite.id, None)
                 raise
         inviter = fingerprint_of(self._member.key)

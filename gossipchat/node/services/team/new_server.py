@@ -10,7 +10,7 @@ from functools import partial
 
 from twisted.logger import Logger
 
-from gossipchat.base.errors import DecodeError, StoreError
+from gossipchat.base.errors import DecodeError, StorageError
 from gossipchat.base.system.data_files import IDENTITY_FILE, TEAM_STATE_FILE
 from gossipchat.gossip.wire.frames import (
     MAX_FIRST_FRAME_BYTES,
@@ -167,7 +167,7 @@ class NewServer:
         self.has_joined = True  # No other team may start writing meanwhile.
         try:
             await self._member.files.run(commit, self._member.settings.data, contents)
-        except StoreError as exc:
+        except StorageError as exc:
             self.has_joined = False
             log.error("cannot join the team: {error}", error=str(exc))
             return JoinDenial(reason=DenialReason.UNAVAILABLE)

@@ -20,7 +20,7 @@ from gossipchat.base.types import Address, AuthorKey, escape_invisible, split_ho
 from gossipchat.base.warnings import Problem
 from gossipchat.base.wording import shorten
 from gossipchat.gossip.membership.events import Member, TagsRequest
-from gossipchat.gossip.membership.identity import IPV6_TAG, STORE_TAG
+from gossipchat.gossip.membership.identity import IPV6_TAG, STORAGE_TAG
 from gossipchat.member.bootstrap import key_suffix
 from gossipchat.member.config.options import HostPort, parse_web_url
 from gossipchat.member.net.addresses import (
@@ -43,7 +43,7 @@ from gossipchat.team.person import PersonId
 ANNOUNCE_INTERVAL = 2.0
 """Seconds between a server's checks that its profile is up to date."""
 
-STORE_WARNING = (
+STORAGE_WARNING = (
     "it cannot store messages, probably because its disk is full; run `gossipchat"
     " status` on it"
 )
@@ -94,8 +94,8 @@ class Servers:
             profile = profiles.get(id, ServerProfile())
             member = self._member_with_key(key) if key in live else None
             reports = list(map(escape_invisible, profile.warnings))
-            if member is not None and STORE_TAG in member.tags:
-                reports.insert(0, STORE_WARNING)
+            if member is not None and STORAGE_TAG in member.tags:
+                reports.insert(0, STORAGE_WARNING)
             server = Server(
                 id=id,
                 key=key,
@@ -154,7 +154,7 @@ class Servers:
         """Warn everyone of servers that cannot store, and admins of their reports."""
         for server in self.all():
             for text in server.warnings:
-                if text != STORE_WARNING:
+                if text != STORAGE_WARNING:
                     yield warnings.SERVER_WARNING.problem(
                         text,
                         summary=f"The server {server.name} needs attention",

@@ -24,7 +24,7 @@ class TeamServices:
         enrollment: Creates, joins and leaves a team.
 
     Raises:
-        StoreError: The file of invites cannot be read.
+        StorageError: The file of invites cannot be read.
     """
 
     def __init__(

@@ -19,7 +19,7 @@ from gossipchat.base.errors import (
     ConfirmationNeededError,
     GossipChatError,
     RefusedError,
-    StoreError,
+    StorageError,
     short_repr,
 )
 from gossipchat.base.system.data_files import DISMISSED_FILE
@@ -573,7 +573,7 @@ class TeamAdmin:
         # A removal names the device's last valid entries, and this node may have their
         # only copy. If a crash lost them, no node could verify, and therefore fetch,
         # the entries before them. A failing database must not prevent a removal.
-        with suppress(StoreError):
+        with suppress(StorageError):
             await call_in_worker(self._reactor, self._store.when_written)
         request = AddStatementsRequest(
             request_id=object(), statements=tuple(statements)

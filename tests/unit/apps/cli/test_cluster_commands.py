@@ -29,13 +29,13 @@ async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
 
     fields = (
         "name refused_name id members healthy unreachable links linked"
-        " entries behind store memory warnings frontends uptime_s counts"
+        " entries behind storage memory warnings frontends uptime_s counts"
         " started_ms"
         " relayed relays relay_clients proxy team files backfill is_leaving"
     )
     assert set(status) == set(fields.split())
     assert set(status["members"]) == {"alive", "suspect", "dead", "left"}
-    assert set(status["store"]) == {"ok", "bytes"}
+    assert set(status["storage"]) == {"ok", "bytes"}
     assert (await run_on(served, "status")).lines[0].startswith("alice has been up")
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from gossipchat.apps.cli.commands import load_commands
 from gossipchat.apps.cli.group import CATALOG
-from gossipchat.base.errors import RateLimitError, RefusedError, StoreError
+from gossipchat.base.errors import RateLimitError, RefusedError, StorageError
 from tests.unit.apps.cli.builders import GOSSIPCHAT, run, run_on, start_on
 from tests.unit.frontends.conftest import ServedNode
 
@@ -26,7 +26,7 @@ async def test_refused_request_prints_the_reason_and_exits_with_status_1(
     assert refused.status == 1
     assert refused.error_line == "gossipchat: you are banned"
 
-    for error in (StoreError("the disk is full"), RateLimitError("too fast", 3600)):
+    for error in (StorageError("the disk is full"), RateLimitError("too fast", 3600)):
         served.node.next_error = error
         assert (await run_on(served, "say", "lobby", "x")).status == 1
     assert (await run_on(served, "cluster", "forget", "alice")).status == 1

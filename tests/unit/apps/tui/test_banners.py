@@ -98,7 +98,7 @@ def test_banner_shows_one_warning_at_a_time_and_each_can_be_dismissed() -> None:
 def test_status_bar_does_not_say_online_while_no_messages_get_through() -> None:
     ui = ui_with_colleagues("bob")
 
-    ui.node.warn(warnings.STORE_FAILING.problem("full"))
+    ui.node.warn(warnings.STORAGE_FAILING.problem("full"))
     set_status(ui, Status.ALIVE, "bob")
 
     assert ui.status_bar == "1 #lobby Not delivering"

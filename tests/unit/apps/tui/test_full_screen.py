@@ -7,7 +7,7 @@ from gossipchat.apps.tui.drafts import MAX_HISTORY
 from gossipchat.apps.tui.message_rows import MAX_LINES, TRUNCATED
 from gossipchat.apps.tui.notices import CAME_ONLINE, PresenceNotice
 from gossipchat.apps.tui.timeline import MAX_TIMELINE_ITEMS, PAGE_SIZE
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.chat.model.conversation import parse_room
 from gossipchat.chat.model.entries import MAX_TEXT_BYTES
 from gossipchat.gossip.membership.events import Status
@@ -133,7 +133,7 @@ def test_message_in_a_single_node_cluster_is_marked_as_not_delivered() -> None:
 
 def test_refused_message_is_reported_and_the_up_key_restores_its_text() -> None:
     ui = ScreenDriver()
-    ui.node.next_error = StoreError("the disk is full")
+    ui.node.next_error = StorageError("the disk is full")
 
     ui.type("hello")
     assert ui.body[-2:] == [

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.errors import RateLimitError
-from gossipchat.base.warnings import MEMBERS_DEAD, STORE_FAILING
+from gossipchat.base.warnings import MEMBERS_DEAD, STORAGE_FAILING
 from gossipchat.chat.model.bodies import Say
 from gossipchat.frontends.irc.commands.status import SLASH_COMMANDS
 from gossipchat.frontends.irc.connection import MAX_INPUT_BYTES
@@ -253,7 +253,7 @@ def test_delivery_warnings_reach_every_client_that_connects_while_they_last(
 ) -> None:
     node = server.node
     early = server.sign_in()
-    node.warn(STORE_FAILING.problem("the disk is full"))
+    node.warn(STORAGE_FAILING.problem("the disk is full"))
     late = server.sign_in()
 
     for lines in (early.receive(), late.welcome):

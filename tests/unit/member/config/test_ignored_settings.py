@@ -14,8 +14,8 @@ from gossipchat.tap import build_settings
         ({"no-chat": True, "irc": "none", "web": "none"}, []),
         ({"no-chat": True, "web": "tcp:80"}, ["--web has no effect with --no-chat"]),
         (
-            {"no-chat": True, "store": {"max_bytes": 2**40}},
-            ["[store] has no effect with --no-chat"],
+            {"no-chat": True, "retention": {"max_bytes": 2**40}},
+            ["[retention] has no effect with --no-chat"],
         ),
         (
             {"web": "none", "web-url": "https://example.com"},

@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.memory import MemoryCap
 from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.base.warnings import NO_RELAY
@@ -196,7 +196,7 @@ def test_status_counts_deletions_and_warns_only_if_max_bytes_leaves_no_room(
 
     (status,) = request_status(node)
 
-    assert status.counts["store.deleted.size"] == 7
+    assert status.counts["storage.deleted.size"] == 7
     assert "max_bytes" not in str(status.warnings)
 
     store.trimmer.is_limit_too_low = True
@@ -227,11 +227,11 @@ def test_status_is_still_reported_if_the_database_cannot_be_read(
 
     (status,) = request_status(node)
 
-    assert not status.store.ok
+    assert not status.storage.ok
 
 
 def test_flush_fails_while_writes_are_failing(node: FakeNode) -> None:
     node.store.transactions.failure = "the disk is full"
 
-    with pytest.raises(StoreError, match="the disk is full"):
+    with pytest.raises(StorageError, match="the disk is full"):
         result_of(Deferred.fromCoroutine(node.storage.flush()))

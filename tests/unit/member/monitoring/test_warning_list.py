@@ -65,7 +65,7 @@ def test_phone_is_never_advised_to_run_a_command() -> None:
     advice = {code: phone.advice_for(kind) for code, kind in KINDS.items()}
 
     assert not [code for code, text in advice.items() if "`" in text or "--" in text]
-    assert "hub" in advice["store_failing"]
+    assert "hub" in advice["storage_failing"]
 
 
 def test_warning_waits_for_its_delay_but_dates_from_when_it_was_found() -> None:
@@ -121,40 +121,40 @@ def test_lost_alerts_come_before_other_critical_warnings() -> None:
     harness = Harness()
     harness.problems += [
         warnings.CLOCKS_DISAGREE.problem(""),
-        warnings.STORE_FAILING.problem(""),
+        warnings.STORAGE_FAILING.problem(""),
         warnings.MESSAGES_REFUSED.problem("", rooms=("#ops",)),
     ]
 
-    assert harness.codes() == ["messages_refused", "store_failing", "clocks_disagree"]
+    assert harness.codes() == ["messages_refused", "storage_failing", "clocks_disagree"]
 
 
 def test_problem_on_an_idle_node_is_reported_without_a_client() -> None:
     harness = Harness()
     harness.advance(0)
-    harness.problems.append(warnings.STORE_FAILING.problem("full"))
+    harness.problems.append(warnings.STORAGE_FAILING.problem("full"))
 
     harness.pump([IDLE_CHECK_INTERVAL, SETTLING_TIME])
 
-    assert [each.warning.code for each in harness.changes] == ["store_failing"]
+    assert [each.warning.code for each in harness.changes] == ["storage_failing"]
 
 
 def test_changes_are_reported_without_a_client_and_leave_out_brief_problems() -> None:
     harness = Harness()
     harness.problems.append(warnings.NOT_JOINED.problem("no answer yet"))
     harness.advance(0)
-    harness.problems[:] = [warnings.STORE_FAILING.problem("full")]
+    harness.problems[:] = [warnings.STORAGE_FAILING.problem("full")]
     harness.pump([SETTLING_TIME, SETTLING_TIME, CHECK_INTERVAL])
     harness.problems.clear()
     harness.advance(CHECK_INTERVAL)
 
     reported = [(each.warning.code, each.has_ended) for each in harness.changes]
-    assert reported == [("store_failing", False), ("store_failing", True)]
+    assert reported == [("storage_failing", False), ("storage_failing", True)]
 
 
 def test_restart_of_the_node_does_not_count_as_resolving_its_warnings() -> None:
     harness = Harness()
     notices = WarningNotices()
-    harness.problems.append(warnings.STORE_FAILING.problem("full"))
+    harness.problems.append(warnings.STORAGE_FAILING.problem("full"))
     assert notices.update(harness.status(started_ms=1))
 
     harness.problems.clear()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.node.datadir.data_switch import (
     finish_switch,
     is_switch_pending,
@@ -60,7 +60,7 @@ def test_team_switch_that_fails_before_the_commit_leaves_the_files_unchanged(
     write(tmp_path, OLD)
 
     with (
-        pytest.raises(StoreError, match="No space"),
+        pytest.raises(StorageError, match="No space"),
         stage_switch(tmp_path, replaces_identity=True) as staging,
     ):
         write(staging, NEW)

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.member.config.settings import NodeSettings
 from gossipchat.node.datadir.team_files import (
     TeamFile,
@@ -37,7 +37,7 @@ def test_team_state_is_private_and_readable_despite_files_left_by_a_crash(
 def test_saving_team_state_fails_after_the_node_has_left_the_team(
     tmp_path: Path,
 ) -> None:
-    with pytest.raises(StoreError):
+    with pytest.raises(StorageError):
         TeamFile(tmp_path).save(
             TeamRevision(number=1, stored=TeamBuilder().stored("anna"))
         )
@@ -56,7 +56,7 @@ def test_unreadable_team_state_file_is_refused_and_left_unchanged(
     path.parent.mkdir()
     path.write_bytes(content)
 
-    with pytest.raises(StoreError, match=error):
+    with pytest.raises(StorageError, match=error):
         read_team(tmp_path)
     assert path.read_bytes() == content
 
@@ -87,7 +87,7 @@ def test_intact_state_that_cannot_be_read_is_from_a_newer_release(
     team = TeamBuilder()
     write_later_state(tmp_path, team.stored("anna"), **keys)
 
-    with pytest.raises(StoreError, match="written by a newer"):
+    with pytest.raises(StorageError, match="written by a newer"):
         TeamDevice(NodeSettings(data_dir=tmp_path), team.identities["anna"])
 
 
@@ -98,7 +98,7 @@ def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> 
     path = tmp_path / "team" / "state.msgpack"
     path.write_bytes(path.read_bytes().replace(b"anna", b"anne"))
 
-    with pytest.raises(StoreError, match="is corrupt"):
+    with pytest.raises(StorageError, match="is corrupt"):
         TeamDevice(NodeSettings(data_dir=tmp_path), team.identities["anna"])
 
 
@@ -142,7 +142,7 @@ def test_staged_team_file_revision_is_retried_until_a_write_succeeds(
     obstacle = tmp_path / "team" / "state.msgpack.new"
 
     obstacle.mkdir()
-    with pytest.raises(StoreError, match="cannot write"):
+    with pytest.raises(StorageError, match="cannot write"):
         file.flush()
 
     obstacle.rmdir()

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
 from gossipchat.node.services.durable_log.revocation_feed import StoredRevocationFeed
 from gossipchat.node.services.people.accounts import (
@@ -319,7 +319,7 @@ async def test_failing_disk_prevents_neither_signing_in_nor_signing_out(
 
     with capturedLogs() as events:
         token, login = await host.sign_in_browser(host.owner)
-    with pytest.raises(StoreError):
+    with pytest.raises(StorageError):
         await host.accounts.revoke(login.session)
 
     assert len(events) == 1
@@ -340,7 +340,7 @@ def test_unreadable_credentials_file_is_reported_and_left_unchanged(
     path = host.data_dir / CREDENTIALS_FILE
     path.write_text(content)
 
-    with pytest.raises(StoreError, match=advice):
+    with pytest.raises(StorageError, match=advice):
         host.restart()
 
     assert path.read_text() == content
@@ -386,7 +386,7 @@ class FailingFeed(RevocationFeed):
     is_full = True
 
     def publish(self, ids: Collection[str]) -> Deferred[None]:
-        return fail(StoreError("the disk is full")) if self.is_full else succeed(None)
+        return fail(StorageError("the disk is full")) if self.is_full else succeed(None)
 
     def end_restore(self) -> None:
         self.is_restored = False
@@ -414,5 +414,5 @@ def test_revocation_that_fails_after_closing_is_not_retried() -> None:
 
     (error,) = outcome(revocations.revoke(["invite"]))
 
-    assert isinstance(error, StoreError)
+    assert isinstance(error, StorageError)
     assert clock.getDelayedCalls() == []

@@ -23,7 +23,7 @@ from gossipchat.node.services.attachments.images import (
     ImageProcess,
     ImageProcessError,
 )
-from gossipchat.storage.files.file_store import charge_for
+from gossipchat.storage.files.file_storage import charge_for
 from testbed.attachments import (
     BLUE,
     PLACE,

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, succeed
 
-from gossipchat.base.errors import DecodeError, RefusedError, StoreError
+from gossipchat.base.errors import DecodeError, RefusedError, StorageError
 from gossipchat.base.system.data_files import INVITES_FILE
 from gossipchat.base.types import Address
 from gossipchat.gossip.membership.events import Status
@@ -188,7 +188,7 @@ def test_invite_that_cannot_be_saved_is_not_open() -> None:
     scene = Scene()
     (scene.data / f"{INVITES_FILE.name}.new").mkdir()
 
-    with pytest.raises(StoreError):
+    with pytest.raises(StorageError):
         scene.create()
 
     assert scene.invites.open_invites() == []

@@ -7,7 +7,7 @@ from unittest.mock import MagicMock
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from gossipchat.base.errors import StoreError
+from gossipchat.base.errors import StorageError
 from gossipchat.base.system.data_files import LOG_FILE
 from gossipchat.base.types import EntryId
 from gossipchat.gossip.log.feed import Segment
@@ -29,10 +29,10 @@ from gossipchat.node.services.durable_log.maintenance import (
     SALVAGE_ROUND_PAUSE,
     STEP_PAUSE,
     UPTIME_INTERVAL,
-    StoreMaintenance,
+    StorageMaintenance,
     shorten_log,
 )
-from gossipchat.storage.config import StoreConfig
+from gossipchat.storage.config import RetentionConfig
 from testbed.inline import inline_files
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
@@ -61,7 +61,7 @@ class Harness(Reactor):
         self.growth = 0
         self.trimmer = self
         store: Any = self
-        self.maintenance = StoreMaintenance(
+        self.maintenance = StorageMaintenance(
             reactor=cast(INodeReactor, self),
             store=store,
             feed=self.fed.append,
@@ -90,8 +90,8 @@ class Harness(Reactor):
 
 
 def test_retention_job_keeps_running_after_a_failure() -> None:
-    harness = Harness(StoreError(), False)
-    config = StoreConfig()
+    harness = Harness(StorageError(), False)
+    config = RetentionConfig()
     harness.start(harness.maintenance.trim(config))
 
     harness.advance(config.trim_interval)
@@ -105,14 +105,14 @@ def test_retention_job_does_not_pause_while_entries_arrive_faster_than_they_go()
     harness = Harness(True, True, True, False)
     harness.is_outpaced = True
 
-    harness.start(harness.maintenance.trim(StoreConfig()))
+    harness.start(harness.maintenance.trim(RetentionConfig()))
 
     assert harness.results == []
 
 
 def test_size_is_checked_ahead_of_time_only_after_much_has_arrived() -> None:
     harness = Harness(False, False)
-    harness.start(harness.maintenance.trim(StoreConfig(max_bytes=100 * MIB)))
+    harness.start(harness.maintenance.trim(RetentionConfig(max_bytes=100 * MIB)))
     harness.growth = MIB
     harness.pump([GROWTH_CHECK_INTERVAL] * 60)
     assert harness.results == [False]
@@ -136,7 +136,7 @@ def test_uptime_continues_from_earlier_runs_and_is_persisted() -> None:
 
 def test_retention_job_repeats_until_nothing_is_deleted_and_can_be_canceled() -> None:
     harness = Harness(True, True, False, "not before the next interval")
-    job = harness.start(harness.maintenance.trim(StoreConfig()))
+    job = harness.start(harness.maintenance.trim(RetentionConfig()))
 
     harness.pump([STEP_PAUSE] * 9)
     assert harness.results == ["not before the next interval"]
@@ -221,7 +221,7 @@ def test_running_node_counts_its_uptime_and_limits_its_log_file() -> None:
 
 
 def test_log_job_keeps_running_after_a_failure() -> None:
-    harness = Harness(StoreError(), None)
+    harness = Harness(StorageError(), None)
     harness.start(harness.maintenance.limit_log(Path()))
 
     harness.pump([LOG_CHECK_INTERVAL] * 2)
@@ -232,7 +232,7 @@ def test_log_job_keeps_running_after_a_failure() -> None:
 def test_salvage_of_arrival_times_continues_after_a_failed_write() -> None:
     no_batches = None
     rows = [("a row",)]
-    harness = Harness(no_batches, rows, StoreError(), rows, "written", None)
+    harness = Harness(no_batches, rows, StorageError(), rows, "written", None)
 
     harness.start(harness.maintenance.salvage(Path(), holds=lambda _: True))
     harness.pump([STEP_PAUSE] * 3)

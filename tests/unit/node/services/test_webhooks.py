@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import pytest
 from twisted.internet.defer import Deferred
 
-from gossipchat.base.errors import NotPersistedError, RefusedError, StoreError
+from gossipchat.base.errors import NotPersistedError, RefusedError, StorageError
 from gossipchat.base.system.data_files import WEBHOOKS_FILE
 from gossipchat.chat.model.bodies import Invitation, Kick, Notice, RoleChange
 from gossipchat.node.services.webhooks import (
@@ -158,7 +158,7 @@ def test_number_of_webhooks_on_a_node_is_limited() -> None:
 def test_webhook_that_cannot_be_saved_is_not_added() -> None:
     node = FakeNode()
 
-    with failing_disk(node), pytest.raises(StoreError):
+    with failing_disk(node), pytest.raises(StorageError):
         add(node)
 
     assert listed(node) == ()
@@ -170,7 +170,7 @@ def test_repeated_removal_fails_until_the_first_one_has_been_saved() -> None:
 
     with failing_disk(node):
         for _ in range(2):
-            with pytest.raises(StoreError):
+            with pytest.raises(StorageError):
                 remove(node, webhook)
 
     with pytest.raises(RefusedError, match="there is no webhook"):

@@ -13,19 +13,19 @@ from tests.unit.storage.builders import (
     ANN,
     BOB,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
-    open_store,
+    open_storage,
 )
 
 
-def resumed(store: BlockingStore, epoch: int = 8) -> Author:
+def resumed(store: BlockingStorage, epoch: int = 8) -> Author:
     """Restart the store, and return the writer that a node would then use."""
     return Author(ANN, epoch, resume=store.restart().local_end)
 
 
-def test_feed_is_continued_across_restarts(store: BlockingStore) -> None:
+def test_feed_is_continued_across_restarts(store: BlockingStorage) -> None:
     for epoch in range(1, 4):
         store.write("hello", by=resumed(store, epoch), is_local=True)
         store.restart()
@@ -35,7 +35,7 @@ def test_feed_is_continued_across_restarts(store: BlockingStore) -> None:
 
 
 def test_feed_is_continued_after_retention_has_deleted_all_of_it(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     old = store.write_earlier(make_entry(), is_local=True)
     assert store.trim(max_age=1)
@@ -50,7 +50,7 @@ def test_feed_is_continued_after_retention_has_deleted_all_of_it(
 
 @pytest.mark.parametrize("has_expired", [False, True])
 def test_feed_is_not_continued_after_a_month_so_that_an_old_snapshot_stops_forking_it(
-    store: BlockingStore, has_expired: bool
+    store: BlockingStorage, has_expired: bool
 ) -> None:
     day_ms = 86_400_000
     store.put_earlier(store.ann.compose([make_entry()]), days_ago=0.1, is_local=True)
@@ -61,7 +61,7 @@ def test_feed_is_not_continued_after_a_month_so_that_an_old_snapshot_stops_forki
     assert store.restart(wall_ms=WALL + 31 * day_ms).local_end is None
 
 
-def test_new_identity_does_not_continue_the_feed(store: BlockingStore) -> None:
+def test_new_identity_does_not_continue_the_feed(store: BlockingStorage) -> None:
     store.write("hello", is_local=True)
 
     author = Author(BOB, 8, resume=store.restart().local_end)
@@ -75,16 +75,16 @@ def test_restoring_files_in_place_begins_a_new_feed_even_after_more_restarts(
 ) -> None:
     data = tmp_path / "data"
     data.mkdir()
-    with open_store(data / "gossipchat.db") as store:
+    with open_storage(data / "gossipchat.db") as store:
         store.write("before the backup", is_local=True)
     backup = shutil.copytree(data, tmp_path / "backup")
-    with open_store(data / "gossipchat.db") as store:
+    with open_storage(data / "gossipchat.db") as store:
         store.write("after the backup", by=resumed(store), is_local=True)
 
     for file in backup.glob(pattern):
         shutil.copy2(file, data)
 
-    with open_store(data / "gossipchat.db") as store:
+    with open_storage(data / "gossipchat.db") as store:
         assert store.state.local_end is None
         assert store.restart().local_end is None
         batch = store.write("restored", by=resumed(store, epoch=9), is_local=True)
@@ -93,14 +93,14 @@ def test_restoring_files_in_place_begins_a_new_feed_even_after_more_restarts(
 
 
 def test_copy_of_a_running_node_begins_a_new_feed_and_the_original_does_not(
-    store: BlockingStore, tmp_path_factory: pytest.TempPathFactory
+    store: BlockingStorage, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     batch = store.write("hello", is_local=True)
     clone = shutil.copytree(
         store.path.parent, tmp_path_factory.mktemp("clone") / "data"
     )
 
-    with open_store(clone / store.path.name) as copy:
+    with open_storage(clone / store.path.name) as copy:
         assert copy.texts() == ["hello"]
         assert copy.state.local_end is None
     assert store.restart().local_end == FeedEnd.of(batch)
@@ -115,27 +115,27 @@ def test_marker_that_changes_between_all_runs_stops_causing_new_feeds(
     marker = tmp_path / "gossipchat.db.marker"
     remounted = tmp_path / "remounted"
     for epoch in range(1, 2 * MAX_ALARMS):
-        with open_store(path) as store:
+        with open_storage(path) as store:
             author = Author(ANN, epoch, resume=store.state.local_end)
             store.write("hello", by=author, is_local=True)
         remounted.touch()
         remounted.replace(marker)
 
-    with open_store(path) as store:
+    with open_storage(path) as store:
         assert len(store.state.feeds) == MAX_ALARMS
         assert store.state.local_end is not None
 
 
-def continue_elsewhere(store: BlockingStore) -> None:
+def continue_elsewhere(store: BlockingStorage) -> None:
     store.write("from a clone")
 
 
-def fork_elsewhere(store: BlockingStore) -> None:
+def fork_elsewhere(store: BlockingStorage) -> None:
     other = make_author().compose([make_entry("from a clone")])
     store.put(other.with_feed(branch_of(other.signed, 1, other.tip)))
 
 
-def move_to_a_branch(store: BlockingStore) -> None:
+def move_to_a_branch(store: BlockingStorage) -> None:
     (feed,) = store.restart().feeds.values()
     part: Segment = feed.segments[0]
     store.raw.rename(
@@ -143,22 +143,22 @@ def move_to_a_branch(store: BlockingStore) -> None:
     )
 
 
-def lose_the_last_batch(store: BlockingStore) -> None:
+def lose_the_last_batch(store: BlockingStorage) -> None:
     store.restart("DELETE FROM batches WHERE first = 2")
 
 
-def corrupt_the_last_batch(store: BlockingStore) -> None:
+def corrupt_the_last_batch(store: BlockingStorage) -> None:
     store.restart(
         "UPDATE batches"
         " SET encoded = CAST(replace(encoded, 'second', 'sekond') AS BLOB)"
     )
 
 
-def truncate_the_last_batch(store: BlockingStore) -> None:
+def truncate_the_last_batch(store: BlockingStorage) -> None:
     store.restart("UPDATE batches SET encoded = x'00' WHERE first = 2")
 
 
-def corrupt_the_file(store: BlockingStore) -> None:
+def corrupt_the_file(store: BlockingStorage) -> None:
     store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
 
@@ -175,7 +175,7 @@ def corrupt_the_file(store: BlockingStore) -> None:
     ],
 )
 def test_feed_is_abandoned_unless_it_ends_with_the_last_local_batch(
-    store: BlockingStore, change: Callable[[BlockingStore], None]
+    store: BlockingStorage, change: Callable[[BlockingStorage], None]
 ) -> None:
     store.write("first", is_local=True)
     store.write("second", is_local=True)

@@ -39,7 +39,7 @@ from tests.unit.storage.builders import (
     DUE,
     LOBBY,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     corrupt_batches,
     make_author,
     make_entry,
@@ -61,17 +61,17 @@ def erased_by(deletion: Batch, batch: Batch) -> Batch:
     return batch.erase({lock_of(key): key})
 
 
-def put_unreadable(store: BlockingStore, *batches: Batch) -> None:
+def put_unreadable(store: BlockingStorage, *batches: Batch) -> None:
     """Store batches without any messages, like a node that cannot decrypt them."""
     stored = tuple(StoredBatch(batch=batch, messages=()) for batch in batches)
     store.persist(replace(persist_request(), batches=stored))
 
 
-def stored_batches(store: BlockingStore, feed: FeedId) -> list[Batch]:
+def stored_batches(store: BlockingStorage, feed: FeedId) -> list[Batch]:
     return store.read(lambda reader: reader.batches(feed, 1, MAX_SEQ, 1 << 30))
 
 
-def is_in_files(store: BlockingStore) -> bool:
+def is_in_files(store: BlockingStorage) -> bool:
     files = store.path.parent.glob(f"{store.path.name}*")
     return any(
         SENSITIVE.encode() in without_unused_space(file, file.read_bytes())
@@ -79,7 +79,7 @@ def is_in_files(store: BlockingStore) -> bool:
     )
 
 
-def assert_is_erased_from_files(store: BlockingStore) -> None:
+def assert_is_erased_from_files(store: BlockingStorage) -> None:
     """
     Wait for erasing to finish, and check that the text is gone and the log verifies.
     """
@@ -92,7 +92,7 @@ def assert_is_erased_from_files(store: BlockingStore) -> None:
 
 @pytest.mark.full
 def test_deletion_erases_the_name_of_a_file_without_a_caption_from_the_index(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     file = Attachment(size=1, digest=bytes(32), key=bytes(32), name=SENSITIVE)
@@ -107,7 +107,7 @@ def test_deletion_erases_the_name_of_a_file_without_a_caption_from_the_index(
 
 
 def test_deletion_erases_text_edits_and_search_terms_from_every_file(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     long_text = f"**{SENSITIVE}** 密码 " * 900
@@ -128,7 +128,7 @@ def test_deletion_erases_text_edits_and_search_terms_from_every_file(
 
 
 def test_node_that_cannot_decrypt_erases_the_message_and_its_edits(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
@@ -145,7 +145,7 @@ def test_node_that_cannot_decrypt_erases_the_message_and_its_edits(
 @pytest.mark.promise("erasure")
 @pytest.mark.parametrize("is_same_write", [False, True])
 def test_body_that_arrives_after_its_deletion_is_never_written(
-    store: BlockingStore, is_same_write: bool
+    store: BlockingStorage, is_same_write: bool
 ) -> None:
     ann = Sender()
     earlier = ann.send("earlier")
@@ -170,7 +170,7 @@ def test_body_that_arrives_after_its_deletion_is_never_written(
 
 
 def test_deletion_is_remembered_after_it_expires_and_the_database_is_rebuilt(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     message = Sender().send(SENSITIVE)
     long_ago = Sender(make_author(epoch=8), wall_ms=WALL - 10**9)
@@ -185,7 +185,7 @@ def test_deletion_is_remembered_after_it_expires_and_the_database_is_rebuilt(
 
 
 def test_held_reply_is_shown_as_soon_as_its_deleted_parent_has_a_placeholder(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Backfill goes newest first, so this is the usual order of these three entries."""
     ann, bob = Sender(), Sender(make_author(BOB), wall_ms=WALL + 1000)
@@ -203,7 +203,7 @@ def test_held_reply_is_shown_as_soon_as_its_deleted_parent_has_a_placeholder(
 
 
 def test_deleting_a_held_reply_erases_it_and_releases_the_replies_to_it(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann, bob = Sender(), Sender(make_author(BOB), wall_ms=WALL + 1000)
     reply = bob.send(Say(text=SENSITIVE, reply_to=last_of(ann.send("missing"))))
@@ -218,7 +218,7 @@ def test_deleting_a_held_reply_erases_it_and_releases_the_replies_to_it(
 
 
 def test_node_that_missed_a_deletion_learns_of_it_from_an_erased_edit(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
@@ -233,7 +233,7 @@ def test_node_that_missed_a_deletion_learns_of_it_from_an_erased_edit(
 
 @pytest.mark.parametrize("is_redaction_first", [False, True])
 def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
-    store: BlockingStore, is_redaction_first: bool
+    store: BlockingStorage, is_redaction_first: bool
 ) -> None:
     ann = Sender()
     message = ann.send(Emote(text=SENSITIVE))
@@ -254,7 +254,7 @@ def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
     assert read_message(store.reader, last_of(reaction).id) is None
 
 
-def test_withheld_message_is_erased_before_it_is_shown(store: BlockingStore) -> None:
+def test_withheld_message_is_erased_before_it_is_shown(store: BlockingStorage) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
     store.persist(persist_request_with(message, is_withheld=True))
@@ -266,7 +266,7 @@ def test_withheld_message_is_erased_before_it_is_shown(store: BlockingStore) -> 
 
 
 def test_deleted_body_is_erased_from_a_batch_that_has_moved_to_a_branch(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     store.put(ann.send("trunk"))
@@ -285,7 +285,7 @@ def test_deleted_body_is_erased_from_a_batch_that_has_moved_to_a_branch(
 
 
 def test_repaired_batch_does_not_bring_a_deleted_body_back(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
@@ -303,7 +303,7 @@ def test_repaired_batch_does_not_bring_a_deleted_body_back(
 
 @pytest.mark.promise("erasure")
 def test_erasing_many_batches_continues_in_the_background_after_a_restart(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
@@ -317,7 +317,7 @@ def test_erasing_many_batches_continues_in_the_background_after_a_restart(
     assert store.fetch_value("SELECT count(*) FROM edits") == 0
 
 
-def test_only_the_author_can_erase_a_message(store: BlockingStore) -> None:
+def test_only_the_author_can_erase_a_message(store: BlockingStorage) -> None:
     message = Sender().send(SENSITIVE)
     target = last_of(message)
     bob = make_author(BOB)
@@ -332,7 +332,7 @@ def test_only_the_author_can_erase_a_message(store: BlockingStore) -> None:
 
 
 def test_deletion_does_not_erase_a_message_with_the_same_id_in_another_branch(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     original = Sender()
     twin = Sender(wall_ms=WALL + 7).send("the clone's message")
@@ -355,7 +355,7 @@ def test_topic_change_in_an_erasable_entry_has_no_effect() -> None:
 
 
 def test_corrupt_batch_that_awaits_erasure_is_reported_again_after_a_restart(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Nothing else would read the batch, so its deleted message would stay."""
     sender = Sender()

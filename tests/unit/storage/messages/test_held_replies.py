@@ -13,7 +13,7 @@ from gossipchat.storage.writing.message_writer import MAX_ENTRIES_PER_STEP
 from tests.unit.storage.builders import (
     BOB,
     DUE,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
     persist_request_with,
@@ -36,7 +36,7 @@ def thread(length: int) -> list[Batch]:
     return batches
 
 
-def reveal_all(store: BlockingStore, *, ends_reply_wait: bool = False) -> None:
+def reveal_all(store: BlockingStorage, *, ends_reply_wait: bool = False) -> None:
     request = Reveal(wall_ms=DUE, ends_reply_wait=ends_reply_wait)
     while True:
         revealed: Revealed = store.execute(request)
@@ -45,7 +45,7 @@ def reveal_all(store: BlockingStore, *, ends_reply_wait: bool = False) -> None:
             return
 
 
-def shown(store: BlockingStore) -> str:
+def shown(store: BlockingStorage) -> str:
     """Return the texts in order of arrival, with ``*`` for the ``gap`` flag."""
     return " ".join(message.text + "*" * message.gap for message in store.messages())
 
@@ -53,7 +53,7 @@ def shown(store: BlockingStore) -> str:
 @pytest.mark.parametrize("is_one_write", [False, True])
 @pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
 def test_thread_is_shown_in_order_however_it_arrives(
-    store: BlockingStore, order: tuple[int, ...], is_one_write: bool
+    store: BlockingStorage, order: tuple[int, ...], is_one_write: bool
 ) -> None:
     batches = thread(3)
     if is_one_write:
@@ -67,7 +67,7 @@ def test_thread_is_shown_in_order_however_it_arrives(
     assert shown(store) == "0 1 2"
 
 
-def test_held_reply_survives_a_restart(store: BlockingStore) -> None:
+def test_held_reply_survives_a_restart(store: BlockingStorage) -> None:
     question, answer = thread(2)
     assert store.put(answer).held == {1}
 
@@ -81,7 +81,7 @@ def test_held_reply_survives_a_restart(store: BlockingStore) -> None:
 
 
 def test_only_the_first_of_a_chain_of_held_replies_gets_the_gap_flag_on_timeout(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The replies arrive newest first, and are too many to release in one step."""
     length = MAX_ENTRIES_PER_STEP + 10
@@ -93,7 +93,7 @@ def test_only_the_first_of_a_chain_of_held_replies_gets_the_gap_flag_on_timeout(
 
 
 def test_reply_waits_for_a_parent_that_is_stored_but_not_yet_visible(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     question, answer = thread(2)
     store.persist(persist_request_with(question, is_withheld=True))
@@ -106,7 +106,7 @@ def test_reply_waits_for_a_parent_that_is_stored_but_not_yet_visible(
 
 
 def test_reply_treats_a_parent_in_another_conversation_as_missing(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Otherwise the flag would reveal that an unreadable message exists."""
     question = store.write("question")

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import StoreError, UsageError
+from gossipchat.base.errors import StorageError, UsageError
 from gossipchat.base.types import EntryId, Reference, RoomName, SortPosition, batched
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.attachments import Attachment
@@ -50,7 +50,7 @@ from tests.unit.storage.builders import (
     BOB_ID,
     LOBBY,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
     persist_request_with,
@@ -79,7 +79,7 @@ FIRST_ID = EntryId(*make_author().feed, 1)
     ids=lambda body: body.kind,
 )
 def test_stored_message_round_trips_with_all_of_its_fields(
-    store: BlockingStore, body: SendableBody
+    store: BlockingStorage, body: SendableBody
 ) -> None:
     entry = make_entry(body=body, room=DIRECT.id, account="ab", token="t")
     batch = make_author(epoch=2**64 - 1).compose([entry])
@@ -105,17 +105,17 @@ def test_stored_message_round_trips_with_all_of_its_fields(
     ],
 )
 def test_corrupt_row_is_reported_as_corruption(
-    store: BlockingStore, damage: str
+    store: BlockingStorage, damage: str
 ) -> None:
     store.write("hello")
     store.restart(damage)
 
-    with pytest.raises(StoreError, match="is corrupt"):
+    with pytest.raises(StorageError, match="is corrupt"):
         store.read(lambda reader: read_messages(reader, None, since=0, limit=1))
 
 
 def test_queries_for_one_person_exclude_other_peoples_conversations(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     The excluded messages do not count toward the page's limit, and their IDs cannot be
@@ -140,7 +140,7 @@ def test_queries_for_one_person_exclude_other_peoples_conversations(
 
 
 def test_message_is_late_if_it_sorts_before_a_shown_one_whatever_its_time(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write(make_entry("shown", order_key=50))
     store.restart()
@@ -160,7 +160,7 @@ def test_message_is_late_if_it_sorts_before_a_shown_one_whatever_its_time(
 @pytest.mark.parametrize("wrong_ms", [-(10**9), 5, 25, 35, 55, 10**9])
 @pytest.mark.parametrize("position", [1, 2, 4, 5])
 def test_date_divides_the_history_in_one_place_despite_a_wrong_clock_and_key_jumps(
-    store: BlockingStore, wrong_ms: int, position: int
+    store: BlockingStorage, wrong_ms: int, position: int
 ) -> None:
     offsets = [0, 10, 20, 40, 50, 60]
     texts = list(map(str, offsets))
@@ -186,7 +186,7 @@ def test_date_divides_the_history_in_one_place_despite_a_wrong_clock_and_key_jum
 
 
 def test_history_can_be_queried_between_two_message_ids_or_timestamps(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Both bounds are exclusive, and the limit applies from either end."""
     times = [WALL + 10 * number for number in range(6)]
@@ -211,7 +211,7 @@ def test_history_can_be_queried_between_two_message_ids_or_timestamps(
 
 @pytest.fixture(params=range(3))
 def all_messages(
-    store: BlockingStore, request: pytest.FixtureRequest
+    store: BlockingStorage, request: pytest.FixtureRequest
 ) -> list[ChatMessage]:
     """Store a few hundred messages across authors, epochs and rooms, with many ties."""
     pick = Random(request.param).choice
@@ -235,7 +235,7 @@ def all_messages(
 
 @pytest.mark.full
 def test_pages_by_arrival_number_are_slices_of_all_messages(
-    store: BlockingStore, all_messages: list[ChatMessage]
+    store: BlockingStorage, all_messages: list[ChatMessage]
 ) -> None:
     """
     A page starts after ``since``, or holds the latest messages if ``since`` is None.
@@ -258,7 +258,7 @@ def test_pages_by_arrival_number_are_slices_of_all_messages(
 
 @pytest.mark.full
 def test_history_pages_are_slices_of_the_display_order(
-    store: BlockingStore, all_messages: list[ChatMessage]
+    store: BlockingStorage, all_messages: list[ChatMessage]
 ) -> None:
     """Pages neither overlap nor skip messages, even if many have the same time."""
     messages = [message for message in all_messages if message.conversation == LOBBY]
@@ -278,7 +278,7 @@ def test_history_pages_are_slices_of_the_display_order(
 
 
 def test_history_cursor_works_even_if_its_message_is_not_stored(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Retention can delete the message that a client uses as its paging cursor."""
     batches = [store.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 4)]
@@ -297,7 +297,7 @@ def test_history_cursor_works_even_if_its_message_is_not_stored(
 
 
 def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     batches = [store.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 8)]
     store.put(batches[0], *batches[2:5], batches[6])
@@ -316,19 +316,19 @@ def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
     assert gaps_in(store.reader, messages, None, 5, [ended_earlier]) == [ended_earlier]
 
 
-def test_failing_query_reports_its_error_to_the_caller(store: BlockingStore) -> None:
+def test_failing_query_reports_its_error_to_the_caller(store: BlockingStorage) -> None:
     with pytest.raises(UsageError, match="not found"):
         store.read(
             lambda reader: read_history(reader, LOBBY, None, FIRST_ID, 5, False, None)
         )
-    with pytest.raises(StoreError, match="division"):
+    with pytest.raises(StorageError, match="division"):
         store.read(lambda reader: 1 // 0)
-    with pytest.raises(StoreError, match="is not writable"):
+    with pytest.raises(StorageError, match="is not writable"):
         store.fetch_value("DELETE FROM entries")
 
 
 def test_non_message_entry_uses_up_an_arrival_number_but_has_no_database_row(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write(Entry(1, 1, "open", b"\x80"), "hi")
 
@@ -337,7 +337,7 @@ def test_non_message_entry_uses_up_an_arrival_number_but_has_no_database_row(
 
 
 def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     for room, kind, text, wall_ms in [
         (LOBBY.id, "topic", "new", 9),
@@ -359,14 +359,14 @@ def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
 
 
 def test_batch_of_maximum_length_is_found_by_its_last_entry(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     _, batch, _ = (store.write(*["hi"] * length) for length in (4, 256, 2))
     assert store.reader.batches(batch.feed, 260, 260, 10**9) == [batch]
 
 
 def test_idempotency_token_finds_the_first_local_message_that_used_it(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     The lookup covers all of this node's epochs, but ignores other people's tokens.
@@ -389,7 +389,7 @@ def test_idempotency_token_finds_the_first_local_message_that_used_it(
     assert store.reader.find_by_token(other_account, "t1") is None
 
 
-def test_disk_usage_includes_the_wal(store: BlockingStore) -> None:
+def test_disk_usage_includes_the_wal(store: BlockingStorage) -> None:
     store.put(make_author().compose([make_entry("x" * 8000)] * 16))
 
     assert store.reader.bytes_on_disk() > store.path.stat().st_size + 16 * 8000
@@ -410,7 +410,7 @@ def amendment(kind: str, text: str, delay_ms: int, account: str = "") -> Entry:
 
 @pytest.mark.parametrize("order", list(permutations(range(3))))
 def test_latest_edit_wins_regardless_of_arrival_order(
-    store: BlockingStore, order: list[int]
+    store: BlockingStorage, order: list[int]
 ) -> None:
     entries = (
         make_entry("one"),
@@ -423,7 +423,7 @@ def test_latest_edit_wins_regardless_of_arrival_order(
     assert (message.text, message.edited) == ("three", True)
 
 
-def test_edit_replaces_the_formatting_and_mentions_too(store: BlockingStore) -> None:
+def test_edit_replaces_the_formatting_and_mentions_too(store: BlockingStorage) -> None:
     mention = bodies.Say(text="@bob **look**", mentions={"bob": BOB_ID})
     store.write(make_entry(body=mention), amendment("edit", "never mind", 1))
 
@@ -434,7 +434,7 @@ def test_edit_replaces_the_formatting_and_mentions_too(store: BlockingStore) -> 
 
 
 def test_edits_and_deletions_from_another_account_node_or_room_are_ignored(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write("mine")
     before = store.message(FIRST_ID)
@@ -449,7 +449,7 @@ def test_edits_and_deletions_from_another_account_node_or_room_are_ignored(
     assert store.message(FIRST_ID) == before
 
 
-def test_outsider_cannot_react_to_a_direct_message(store: BlockingStore) -> None:
+def test_outsider_cannot_react_to_a_direct_message(store: BlockingStorage) -> None:
     """The outsider can send a reaction only within a conversation of their own."""
     outsider = person_id(make_author(BOB).feed.author, AccountId("ab"))
     elsewhere = DirectConversation.between(ANN_ID, outsider)
@@ -467,7 +467,7 @@ def test_outsider_cannot_react_to_a_direct_message(store: BlockingStore) -> None
 
 @pytest.mark.parametrize("removal_kind", ["redact", "hide"])
 def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
-    store: BlockingStore, removal_kind: str
+    store: BlockingStorage, removal_kind: str
 ) -> None:
     """
     Old text stays hidden even if the original message is not on the page.
@@ -499,7 +499,7 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
 
 
 def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write("hello", amendment("react", "+", 1))
     store.write(
@@ -514,7 +514,7 @@ def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
 
 @pytest.mark.full
 def test_number_of_edits_and_reactions_loaded_per_message_is_limited(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Without a limit, a malicious member could make a page take seconds to load."""
     ann = make_author(ANN)
@@ -552,7 +552,7 @@ SEARCH_CASES = [  # The text, queries that match it, and queries that do not.
 
 
 def test_search_gives_the_same_results_before_and_after_indexing(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The cases cover several scripts, and terms that look like FTS5 operators."""
     store.write(*(text for text, _, _ in SEARCH_CASES))
@@ -564,7 +564,7 @@ def test_search_gives_the_same_results_before_and_after_indexing(
 
 
 def test_search_of_unindexed_messages_forgets_those_of_earlier_searches(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """They go through a temporary table, which must not grow with every search."""
     store.write("apple")
@@ -579,7 +579,7 @@ def test_search_of_unindexed_messages_forgets_those_of_earlier_searches(
 
 
 def test_search_finds_a_file_by_name_even_after_its_caption_is_edited(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     file = Attachment(size=1, digest=bytes(32), key=bytes(32), name="Q3_büdget.xlsx")
     store.write(make_entry(body=bodies.Say(text="draft", attachment=file)))
@@ -593,7 +593,7 @@ def test_search_finds_a_file_by_name_even_after_its_caption_is_edited(
 
 @pytest.mark.full
 def test_search_returns_the_newest_matches_in_chronological_order(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     for start in range(0, 3 * INDEX_STEP, 250):
         store.write(
@@ -611,7 +611,7 @@ def test_search_returns_the_newest_matches_in_chronological_order(
 
 @pytest.mark.full
 def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The newest messages arrive first, and one old shard has a recent message too."""
     bob = make_author(BOB)
@@ -639,7 +639,9 @@ def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
         store.wait_for_index()
 
 
-def test_search_looks_past_matches_that_have_been_edited(store: BlockingStore) -> None:
+def test_search_looks_past_matches_that_have_been_edited(
+    store: BlockingStorage,
+) -> None:
     store.write(*(make_entry(f"old {seq}", order_key=seq) for seq in range(1, 11)))
     for seq in range(3, 11):
         store.write(make_entry("new", kind="edit", target=FIRST_ID._replace(seq=seq)))
@@ -649,7 +651,7 @@ def test_search_looks_past_matches_that_have_been_edited(store: BlockingStore) -
 
 @pytest.mark.full
 def test_search_is_refused_instead_of_cut_short_after_too_many_edited_matches(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     editor = make_author(epoch=8)
     store.write(make_entry("old and unedited", order_key=1))
@@ -667,7 +669,7 @@ def test_search_is_refused_instead_of_cut_short_after_too_many_edited_matches(
 
 
 def test_search_matches_the_current_text_of_edited_and_redacted_messages(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     redact = make_entry("", kind="redact", target=FIRST_ID._replace(seq=2))
     store.write("old apple", "old pear", amendment("edit", "new apple", 1), redact)
@@ -678,7 +680,7 @@ def test_search_matches_the_current_text_of_edited_and_redacted_messages(
 
 @pytest.mark.parametrize("words", ["", "  ", "!?", '"', "w " * 33])
 def test_search_with_no_words_or_too_many_is_rejected(
-    store: BlockingStore, words: str
+    store: BlockingStorage, words: str
 ) -> None:
     with pytest.raises(UsageError):
         store.search(words)
@@ -686,7 +688,7 @@ def test_search_with_no_words_or_too_many_is_rejected(
 
 @pytest.mark.full
 def test_text_of_messages_beyond_the_size_limit_of_a_page_is_omitted(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     text = "word 🙂" + "x" * 8000
     author = make_author()
@@ -712,7 +714,7 @@ def test_text_of_messages_beyond_the_size_limit_of_a_page_is_omitted(
     assert read_messages(store.reader, None, since=0, limit=1)[0].text == text
 
 
-def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStore) -> None:
+def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStorage) -> None:
     batch = make_author().compose([make_entry("x" * 8000, kind="topic")])
     store.persist(persist_request_with(batch))
 
@@ -721,7 +723,9 @@ def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStore) -> N
     assert summary.topic == "x" * MAX_LISTED_TOPIC_CHARACTERS
 
 
-def test_pinned_messages_are_limited_to_those_pinned_last(store: BlockingStore) -> None:
+def test_pinned_messages_are_limited_to_those_pinned_last(
+    store: BlockingStorage,
+) -> None:
     store.write(*(make_entry(str(seq), order_key=seq) for seq in (1, 2, 3)))
     for order_key, seq in enumerate((2, 3, 1), start=10):
         target = Reference(store.ann.feed.entry(seq), order_key=seq)
@@ -733,7 +737,7 @@ def test_pinned_messages_are_limited_to_those_pinned_last(store: BlockingStore) 
     assert [message.text for message in pinned] == ["1", "3"]
 
 
-def test_search_with_a_limit_of_zero_finds_nothing(store: BlockingStore) -> None:
+def test_search_with_a_limit_of_zero_finds_nothing(store: BlockingStorage) -> None:
     store.write("word")
     store.wait_for_index()
 

@@ -13,7 +13,7 @@ from gossipchat.storage.reading.unread import (
     count_unread,
     with_bookmark,
 )
-from tests.unit.storage.builders import BOB_ID, LOBBY, BlockingStore, call_and_wait
+from tests.unit.storage.builders import BOB_ID, LOBBY, BlockingStorage, call_and_wait
 
 IN_LOBBY = UnreadQuery(person=BOB_ID, conversation=LOBBY)
 ANYWHERE = UnreadQuery(person=BOB_ID, conversation=LOBBY, within=None)
@@ -23,11 +23,11 @@ def key_of(query: UnreadQuery) -> BookmarkKey:
     return BookmarkKey(query.person, query.conversation.id)
 
 
-def query_of(store: BlockingStore, query: UnreadQuery) -> UnreadQuery:
+def query_of(store: BlockingStorage, query: UnreadQuery) -> UnreadQuery:
     return with_bookmark(store.reader, query, key_of(query))
 
 
-def count(store: BlockingStore, query: UnreadQuery = IN_LOBBY) -> Unread:
+def count(store: BlockingStorage, query: UnreadQuery = IN_LOBBY) -> Unread:
     newest = last_arrival(store.reader, query.conversation)
     unread = count_unread(store.reader, query_of(store, query), newest)
     bookmark = unread.query.bookmark
@@ -36,7 +36,7 @@ def count(store: BlockingStore, query: UnreadQuery = IN_LOBBY) -> Unread:
     return unread
 
 
-def mark_read(store: BlockingStore, arrivals: Ranges) -> None:
+def mark_read(store: BlockingStorage, arrivals: Ranges) -> None:
     ranges = ranges_covering(store.reader, query_of(store, ANYWHERE), arrivals)
     add = partial(read_sets.add_ranges, key=key_of(ANYWHERE), ranges=ranges)
     call_and_wait(store.raw.write, add)

@@ -28,11 +28,11 @@ from tests.unit.storage.builders import (
     BOB,
     BOB_ID,
     LOBBY,
-    BlockingStore,
+    BlockingStorage,
     call_and_wait,
     make_author,
     make_entry,
-    open_store,
+    open_storage,
 )
 from tests.unit.storage.reading.builders import count, mark_read
 
@@ -45,7 +45,7 @@ class Devices:
     Bob's laptop, on which he reads, and his phone, which is told what he has read.
     """
 
-    def __init__(self, laptop: BlockingStore, phone: BlockingStore) -> None:
+    def __init__(self, laptop: BlockingStorage, phone: BlockingStorage) -> None:
         self.laptop = laptop
         self.phone = phone
         link = partial(read_sets.set_devices, person=BOB_ID, devices=PHONE)
@@ -67,8 +67,8 @@ class Devices:
 
 
 @pytest.fixture
-def devices(store: BlockingStore, tmp_path: Path) -> Iterator[Devices]:
-    with open_store(tmp_path / "phone.db") as phone:
+def devices(store: BlockingStorage, tmp_path: Path) -> Iterator[Devices]:
+    with open_storage(tmp_path / "phone.db") as phone:
         yield Devices(store, phone)
 
 
@@ -155,7 +155,7 @@ def test_devices_agree_on_any_set_of_messages_and_filling_the_gaps_joins_the_ran
 
 @pytest.mark.full
 def test_counting_does_no_more_work_after_many_messages_and_threads_have_been_read(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     Bob follows every thread, and has left an early message and an early reply unread.

@@ -27,7 +27,7 @@ from tests.unit.storage.builders import (
     BOB_ID,
     LOBBY,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     make_author,
     make_entry,
 )
@@ -41,7 +41,7 @@ MENTION = Say(text="@bob look", mentions={"bob": BOB_ID})
 
 
 def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write(
         make_entry(body=MENTION),
@@ -63,14 +63,16 @@ def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted
     assert unread.mentions == (3,)
 
 
-def test_every_unread_direct_message_counts_as_a_mention(store: BlockingStore) -> None:
+def test_every_unread_direct_message_counts_as_a_mention(
+    store: BlockingStorage,
+) -> None:
     direct = DirectConversation.between(ANN_ID, BOB_ID)
     store.write(make_entry(room=direct.id))
 
     assert count(store, replace(QUERY, conversation=direct)).mentions == (1,)
 
 
-def write_two_threads(store: BlockingStore) -> list[Reference]:
+def write_two_threads(store: BlockingStorage) -> list[Reference]:
     """Let Ann reply in a thread of Bob's and in her own, and return the replies."""
     firsts = [store.write("first", by=make_author(BOB)), store.write("first")]
     replies = []
@@ -81,7 +83,7 @@ def write_two_threads(store: BlockingStore) -> list[Reference]:
 
 
 def test_unread_replies_are_only_those_in_threads_that_the_person_follows(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     write_two_threads(store)
     query = query_of(store, replace(QUERY, within=Level.REPLIES))
@@ -92,7 +94,7 @@ def test_unread_replies_are_only_those_in_threads_that_the_person_follows(
 
 
 def test_reply_that_is_marked_as_unread_counts_only_in_its_own_thread(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     replies = write_two_threads(store)
     reply = store.message(replies[0].id)
@@ -105,7 +107,7 @@ def test_reply_that_is_marked_as_unread_counts_only_in_its_own_thread(
 
 
 def test_unread_mention_is_counted_however_many_messages_follow_it(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write(make_entry(body=MENTION), *["chatter"] * (2 * MAX_COUNT))
 
@@ -116,7 +118,7 @@ def test_unread_mention_is_counted_however_many_messages_follow_it(
 
 
 def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidden(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write(*["hello"] * (MAX_COUNT + 1))
     count(store, QUERY)
@@ -131,7 +133,7 @@ def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidde
 
 @pytest.mark.full
 def test_incremental_unread_count_does_not_examine_muted_messages_again(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The work is measured in instructions of SQLite's virtual machine."""
     store.write("unread")
@@ -153,7 +155,7 @@ def test_incremental_unread_count_does_not_examine_muted_messages_again(
     assert 10 * resumed_steps < len(steps)
 
 
-def random_entry(rng: Random, store: BlockingStore) -> Entry:
+def random_entry(rng: Random, store: BlockingStorage) -> Entry:
     """Build a message, or an amendment of one of the entries written so far."""
     seq = store.ann.next_seq
     earlier = rng.randint(1, seq)
@@ -177,7 +179,7 @@ def random_entry(rng: Random, store: BlockingStore) -> Entry:
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
-    store: BlockingStore, seed: int
+    store: BlockingStorage, seed: int
 ) -> None:
     """An edit or a removal can arrive before the message that it applies to."""
     rng = Random(seed)
@@ -217,7 +219,7 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_updated_unread_count_equals_a_full_count(
-    store: BlockingStore, seed: int
+    store: BlockingStorage, seed: int
 ) -> None:
     rng = Random(seed)
     store.write(*[make_entry(order_key=1)] * [1, MAX_COUNT - 5][seed % 2])
@@ -235,7 +237,7 @@ def test_updated_unread_count_equals_a_full_count(
 
 
 def test_updating_an_unread_count_examines_only_the_new_messages(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write(*["earlier"] * MAX_COUNT)
     previous = count(store, QUERY)
@@ -252,7 +254,7 @@ def test_updating_an_unread_count_examines_only_the_new_messages(
 
 @pytest.mark.full
 def test_finding_the_first_unread_message_does_not_examine_the_others(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The work is measured in instructions of SQLite's virtual machine."""
     steps: list[None] = []

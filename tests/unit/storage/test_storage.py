@@ -12,8 +12,8 @@ from threading import Event
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.base.errors import DecodeError, StoreError
-from gossipchat.base.system.database_errors import to_store_error
+from gossipchat.base.errors import DecodeError, StorageError
+from gossipchat.base.system.database_errors import to_storage_error
 from gossipchat.base.types import EntryId
 from gossipchat.chat.core.events import JudgeActions, News, Persist, Persisted, Revealed
 from gossipchat.chat.model.bodies import Say
@@ -21,7 +21,7 @@ from gossipchat.gossip.effects import Rename
 from gossipchat.gossip.log.feed import Segment
 from gossipchat.storage.messages.amendments import read_message
 from gossipchat.storage.messages.conversations import summarize_conversations
-from gossipchat.storage.storage import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Store
+from gossipchat.storage.storage import MAX_IDLE_BACKLOG, MAX_QUEUED_JOBS, Storage
 from gossipchat.storage.writing import revisions
 from gossipchat.storage.writing.batch_writer import write_batches
 from gossipchat.storage.writing.tables import LogTables
@@ -32,7 +32,7 @@ from tests.unit.storage.builders import (
     DUE,
     TIMEOUT,
     WALL,
-    BlockingStore,
+    BlockingStorage,
     call_and_wait,
     make_author,
     make_entry,
@@ -42,20 +42,20 @@ from tests.unit.storage.builders import (
 )
 
 
-def next_request(store: BlockingStore, *, is_local: bool = True) -> Persist:
+def next_request(store: BlockingStorage, *, is_local: bool = True) -> Persist:
     """Build a request to persist Ann's next message."""
     return persist_request(store.ann.compose([make_entry()]), is_local=is_local)
 
 
 @contextmanager
-def writer_blocked(store: BlockingStore) -> Iterator[None]:
+def writer_blocked(store: BlockingStorage) -> Iterator[None]:
     """
     Block the writer thread, so that the jobs queued meanwhile share a transaction.
     """
     blocked = Event()
     released = Event()
 
-    def block(result: StoreError | None) -> None:
+    def block(result: StorageError | None) -> None:
         blocked.set()
         released.wait(TIMEOUT)
 
@@ -77,7 +77,7 @@ def without_news(result: object) -> Persisted:
 
 
 def test_batches_are_numbered_in_arrival_order_and_stored_once(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """A duplicate batch still consumes arrival numbers, whichever request it is in."""
     batches = [store.ann.compose([make_entry(str(index))] * 2) for index in range(4)]
@@ -100,26 +100,26 @@ def test_batches_are_numbered_in_arrival_order_and_stored_once(
 
 
 def test_batch_that_overlaps_different_stored_batches_is_rejected(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """This happens if a cloned author forks its feed and the caller has not noticed."""
     store.write("1")
     store.write("2")
     clone = make_author()
 
-    with pytest.raises(StoreError, match="another branch"):
+    with pytest.raises(StorageError, match="another branch"):
         store.write("x", "y", "z", by=clone)
 
     assert store.texts() == ["1", "2"]
 
 
 def test_local_batch_is_rejected_if_its_predecessor_was_not_stored(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     store.write("1", is_local=True)
     lost = store.ann.compose([make_entry("lost")])
 
-    with pytest.raises(StoreError, match="previous message"):
+    with pytest.raises(StorageError, match="previous message"):
         store.write("2", is_local=True)
 
     store.ann.roll_back(lost)
@@ -127,7 +127,9 @@ def test_local_batch_is_rejected_if_its_predecessor_was_not_stored(
     assert store.texts() == ["1", "retried"]
 
 
-def test_queued_requests_are_committed_in_one_transaction(store: BlockingStore) -> None:
+def test_queued_requests_are_committed_in_one_transaction(
+    store: BlockingStorage,
+) -> None:
     visible_counts: SimpleQueue[int] = SimpleQueue()
 
     with writer_blocked(store):
@@ -140,18 +142,18 @@ def test_queued_requests_are_committed_in_one_transaction(store: BlockingStore) 
 
 
 def test_metadata_writes_are_rejected_when_the_write_queue_is_full(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     With a hung disk, membership changes would otherwise exhaust the node's memory.
     """
-    results: list[StoreError | None] = []
+    results: list[StorageError | None] = []
 
     with writer_blocked(store):
         for _ in range(MAX_QUEUED_JOBS + 5):
             store.raw.remember((), results.append)
 
-        assert [type(result) for result in results] == [StoreError] * 5
+        assert [type(result) for result in results] == [StorageError] * 5
 
 
 @pytest.mark.parametrize(
@@ -159,7 +161,7 @@ def test_metadata_writes_are_rejected_when_the_write_queue_is_full(
     [{"wall_ms": 2**63}, {"body": Say(text="\udcff")}, {"sender": None}],
 )
 def test_invalid_request_does_not_fail_others_in_the_same_transaction(
-    store: BlockingStore, invalid_field: dict[str, object]
+    store: BlockingStorage, invalid_field: dict[str, object]
 ) -> None:
     bobs_batch = make_author(BOB).compose([make_entry()])
     requests = [
@@ -176,14 +178,14 @@ def test_invalid_request_does_not_fail_others_in_the_same_transaction(
 
     first, invalid, second = results
     assert without_news(first) == Persisted(number=1, first_n=1)
-    assert isinstance(invalid, StoreError)
+    assert isinstance(invalid, StorageError)
     assert without_news(second) == Persisted(number=1, first_n=2)
     assert store.raw.ok
 
 
 @pytest.mark.full
 def test_store_recovers_from_a_locked_database_and_retries_a_failed_feed_rename(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The caller never repeats a rename, so the store has to retry it."""
     batch = store.write("0", by=make_author(BOB))
@@ -193,7 +195,7 @@ def test_store_recovers_from_a_locked_database_and_retries_a_failed_feed_rename(
     with closing(sqlite3.connect(store.path)) as other_program:
         other_program.execute("BEGIN IMMEDIATE")
         store.raw.rename(rename)
-        with pytest.raises(StoreError, match="locked by another program"):
+        with pytest.raises(StorageError, match="locked by another program"):
             store.write("1", by=make_author(), is_local=True)
         assert not store.raw.ok
 
@@ -203,7 +205,7 @@ def test_store_recovers_from_a_locked_database_and_retries_a_failed_feed_rename(
 
 
 def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     results: list[object] = []
     for index in range(200):
@@ -217,7 +219,7 @@ def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
     # The final checkpoint has removed the WAL.
     assert not Path(f"{store.path}-wal").exists()
     for late_call in (store.put, store.remember, lambda: store.search("word")):
-        with pytest.raises(StoreError, match="closed"):
+        with pytest.raises(StorageError, match="closed"):
             late_call()
     assert not store.raw.ok
 
@@ -225,17 +227,17 @@ def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
 @pytest.mark.promise("disks")
 @pytest.mark.parametrize("file_name", ["chat.db", "chat.db-wal"])
 def test_writes_fail_while_the_database_or_wal_is_missing(
-    store: BlockingStore, file_name: str
+    store: BlockingStorage, file_name: str
 ) -> None:
     """Writes to a deleted file would succeed, and then be lost when the node exits."""
     original = store.path.with_name(file_name)
     moved = original.rename(store.path.with_name("elsewhere"))
 
-    with pytest.raises(StoreError, match="deleted or moved"):
+    with pytest.raises(StorageError, match="deleted or moved"):
         store.write("while missing")
     assert "deleted or moved" in store.raw.transactions.failure
     # A failing query is also attributed to the missing file.
-    with pytest.raises(StoreError, match="deleted or moved"):
+    with pytest.raises(StorageError, match="deleted or moved"):
         store.fetch_value("SELECT * FROM no_such_table")
 
     moved.rename(original)
@@ -256,34 +258,36 @@ def test_error_from_the_operating_system_is_explained(
 ) -> None:
     exc = OSError(number, os.strerror(number))
 
-    assert message in str(to_store_error(exc, tmp_path / "chat.db"))
+    assert message in str(to_storage_error(exc, tmp_path / "chat.db"))
 
 
 def test_io_error_is_not_blamed_on_a_full_disk_if_the_free_space_is_unknown(
     tmp_path: Path,
 ) -> None:
-    error = to_store_error(sqlite_error(sqlite3.SQLITE_IOERR), tmp_path / "gone" / "db")
+    error = to_storage_error(
+        sqlite_error(sqlite3.SQLITE_IOERR), tmp_path / "gone" / "db"
+    )
 
     assert "is failing" in str(error)
 
 
-def test_failed_step_of_retention_reports_its_error(store: BlockingStore) -> None:
+def test_failed_step_of_retention_reports_its_error(store: BlockingStorage) -> None:
     store.path.rename(store.path.with_name("elsewhere"))
 
-    with pytest.raises(StoreError, match="deleted or moved"):
+    with pytest.raises(StorageError, match="deleted or moved"):
         call_and_wait(store.raw.trimmer.trim, WALL)
 
 
-def fail_a_write(store: BlockingStore, code: int) -> None:
+def fail_a_write(store: BlockingStorage, code: int) -> None:
     def fail(database: sqlite3.Connection) -> None:
         raise sqlite_error(code)
 
-    with pytest.raises(StoreError):
+    with pytest.raises(StorageError):
         call_and_wait(store.raw.write, fail)
 
 
 def test_corruption_found_by_a_write_causes_a_rebuild_at_the_next_startup(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     fail_a_write(store, sqlite3.SQLITE_CORRUPT)
 
@@ -292,12 +296,12 @@ def test_corruption_found_by_a_write_causes_a_rebuild_at_the_next_startup(
 
 
 def test_unreadable_row_found_by_a_write_causes_a_rebuild_at_the_next_startup(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     def read_row(database: sqlite3.Connection) -> None:
         raise DecodeError("actions.message", 1, "a valid message")
 
-    with pytest.raises(StoreError, match=r"actions\.message"):
+    with pytest.raises(StorageError, match=r"actions\.message"):
         call_and_wait(store.raw.write, read_row)
 
     assert "restart the node" in store.raw.transactions.corruption
@@ -305,7 +309,7 @@ def test_unreadable_row_found_by_a_write_causes_a_rebuild_at_the_next_startup(
 
 
 def test_nothing_is_written_after_an_io_error_until_the_wal_has_been_emptied(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """The WAL may have a hole, and another program's snapshot prevents emptying it."""
     store.write("before")
@@ -317,7 +321,7 @@ def test_nothing_is_written_after_an_io_error_until_the_wal_has_been_emptied(
         other_program.execute("BEGIN")
         other_program.execute("SELECT * FROM entries").fetchall()
         fail_a_write(store, sqlite3.SQLITE_IOERR)
-        with pytest.raises(StoreError, match="locked by another program"):
+        with pytest.raises(StorageError, match="locked by another program"):
             store.write("refused", by=make_author(BOB))
     store.write("after")
 
@@ -325,7 +329,7 @@ def test_nothing_is_written_after_an_io_error_until_the_wal_has_been_emptied(
 
 
 def test_error_in_background_work_is_reported_and_the_writer_keeps_running(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """Another program takes the lock between a write and the indexing of its texts."""
     call_and_wait(
@@ -349,7 +353,7 @@ def test_error_in_background_work_is_reported_and_the_writer_keeps_running(
 
 @pytest.mark.full
 def test_store_notices_that_the_disk_has_recovered_without_anything_to_write(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     states: SimpleQueue[bool] = SimpleQueue()
 
@@ -380,7 +384,7 @@ def test_judging_a_corrupt_action_fails_with_the_name_of_its_column() -> None:
 
 
 @pytest.mark.full
-def test_wal_is_checkpointed_during_continuous_writes(store: BlockingStore) -> None:
+def test_wal_is_checkpointed_during_continuous_writes(store: BlockingStorage) -> None:
     texts = ["x" * 8000] * 16
     for _ in range(240):
         store.write(*texts)
@@ -396,7 +400,7 @@ def test_crash_of_a_store_thread_is_reported(tmp_path: Path, thread: str) -> Non
     After an unreported crash, callers would wait forever on a healthy-looking node.
     """
     crashes: SimpleQueue[BaseException] = SimpleQueue()
-    store = Store(tmp_path / "chat.db", on_crash=crashes.put)
+    store = Storage(tmp_path / "chat.db", on_crash=crashes.put)
     store.open()
 
     def broken_callback(result: object) -> None:
@@ -413,7 +417,7 @@ def test_crash_of_a_store_thread_is_reported(tmp_path: Path, thread: str) -> Non
 
 
 def test_withheld_message_is_revealed_once_with_a_new_arrival_number(
-    store: BlockingStore,
+    store: BlockingStorage,
 ) -> None:
     """
     Until it is revealed, the message is replicated but creates no room.

@@ -7,8 +7,9 @@ loss of the database::
     files/UPLOADER/DIGEST-SIZE-LOCK.ROLE
     files/drafts/RANDOM
 
-Everything here blocks. The methods of ``FileStore`` must all be called from one thread,
-except where noted. A ``FileDraft`` can be used from any thread, one call at a time.
+Everything here blocks. The methods of ``FileStorage`` must all be called from one
+thread, except where noted. A ``FileDraft`` can be used from any thread, one call at a
+time.
 """
 
 import errno
@@ -27,7 +28,7 @@ from pathlib import Path
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.system.platforms import (
     allow_long_paths,
     free_bytes,
@@ -144,7 +145,7 @@ class FileDraft:
     """
     An upload that is being encrypted to a temporary file.
 
-    Create one with ``FileStore.new_draft``.
+    Create one with ``FileStorage.new_draft``.
 
     Attributes:
         key: The file's key.
@@ -163,11 +164,11 @@ class FileDraft:
         self._offset = 0
 
     def write(self, plaintext: bytes) -> None:
-        """Append to the file, or raise ``StoreError``."""
+        """Append to the file, or raise ``StorageError``."""
         self._append(self._encryptor.update(plaintext))
 
     def finish(self) -> FileRef:
-        """Complete and sync the file, or raise ``StoreError``."""
+        """Complete and sync the file, or raise ``StorageError``."""
         rest, file = self._encryptor.finish()
         self._append(rest)
         with _explaining_errors(self.path.parent):
@@ -188,14 +189,14 @@ class FileDraft:
         self._offset += len(data)
 
 
-class FileStore:
+class FileStorage:
     """
     Store encrypted attachments in a directory, and evict them to stay in a quota.
 
     Call ``load`` first and ``close`` last.
 
     Methods raise ``RefusedError`` if there is not enough space for a file, and
-    ``StoreError`` if the disk fails.
+    ``StorageError`` if the disk fails.
 
     Args:
         directory: The directory, which is created with the first file.
@@ -504,7 +505,7 @@ class FileStore:
         of the two is then deleted.
         """
         other = self.get(stored.file)
-        with suppress(OSError, StoreError):
+        with suppress(OSError, StorageError):
             if other is not None and stored.role is not FileRole.PERSISTENT:
                 self._path_of(stored).unlink()
                 return
@@ -693,11 +694,11 @@ def _explaining_errors(directory: Path) -> Iterator[None]:
         yield
     except OSError as exc:
         if exc.errno in (errno.ENOSPC, errno.EDQUOT):
-            raise StoreError(
+            raise StorageError(
                 f"the disk that holds {directory} is too full for this file; free some"
                 " space and try again"
             ) from exc
-        raise StoreError(f"cannot use {directory}: {exc.strerror or exc}") from exc
+        raise StorageError(f"cannot use {directory}: {exc.strerror or exc}") from exc
 
 
 def _mib(size: int) -> str:

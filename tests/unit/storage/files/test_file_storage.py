@@ -11,17 +11,17 @@ from random import Random
 
 import pytest
 
-from gossipchat.base.errors import RefusedError, StoreError
+from gossipchat.base.errors import RefusedError, StorageError
 from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files.config import FilesConfig
 from gossipchat.chat.files.format import FileEncryptor
 from gossipchat.chat.files.reference import CHUNK_BYTES, FileRef
 from gossipchat.member.monitoring.status import file_warnings
-from gossipchat.storage.files.file_store import (
+from gossipchat.storage.files.file_storage import (
     MIN_CHARGE,
     DiskFile,
     FileRole,
-    FileStore,
+    FileStorage,
     SpacePurpose,
 )
 
@@ -33,7 +33,7 @@ SLOTS = 20
 
 
 class Disk:
-    """A test wrapper around a ``FileStore`` that records which files are evicted."""
+    """A test wrapper around a ``FileStorage`` that records which files are evicted."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -41,9 +41,9 @@ class Disk:
         self._numbers = count()
         self.store = self._open(min_free_bytes=0)
 
-    def _open(self, min_free_bytes: int) -> FileStore:
+    def _open(self, min_free_bytes: int) -> FileStorage:
         config = FilesConfig(SLOTS * MIN_CHARGE, min_free_bytes)
-        store = FileStore(self.directory, config, LOCAL, self.evicted.append)
+        store = FileStorage(self.directory, config, LOCAL, self.evicted.append)
         store.load()
         return store
 
@@ -237,7 +237,7 @@ def test_files_are_refused_if_free_space_is_below_the_minimum(disk: Disk) -> Non
     with pytest.raises(RefusedError, match="kept free for messages"):
         disk.upload()
     disk.store.open_download(file, LOCK, SpacePurpose.REPLICA)
-    with pytest.raises(StoreError, match="too full"):
+    with pytest.raises(StorageError, match="too full"):
         disk.store.write_blocks(file, blocks)
 
     assert disk.counts() == {ANNA: 2}
@@ -301,7 +301,7 @@ def test_unusable_directory_is_reported_with_its_path(disk: Disk) -> None:
     disk.receive(ANNA)
     (disk.directory / BERT.hex()).touch()
 
-    with pytest.raises(StoreError, match=r"cannot use .*files"):
+    with pytest.raises(StorageError, match=r"cannot use .*files"):
         disk.receive(BERT)
 
 
