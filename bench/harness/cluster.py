@@ -1,5 +1,6 @@
 """Start a cluster of real processes and record what each member reports, and when."""
 
+import os
 import secrets
 import selectors
 import time
@@ -20,8 +21,10 @@ from bench.harness.connections import (
 )
 from bench.harness.labs import open_lab
 from bench.harness.members import CONNECT_INTERVAL, Member
+from bench.harness.missing import describe_missing
 from bench.harness.progress import ProgressCallback, ignore_progress
 from bench.harness.systems import Access, System
+from bench.harness.usage import available_memory
 from gossipchat.gossip.wire.keyring import format_key
 from testbed.lab.namespaces import NamespaceLab
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
@@ -40,6 +43,9 @@ on the same CPUs."""
 
 POLL_INTERVAL = 0.1
 """Maximum seconds between two checks of a condition."""
+
+RECENT_SECONDS = 30.0
+"""Seconds of status changes that tell a stuck cluster from one that is flapping."""
 
 
 class StatusChange(NamedTuple):
@@ -216,6 +222,18 @@ class ProcessCluster:
             for member in self.members
         )
 
+    def describe_divergence(self, members: Sequence[Member]) -> str:
+        """Say which members are missing from which lists, and how busy the host is."""
+        views = {name: self.views[name] for name in self._connections}
+        missing = describe_missing([member.name for member in members], views)
+        changes = self.changes_since(time.monotonic() - RECENT_SECONDS)
+        load, _, _ = os.getloadavg()
+        return (
+            f"{missing}; {len(changes)} status changes in the last"
+            f" {RECENT_SECONDS:g} s; the host has a load of {load:.0f} and"
+            f" {available_memory() / 1e9:.1f} GB of memory available"
+        )
+
     def count_with_status(self, observer: Member, status: str) -> int:
         """Return the number of other members that a member lists with a status."""
         return self._status_counts[observer.name][status]
@@ -284,7 +302,8 @@ class ProcessCluster:
             if not self.watch(timeout, until=has_converged):
                 raise RuntimeError(
                     f"{self.system.name}: the first {len(running)} members had not"
-                    f" converged after {timeout:.0f} s"
+                    f" converged after {timeout:.0f} s:"
+                    f" {self.describe_divergence(running)}"
                 )
         self.startup_time = time.monotonic() - started_at
 

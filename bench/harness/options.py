@@ -19,10 +19,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from bench.harness.loopback import should_use_loopback
-from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, System
+from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, WITHOUT_CHAT, System
 from testbed.network.config import NetworkConfig
 
 T = TypeVar("T")
+
+NO_CHAT_SUFFIX = ":no-chat"
+"""Follows the path of a checkout whose members run without chat."""
 
 
 # --- Value parsers, for argparse's `type` argument ------------------------------------
@@ -80,8 +83,9 @@ def system_or_checkout(systems: Sequence[System]) -> Callable[[str], System]:
     def parse(text: str) -> System:
         if text in by_name:
             return by_name[text]
-        if Path(text, ".venv", "bin").is_dir():
-            return System.from_checkout(Path(text))
+        path = text.removesuffix(NO_CHAT_SUFFIX) if WITHOUT_CHAT in systems else text
+        if Path(path, ".venv", "bin").is_dir():
+            return System.from_checkout(Path(path), has_chat=path == text)
         expected = " or ".join([*by_name, "a gossipchat checkout with a .venv"])
         raise ArgumentTypeError(f"{text!r} is not {expected}")
 
@@ -163,11 +167,12 @@ def add_systems(
         others: The systems that the benchmark supports in addition to gossipchat.
         allow_only: Whether to add ``--only`` as well, which selects a single system.
     """
+    checkout = f"CHECKOUT[{NO_CHAT_SUFFIX}]" if WITHOUT_CHAT in others else "CHECKOUT"
     parser.add_argument(
         "--with",
         dest="compare_with",
         type=system_or_checkout(others),
-        metavar="|".join([*(system.name for system in others), "CHECKOUT"]),
+        metavar="|".join([*(system.name for system in others), checkout]),
         action="append",
         default=[],
         help="also measure this system or another gossipchat checkout (repeatable)",

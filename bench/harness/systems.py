@@ -32,13 +32,15 @@ class System:
     access: Access = Access.OPEN
 
     @classmethod
-    def from_checkout(cls, checkout: Path) -> "System":
+    def from_checkout(cls, checkout: Path, *, has_chat: bool = True) -> "System":
         """Describe the version of gossipchat in another checkout with a ``.venv``."""
         checkout = checkout.absolute()
+        variant = GOSSIPCHAT if has_chat else WITHOUT_CHAT
         return cls(
-            name=f"gossipchat {git_revision(checkout) or checkout.name}",
+            name=f"{variant.name} {git_revision(checkout) or checkout.name}",
             bin_dir=checkout / ".venv" / "bin",
             checkout=checkout,
+            has_chat=has_chat,
         )
 
     @property

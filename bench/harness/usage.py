@@ -71,6 +71,13 @@ def resident_bytes(pid: int) -> int:
     return int(pages) * os.sysconf("SC_PAGE_SIZE")
 
 
+def available_memory() -> int:
+    """Return the bytes that the host can still give to processes without swapping."""
+    text = Path("/proc/meminfo").read_text(encoding="ascii")
+    row = next(line for line in text.splitlines() if line.startswith("MemAvailable:"))
+    return int(row.split()[1]) * 1024
+
+
 def _interface_counters(pid: int) -> list[int]:
     """Return the interface's row of ``/proc/net/dev``."""
     text = Path(f"/proc/{pid}/net/dev").read_text(encoding="ascii")

@@ -6,6 +6,7 @@ once and then goes through all ``PHASES``. Only partitions are repeated. For
 repeated measurements of other faults in smaller clusters, see ``crash_detection``.
 """
 
+import itertools
 import json
 import os
 import statistics
@@ -35,11 +36,15 @@ from bench.real.crash_detection import measure_fault
 from testbed.network.config import NetworkConfig
 from testbed.simulator.experiments import choose_sides
 
+Sides = Sequence[Sequence[Member]]
+
 DEFAULT_SIZES = [16, 64]
 
-DEFAULT_PARTITIONS = 3
+DEFAULT_PARTITIONS = 5
 
 LOOPBACK_PHASES = ("idle", "messages", "kill")
+
+MESSAGE_PHASES = frozenset({"messages", "partition-messages"})
 
 BATCH_SIZE = 10
 """Number of members that start at the same time. Every member handles every join on the
@@ -71,6 +76,9 @@ SHORT_PARTITIONS = (3, 6, 12)
 SHORT_PARTITION_RUNS = 2
 """Number of partitions of each of those lengths."""
 
+SENDERS_PER_SIDE = 4
+"""Number of members on each side of a partition that send one message."""
+
 SENDER_COUNT = 2
 MESSAGE_RATE = 1.0
 """Messages per second. Every member handles every message on the same few CPUs, so a
@@ -97,6 +105,8 @@ METRICS = {
     "detection_cpu": ("CPU time per member to detect it (ms)", ".0f"),
     "partition_healed": ("All members list each other after it ends (s)", ".2f"),
     "heal_cpu": ("CPU time per member to recover (ms)", ".0f"),
+    "partition_delivered": ("Both sides' messages are everywhere after it (s)", ".2f"),
+    "delivery_cpu": ("CPU time per member to recover and deliver them (ms)", ".0f"),
     "healed_after_3": ("Recovery from a partition of 3 s (s)", ".2f"),
     "heal_cpu_after_3": ("CPU time per member for it (ms)", ".0f"),
     "healed_after_6": ("Recovery from a partition of 6 s (s)", ".2f"),
@@ -120,8 +130,9 @@ or restart include loading the program. Serf and kinship run without encryption.
 gossipchat's links always use TLS, but its packets are encrypted only with a key or in
 a team.
 Idle figures are means, and traffic includes all headers but no ARP. Figures for
-partitions are medians, and the other faults were injected once. Unless its length is
-given, a partition ends when all members have detected it, or after
+partitions are medians, and the other faults were injected once. Messages are sent
+during partitions of their own, so that recovery is the same work for every system.
+Unless its length is given, a partition ends when all members have detected it, or after
 {MAX_PARTITION_DURATION:g} s. The other measurements time out after {TIMEOUT:g} s.
 """
 
@@ -191,7 +202,7 @@ def run(args: Namespace) -> None:
                     args.first_seed,
                     gradual=args.gradual,
                     partitions=args.partitions,
-                    has_listeners="messages" in phases,
+                    has_listeners=not MESSAGE_PHASES.isdisjoint(phases),
                 )
                 is_ours = system.is_gossipchat and not system.is_other_checkout
                 with_baseline = is_ours and size in args.unconnected
@@ -266,6 +277,7 @@ class Trial:
         self._problems = result.problems
         self._idle_time = idle_time
         self._rng = Random(seed)
+        self._message_numbers = itertools.count()
 
     def run(
         self,
@@ -364,19 +376,73 @@ class Trial:
         reconnect()
 
     def measure_partitions(self) -> None:
-        """Split the cluster into halves repeatedly, choosing new sides each time."""
-        has_healed = self._measure_partition()
-        for _ in range(self._partitions - 1):
-            healed_at = time.monotonic()
-            self._settle("partition")
-            if has_healed:
-                self._count_all_deaths_since(healed_at)
-            has_healed = self._measure_partition()
+        """Time the detection of partitions, and the recovery from them."""
+        self._repeat_partition("partition", self._measure_recovery)
 
-    def _measure_partition(self) -> bool:
-        """Time the detection of a partition and the recovery. Return if it healed."""
+    def measure_partition_messages(self) -> None:
+        """Time how long the messages of both sides take to arrive after partitions."""
+        system = self._cluster.system
+        if system.has_chat and system.recovers_messages:
+            self._repeat_partition("partition-messages", self._measure_delivery)
+
+    def _repeat_partition(self, phase: str, measure: Callable[[Sides], None]) -> None:
+        """Make a measurement repeatedly, with new halves of the cluster each time."""
         cluster = self._cluster
-        left, right = choose_sides(self._rng, cluster.members, "half")
+        for _ in range(self._partitions):
+            sides = choose_sides(self._rng, cluster.members, "half")
+            started_at = time.monotonic()
+            measure(sides)
+            self._count_deaths_within(sides, started_at)
+            ended_at = time.monotonic()
+            has_healed = cluster.is_converged()
+            self._settle(phase)
+            if has_healed:
+                self._count_all_deaths_since(ended_at)
+
+    def _measure_recovery(self, sides: Sides) -> None:
+        cluster = self._cluster
+        cpu_at_start = _mean_cpu_ms(cluster.members)
+        detected = self._partition_until_detected(sides)
+        cpu_when_detected = _mean_cpu_ms(cluster.members)
+        healed, heal_cpu = self._end_partition(until=cluster.is_converged)
+
+        self._result.add_sample("partition_detected", detected)
+        self._result.add_sample("detection_cpu", cpu_when_detected - cpu_at_start)
+        self._result.add_sample("partition_healed", healed)
+        self._result.add_sample("heal_cpu", heal_cpu)
+
+    def _measure_delivery(self, sides: Sides) -> None:
+        cluster = self._cluster
+        self._partition_until_detected(sides)
+        cluster.deliveries.clear()
+        texts = set()
+        expected_before_heal = 0
+        for side in sides:
+            for sender in side[:SENDERS_PER_SIDE]:
+                number = next(self._message_numbers)
+                text = f"message {number} during a partition"
+                cluster.send_message(sender, number, text)
+                texts.add(text)
+                expected_before_heal += len(side)
+
+        def has_delivered(count: int) -> bool:
+            # The condition is checked after every event, so most checks must be cheap.
+            if len(cluster.deliveries) < count:
+                return False
+            pairs = {(each.receiver, each.text) for each in cluster.deliveries}
+            return sum(text in texts for _, text in pairs) >= count
+
+        if not cluster.watch(TIMEOUT, partial(has_delivered, expected_before_heal)):
+            self._problems.append("did not deliver every message on its sender's side")
+        expected = len(texts) * cluster.size
+        delivered, cpu = self._end_partition(until=partial(has_delivered, expected))
+        self._result.add_sample("partition_delivered", delivered)
+        self._result.add_sample("delivery_cpu", cpu)
+
+    def _partition_until_detected(self, sides: Sides) -> float:
+        """Start a partition, and return the seconds until all members detect it."""
+        cluster = self._cluster
+        left, right = sides
 
         def is_detected() -> bool:
             # Counting is much cheaper than looking at every pair of members.
@@ -389,19 +455,8 @@ class Trial:
                 right, left, "dead"
             )
 
-        cpu_at_start = _mean_cpu_ms(cluster.members)
         cluster.packet_filter.partition([ip_addresses(left), ip_addresses(right)])
-        started_at = time.monotonic()
-        detected = self._time_until(is_detected, started_at, MAX_PARTITION_DURATION)
-        cpu_when_detected = _mean_cpu_ms(cluster.members)
-        healed, heal_cpu = self._end_partition()
-
-        self._result.add_sample("partition_detected", detected)
-        self._result.add_sample("detection_cpu", cpu_when_detected - cpu_at_start)
-        self._result.add_sample("partition_healed", healed)
-        self._result.add_sample("heal_cpu", heal_cpu)
-        self._count_deaths_within((left, right), started_at)
-        return isfinite(healed)
+        return self._time_until(is_detected, time.monotonic(), MAX_PARTITION_DURATION)
 
     def measure_short_partitions(self) -> None:
         """Split the cluster into halves for a few seconds at a time."""
@@ -411,7 +466,7 @@ class Trial:
             cluster.packet_filter.partition([ip_addresses(side) for side in sides])
             started_at = time.monotonic()
             cluster.watch(seconds)
-            healed, heal_cpu = self._end_partition()
+            healed, heal_cpu = self._end_partition(until=cluster.is_converged)
             self._result.add_sample(f"healed_after_{seconds}", healed)
             self._result.add_sample(f"heal_cpu_after_{seconds}", heal_cpu)
             # TCP can hold back an accusation for as long again as the partition lasted.
@@ -419,17 +474,15 @@ class Trial:
             self._settle("short-partition")
             self._count_deaths_within(sides, started_at)
 
-    def _end_partition(self) -> tuple[float, float]:
+    def _end_partition(self, until: Callable[[], bool]) -> tuple[float, float]:
         """Return the seconds that recovery takes, and its CPU time per member in ms."""
         cluster = self._cluster
         cpu_before = _mean_cpu_ms(cluster.members)
         cluster.packet_filter.clear()
-        seconds = self._time_until(cluster.is_converged, time.monotonic(), TIMEOUT)
+        seconds = self._time_until(until, time.monotonic(), TIMEOUT)
         return seconds, _mean_cpu_ms(cluster.members) - cpu_before
 
-    def _count_deaths_within(
-        self, sides: Sequence[Sequence[Member]], start: float
-    ) -> None:
+    def _count_deaths_within(self, sides: Sides, start: float) -> None:
         # Late reports about the other side are not false, so count within each side.
         for side in sides:
             names = {member.name for member in side}
@@ -449,7 +502,10 @@ class Trial:
             if self._is_quiet(cluster.members) and cluster.is_converged():
                 return
         if not cluster.is_converged():
-            raise RuntimeError(f"the cluster had not converged after {TIMEOUT:g} s")
+            raise RuntimeError(
+                f"the cluster had not converged after {TIMEOUT:g} s:"
+                f" {cluster.describe_divergence(cluster.members)}"
+            )
         self._problems.append(f'was still gossiping at the start of the step "{phase}"')
 
     def _wait_until_quiet(self, members: Sequence[Member]) -> None:
@@ -501,6 +557,7 @@ PHASES = {
     "kill": Trial.measure_kill,
     "vanish": Trial.measure_vanish,
     "partition": Trial.measure_partitions,
+    "partition-messages": Trial.measure_partition_messages,
     "short-partition": Trial.measure_short_partitions,
 }
 """The measurements after the start. Those that may break a cluster come last."""

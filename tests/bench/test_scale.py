@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from argparse import ArgumentTypeError
 from collections.abc import Sequence
 from dataclasses import asdict
 from math import inf
@@ -14,8 +15,10 @@ import pytest
 from bench import scale
 from bench.harness.cluster import ProcessCluster
 from bench.harness.members import Member
+from bench.harness.missing import describe_missing
+from bench.harness.options import system_or_checkout
 from bench.harness.results import save_results
-from bench.harness.systems import GOSSIPCHAT, REPOSITORY_ROOT, System
+from bench.harness.systems import GOSSIPCHAT, REPOSITORY_ROOT, WITHOUT_CHAT, System
 from bench.real.scale import ScaleResult, Trial, format_report
 from bench.simulated.scale import METRICS, summarize
 from testbed.network.config import NetworkConfig
@@ -39,6 +42,38 @@ def test_scale_report_marks_the_best_system_and_shows_timeouts_and_failed_runs()
     assert "| All members detect a killed process (s) | - | 7.00 |" in lines
     assert "- With 64 members, gossipchat did not start" in lines
     assert not any("bytes/s" in line for line in lines)
+
+
+def test_other_checkout_runs_without_chat_only_where_this_one_can(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / ".venv" / "bin").mkdir(parents=True)
+    parse = system_or_checkout([WITHOUT_CHAT])
+
+    with_chat = parse(str(tmp_path))
+    without_chat = parse(f"{tmp_path}:no-chat")
+
+    assert with_chat.has_chat
+    assert not without_chat.has_chat
+    assert with_chat.checkout == without_chat.checkout == tmp_path
+    assert with_chat.name != without_chat.name
+    with pytest.raises(ArgumentTypeError):
+        system_or_checkout([GOSSIPCHAT])(f"{tmp_path}:no-chat")
+
+
+def test_description_of_missing_members_names_the_worst_cases_and_stays_short() -> None:
+    names = [f"n{number}" for number in range(500)]
+    views = {name: dict.fromkeys(names, "alive") | {"n7": "dead"} for name in names}
+    views["n8"] = {}
+    del views["n9"]
+
+    description = describe_missing(names, views)
+
+    assert "no response from n9;" in description
+    assert "499 unknown, 497 dead" in description
+    assert "n7 is missing at n0, n1, n2 and 495 more" in description
+    assert "n8 lacks n0 (unknown), n1 (unknown), n2 (unknown) and 496" in description
+    assert len(description) < 400
 
 
 @pytest.mark.full
