@@ -5,10 +5,7 @@ Work is measured in executed lines of Python, which is the same on every machine
 that is linear in the size would make the departure of half of a cluster quadratic.
 """
 
-import sys
 from collections.abc import Callable
-from types import FrameType
-from typing import Any
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -29,6 +26,7 @@ from gossipchat.gossip.wire.memberlist import (
 )
 from gossipchat.gossip.wire.serf import encode_tags
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from tests.line_counts import count_lines
 
 SMALL_SIZE = 70
 LARGE_SIZE = 700
@@ -57,26 +55,6 @@ def alive(number: int, incarnation: int = 1) -> Alive:
 
 def packet(*messages: Message) -> events.PacketReceived:
     return events.PacketReceived(alive(0).address, messages)
-
-
-def count_lines(action: Callable[[], object]) -> int:
-    """Return the number of lines that an action executes in the gossipchat package."""
-    lines = 0
-
-    def trace(frame: FrameType, event: str, argument: Any) -> Any:
-        nonlocal lines
-        if not frame.f_globals.get("__name__", "").startswith("gossipchat."):
-            return None
-        lines += event == "line"
-        return trace
-
-    previous = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        action()
-    finally:
-        sys.settrace(previous)
-    return lines
 
 
 def measure_life_cycle(size: int) -> dict[str, int]:

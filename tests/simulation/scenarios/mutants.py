@@ -481,14 +481,14 @@ class AlwaysWarns(DeliveryHealth):
         return [
             Blockage(
                 peer=key,
-                name=contact.member.name,
+                name=standing.member.name,
                 is_incoming=True,
                 is_outgoing=True,
                 seconds=WARNING_DELAY,
                 can_store=True,
                 fault=replication.LinkFault.UNKNOWN,
             )
-            for key, contact in self._contacts.items()
+            for key, standing in self._standings.items()
         ]
 
 

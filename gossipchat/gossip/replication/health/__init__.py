@@ -8,7 +8,7 @@ the time, and repeats its answer until they arrive, so both report the same bloc
 
 - ``asking`` has one member confirm our entries.
 - ``answering`` waits for the entries that one member has asked about.
-- ``monitor`` runs both for every member, decides whose turn it is, and reports.
+- ``monitor`` decides whose turn it is, runs both until they are idle, and reports.
 
 docs/explanation/replication.md says when a node must warn and when it must not. In
 between, either answer is right, so such cases need no code.

@@ -65,20 +65,8 @@ class AnsweringSide:
             and a wait only keeps its time for the member's follow-up.
     """
 
-    # There is one for every member, and the member list's memory limit counts on that.
-    __slots__ = (
-        "_checked_at",
-        "_inventory",
-        "_question_age",
-        "_replication",
-        "_seconds",
-        "awaited",
-        "question",
-        "state",
-    )
-
-    def __init__(self, replication: ReplicationState) -> None:
-        """Start without a wait."""
+    def __init__(self, replication: ReplicationState, checked_at: float) -> None:
+        """Start without a wait. ``checked_at`` is the time of the latest check."""
         self.state = Answering.IDLE
         self.question = _NO_QUESTION
         self.awaited: _Entries = {}
@@ -86,7 +74,7 @@ class AnsweringSide:
         self._inventory = replication.inventory
         self._seconds = 0.0
         self._question_age = 0.0
-        self._checked_at = 0.0
+        self._checked_at = checked_at
 
     @property
     def is_waiting(self) -> bool:

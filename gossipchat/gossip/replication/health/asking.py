@@ -16,6 +16,7 @@ from itertools import starmap
 from msgspec import Struct
 
 from gossipchat.base.types import FeedId
+from gossipchat.gossip.effects import MemberIdentified
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.gossip.replication.events import LinkFault
 from gossipchat.gossip.replication.health.timing import CHECK_INTERVAL, MAX_SILENCE
@@ -51,6 +52,24 @@ class Asking(Enum):
     bounds the traffic to silent members in a large cluster."""
 
 
+class Standing(Struct, kw_only=True):
+    """What this node remembers about a live member between two questions."""
+
+    member: MemberIdentified
+    last_turn: int
+    """The number of the check that last started a question."""
+    session: int | None = None
+    """Identifies the member's process."""
+    confirmed: Ranges = NO_RANGES
+    """The changes to our inventory whose entries the member is known to have."""
+
+    def note_session(self, session: int) -> None:
+        """Ask about everything again after a restart, which may have lost entries."""
+        if session != self.session:
+            self.session = session
+            self.confirmed = NO_RANGES
+
+
 class _Subject(Struct, frozen=True, kw_only=True):
     """What a question is about: either some entries, or a digest."""
 
@@ -74,28 +93,16 @@ class AskingSide:
         is_indirect: Whether the question needs other paths besides the direct one.
     """
 
-    # There is one for every member, and the member list's memory limit counts on that.
-    __slots__ = (
-        "_confirmed",
-        "_first_serial",
-        "_inventory",
-        "_serial",
-        "_serials",
-        "_subject",
-        "answer",
-        "is_indirect",
-        "silent_seconds",
-        "state",
-    )
-
-    def __init__(self, inventory: Inventory, serials: Iterator[int]) -> None:
-        """Start with nothing confirmed. ``serials`` numbers all of our questions."""
+    def __init__(
+        self, inventory: Inventory, standing: Standing, serials: Iterator[int]
+    ) -> None:
+        """Start without a question. ``serials`` numbers all of our questions."""
         self.state = Asking.IDLE
         self.answer: DeliveryAnswer | None = None
         self.silent_seconds = 0.0
         self.is_indirect = False
         self._inventory = inventory
-        self._confirmed = NO_RANGES
+        self._standing = standing
         self._subject = _NO_SUBJECT
         self._serials = serials
         self._serial = 0
@@ -107,20 +114,15 @@ class AskingSide:
         """Whether there is a question to send."""
         return self.state not in (Asking.IDLE, Asking.ABANDONED)
 
-    @property
-    def has_unconfirmed_changes(self) -> bool:
-        """Whether the member has yet to confirm any change to our inventory."""
-        return self._confirmed.prefix < self._inventory.last_change
-
     def has_unconfirmed_entries(self) -> bool:
         """Return whether we have entries that the member may lack."""
-        return any(self._unconfirmed_feeds(self._confirmed))
+        return any(self._unconfirmed_feeds(self._standing.confirmed))
 
     def start(self) -> None:
         """Open a question about everything that the member has not confirmed."""
         inventory = self._inventory
         subject = self._list_entries()
-        covered = self._confirmed.union(subject.changes)
+        covered = self._standing.confirmed.union(subject.changes)
         # A matching digest would also tell the member that its entries are on our disk.
         if covered.prefix < inventory.last_change and not inventory.cache.pending:
             changes = span(1, inventory.last_change)
@@ -187,10 +189,6 @@ class AskingSide:
         self.silent_seconds = 0.0
         self.is_indirect = False
 
-    def forget_confirmations(self) -> None:
-        """Ask about everything again, because the member may have lost entries."""
-        self._confirmed = NO_RANGES
-
     def _open(self, subject: _Subject) -> None:
         self.state = Asking.ASKED
         self._subject = subject
@@ -207,9 +205,9 @@ class AskingSide:
             self.answer = None
 
     def _record_confirmed(self, changes: Ranges) -> None:
-        confirmed = list(self._confirmed.union(changes))
+        confirmed = list(self._standing.confirmed.union(changes))
         del confirmed[1 : 1 - MAX_CONFIRMED_RANGES]
-        self._confirmed = Ranges(confirmed)
+        self._standing.confirmed = Ranges(confirmed)
 
     def _has_deleted_an_offer(self) -> bool:
         """Return whether retention or a removal has taken any of the listed entries."""
@@ -221,7 +219,7 @@ class AskingSide:
     def _list_entries(self, *, after: int = 0) -> _Subject:
         """List the feeds of the latest unconfirmed changes after a given change."""
         inventory = self._inventory
-        skipped = self._confirmed.union(span(1, after))
+        skipped = self._standing.confirmed.union(span(1, after))
         offers = {}
         room = MAX_OFFERED_RANGES
         covered_from = 1

@@ -8,6 +8,7 @@ from gossipchat.gossip.log.feed import Feed, Segment
 from gossipchat.gossip.replication.events import DialFailed, FloorRaised, LinkFault
 from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
 from gossipchat.gossip.replication.health.answering import EXPIRY_DELAY
+from gossipchat.gossip.replication.health.monitor import CHECKS_PER_ROUND
 from gossipchat.gossip.replication.health.timing import MAX_SILENCE
 from gossipchat.gossip.replication.machine import ETHERNET_MTU
 from gossipchat.gossip.wire.datagrams import (
@@ -19,6 +20,7 @@ from gossipchat.gossip.wire.datagrams import (
     SendIndirectly,
 )
 from gossipchat.gossip.wire.frames import FeedRanges, Have, Lack, Want
+from tests.line_counts import count_lines
 from tests.unit.gossip.replication.builders import (
     ReplicationHarness,
     author,
@@ -85,6 +87,31 @@ def test_member_whose_digest_differs_is_asked_about_individual_feeds() -> None:
     node.handle(DatagramMessage(key(1), answer))
 
     assert len(last_question(node).offers) == MAX_OFFERED_RANGES
+
+
+def lines_per_idle_round(size: int) -> int:
+    """Count the work of five checks, after all members have confirmed our entries."""
+    batch = next_batch(author(2))
+    node = ReplicationHarness(feeds=[Feed(batch.feed, [Segment.of(batch)])])
+    members = [key(number) for number in range(1, size + 1)]
+    node.update_members(*members)
+    health = node.core.health
+    digest = node.core.state.inventory.digest()
+    for member in members:
+        question = DeliveryQuestion(session=1, serial=1, digest=digest)
+        health.receive_question(member, question)
+
+    def run_round() -> None:
+        for _ in range(CHECKS_PER_ROUND):
+            assert health.check(node.now) == []
+            assert health.blockages() == []
+
+    run_round()
+    return count_lines(run_round)
+
+
+def test_checks_do_no_work_for_members_that_have_confirmed_everything() -> None:
+    assert lines_per_idle_round(90) == lines_per_idle_round(20)
 
 
 # --- The answering side ---------------------------------------------------------------
