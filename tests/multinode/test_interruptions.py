@@ -16,10 +16,12 @@ from gossipchat.base.warnings import (
     NOT_DELIVERING,
     RESTART_SECONDS,
     SILENCE_SECONDS,
+    Problem,
     WarningKind,
 )
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import RUN_TAG
+from gossipchat.member.monitoring.warning_list import CHECK_INTERVAL
 from gossipchat.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
@@ -412,6 +414,24 @@ def test_webhook_whose_room_could_not_be_announced_is_refused(team: InlineTeam) 
     client.call("add_webhook", room="#more", nick="cd")
 
 
+def test_waiting_to_notify_does_not_check_the_warnings_more_often(
+    team: InlineTeam,
+) -> None:
+    bert = team["bert"]
+    report(bert, Status.DEAD, team["monitor"])
+    assert shown_later(bert) == [("server_unreachable", ["#ops"])]
+    checked_at: list[float] = []
+
+    def source() -> list[Problem]:
+        checked_at.append(bert.clock.seconds())
+        return []
+
+    bert.member.warnings.add_source(source)
+    bert.clock.pump([1] * 30)
+
+    assert len(checked_at) <= 30 / CHECK_INTERVAL + 1
+
+
 def test_computer_says_that_a_server_cannot_notify_its_persons_phone(
     team: InlineTeam,
 ) -> None:
@@ -510,7 +530,7 @@ def restart_monitor(team: InlineTeam, *, at: float, end: str = "kill") -> None:
     report(server, Status.ALIVE, *team.nodes.values())
     server.interruptions.own_crashes.start(round(1000 * at))
     server.member.warnings.start()
-    server.warning_notifications.start(may_crash_soon=True)
+    server.warning_notifications.start()
 
 
 def test_server_that_keeps_crashing_warns_and_notifies_its_own_phones_once(

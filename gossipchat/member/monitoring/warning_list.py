@@ -133,6 +133,7 @@ class WarningList:
         operator: Returns the reader of the log, the metrics and the library.
         label_of: Returns the name by which people know a member.
         changes: Called with each change to that list, between ``start`` and ``stop``.
+        checks: Called with the ``problems`` at each check, whether they changed or not.
     """
 
     def __init__(self, reactor: IReactorTime, wall_ms: Callable[[], int]) -> None:
@@ -141,6 +142,7 @@ class WarningList:
         )
         self.label_of: Callable[[NodeName], str] = str
         self.changes: Watchers[WarningChange] = Watchers()
+        self.checks: Watchers[Sequence[Problem]] = Watchers()
         self._now = reactor.seconds
         self._timer = CoalescedCall(reactor, self._check)
         self._is_running = False
@@ -378,6 +380,7 @@ class WarningList:
         for id, warning in previous.items():
             if id not in current:
                 self.changes.notify(WarningChange(warning=warning, has_ended=True))
+        self.checks.notify(self._latest)
 
     def _has_settled(self, problem: Problem) -> bool:
         is_known = problem.key in self._added or problem.key in self._reported
