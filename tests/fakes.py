@@ -15,7 +15,7 @@ import os
 import shutil
 import weakref
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from hashlib import sha256
 from itertools import count
@@ -57,7 +57,7 @@ from gossipchat.gossip.routing.events import Route, RouteKind
 from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.gossip.wire.keyring import KeyRing, format_key
 from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.changes import UserEvent
+from gossipchat.member.changes import LIVE_STATUSES, UserEvent
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.invites import InviteManager
@@ -130,6 +130,20 @@ class FakeMember(InlineMember):
 
     def members(self) -> list[Member]:
         return [self.by_name[name] for name in sorted(self.by_name)]
+
+    def lost_peers(self) -> dict[AuthorKey, Member]:
+        live = {self.key, *(each.key for each in self.live_peers())}
+        keyed = {each.key: each for each in self.members() if each.key is not None}
+        return {key: each for key, each in keyed.items() if key not in live}
+
+    def live_peers(self) -> Iterator[Member]:
+        for each in self.members():
+            if each.status in LIVE_STATUSES and each.key not in (None, self.key):
+                yield each
+
+    def member_with_key(self, key: AuthorKey) -> Member | None:
+        named = [each for each in self.members() if each.key == key]
+        return max(named, key=lambda each: each.status in LIVE_STATUSES, default=None)
 
     def knows_other_members(self) -> bool:
         return any(name != self.name for name in self.by_name)

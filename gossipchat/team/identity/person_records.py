@@ -71,6 +71,7 @@ class PersonRecords:
         self._on_stored = on_stored
         self._on_dropped = on_dropped
         self._by_signer: dict[AuthorKey, list[PersonId]] = {}
+        self._with_webhooks: set[PersonId] = set()
         self._remote: set[PersonId] = set()
         """The people who count toward ``MAX_REMOTE_PEOPLE``."""
         self._removed: dict[PersonId, None] = {}
@@ -96,6 +97,10 @@ class PersonRecords:
         Return the records of the people whose current name was published by a device.
         """
         return [self.by_id[id] for id in self._by_signer.get(device, ())]
+
+    def webhook_hosts(self) -> frozenset[AuthorKey]:
+        """Return the nodes that have announced a bot with a webhook."""
+        return frozenset(self.by_id[id].device for id in self._with_webhooks)
 
     def memory_usage(self) -> MemoryUsage:
         """Return the estimated size and limit, in bytes, of remote people's records."""
@@ -137,11 +142,14 @@ class PersonRecords:
             self._unindex(previous)
         self.by_id[id] = record
         self._by_signer.setdefault(record.device, []).append(id)
+        statement = record.statement
+        if statement.webhook_rooms is not None and not statement.is_removed:
+            self._with_webhooks.add(id)
         for key in _index_keys(record):
             insort(self.known_as.setdefault(key, []), id)
         self._on_stored(record)
         if self._is_local(record):
-            self.local_accounts[id] = record.statement.account
+            self.local_accounts[id] = statement.account
 
     def set_departed(self, id: PersonId, *, has_departed: bool) -> None:
         """Record whether a person has left, and so may be unloaded to make room."""
@@ -218,6 +226,7 @@ class PersonRecords:
         return True
 
     def _unindex(self, record: PersonRecord) -> None:
+        self._with_webhooks.discard(record.id)
         self._by_signer[record.device].remove(record.id)
         if not self._by_signer[record.device]:
             del self._by_signer[record.device]

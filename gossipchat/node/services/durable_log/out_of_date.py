@@ -21,7 +21,6 @@ from gossipchat.base.types import AuthorKey, escape_invisible
 from gossipchat.base.wording import format_duration, join_with_and, pluralize
 from gossipchat.gossip.replication.events import CompareLogs
 from gossipchat.member.async_utils import poll_until
-from gossipchat.member.changes import LIVE_STATUSES
 from gossipchat.member.running import RunningMember
 
 if TYPE_CHECKING:  # A node without chat uses this module, and loads no chat code.
@@ -121,9 +120,8 @@ def describe_unreachable(
     member: RunningMember, people: PeopleService, departing: Set[AuthorKey]
 ) -> str:
     """Name the unreachable nodes that may have entries of the departing devices."""
-    listed = sorted(member.members(), key=lambda each: each.changed_at)
-    live = {each.key for each in listed if each.status in LIVE_STATUSES}
-    lost_at = {each.key: each.changed_at for each in listed}
+    live = {each.key for each in member.live_peers()}
+    lost_at = {key: each.changed_at for key, each in member.lost_peers().items()}
     now = member.reactor.seconds()
 
     def describe(device: AuthorKey) -> str:
