@@ -15,14 +15,14 @@ from gossipchat.storage.engine import database
 
 
 def memory_database() -> sqlite3.Connection:
-    """Return a new database in memory, with the store's tables."""
+    """Return a new database in memory, with all the tables of a real one."""
     connection = sqlite3.connect(":memory:", isolation_level=None)
     _memory_template().backup(connection)
     return connection
 
 
 def create_database(path: Path) -> None:
-    """Create the file that a store would create when it is first opened."""
+    """Create the file that ``Storage`` would create when it is first opened."""
     database.create(path)
     path.write_bytes(_file_template())
 

@@ -316,7 +316,7 @@ class FakeNode(InlineNode):
     """
     A ``ChatNode`` without threads or a network, which responds synchronously.
 
-    Chat, people, accounts and the store are real. Members, user events, queries and
+    Chat, people, accounts and storage are real. Members, user events, queries and
     keys are simulated. The wall time is ``wall_ms``, which changes only when a test
     sets it. Timers, such as the one that updates conversation lists, run when a test
     advances ``clock``.
@@ -387,19 +387,22 @@ class FakeNode(InlineNode):
             gc.collect()
         data_dir = self.member.settings.data
         self._open(data_dir / "messages.db", self._now_ms())
-        weakref.finalize(self, _discard, self.store, data_dir)
-        # The finalizer holds the store, which therefore must not keep the node alive.
+        weakref.finalize(self, _discard, self.database, data_dir)
+        # The finalizer holds the database, which therefore must not keep the node
+        # alive.
         node = weakref.proxy(self)
-        self.store.reader.on_corruption = _ignore
-        write_other_files = weakref.WeakMethod(self.store.transactions.before_commit)
-        self.store.transactions.before_commit = lambda: _call_if_alive(
+        self.database.reader.on_corruption = _ignore
+        write_other_files = weakref.WeakMethod(self.database.transactions.before_commit)
+        self.database.transactions.before_commit = lambda: _call_if_alive(
             write_other_files
         )
-        self.store.scrubber.on_erased = _ignore
-        self.store.trimmer.on_news_expired = _ignore
+        self.database.scrubber.on_erased = _ignore
+        self.database.trimmer.on_news_expired = _ignore
         if self._roster is not None:
-            self.store.scrubber.on_erased = lambda erased: node._batches_erased(erased)
-        self.store.trimmer.enforce(RetentionConfig(), on_floor=_ignore)
+            self.database.scrubber.on_erased = lambda erased: node._batches_erased(
+                erased
+            )
+        self.database.trimmer.enforce(RetentionConfig(), on_floor=_ignore)
         self._start()
         self.member.warnings.add_source(self._problems.copy)
 
@@ -491,9 +494,9 @@ class FakeNode(InlineNode):
         self.driver.next_error = error
 
     def stop(self) -> None:
-        """Simulate a crash by canceling all timers and closing the store."""
+        """Simulate a crash by canceling all timers and closing the database."""
         self.driver.stop()
-        self.store.close()
+        self.database.close()
         for call in self.clock.getDelayedCalls():
             call.cancel()
 
@@ -504,7 +507,7 @@ class FakeNode(InlineNode):
 
     def expire_all(self) -> None:
         """Have retention delete everything that it may, as it would in two days."""
-        trimmer = self.store.trimmer
+        trimmer = self.database.trimmer
         config = RetentionConfig(max_age=86_400, trim_interval=10**6)
         trimmer.enforce(config, on_floor=_ignore)
         self.wall_ms += 2 * 86_400_000
@@ -678,6 +681,6 @@ def _call_if_alive(reference: Callable[[], Callable[[], None] | None]) -> None:
         method()
 
 
-def _discard(store: InlineStorage, data_dir: Path) -> None:
-    store.close()
+def _discard(database: InlineStorage, data_dir: Path) -> None:
+    database.close()
     shutil.rmtree(data_dir, ignore_errors=True)

@@ -1,4 +1,4 @@
-"""Streams of chat messages, which fall back on the store when a client is slow."""
+"""Streams of chat messages, which fall back on the database when a client is slow."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from gossipchat.chat.model.message import (
 from gossipchat.member.async_utils import Unsubscribe, deferred
 
 PAGE_SIZE = 128
-"""Number of messages that a ``Tail`` reads from the store at a time."""
+"""Number of messages that a ``Tail`` reads from the database at a time."""
 
 MAX_QUEUED_MESSAGES = 512
 """Maximum number of new messages that a ``Tail`` queues for a slow client. Later
-messages are read back from the store when the client catches up."""
+messages are read back from the database when the client catches up."""
 
 MAX_QUEUED_BYTES = 256 * 1024
 """Maximum size of the messages that a stream holds for a slow client. Members choose
@@ -98,7 +98,7 @@ class MessageQueue:
     Stored messages that are waiting for a client, in a bounded amount of memory.
 
     Once the queue is full, it holds only a message's arrival number, and reads the
-    message from the store again when its turn comes. The owner must call ``close``.
+    message from the database again when its turn comes. The owner must call ``close``.
 
     Args:
         source: Where the messages can be read again.
@@ -151,8 +151,8 @@ class MessageQueue:
         Remove the first message.
 
         Returns:
-            The message, or a Deferred if it has to be read from the store. The Deferred
-            fires with None if the message has been deleted in the meantime.
+            The message, or a Deferred if it has to be read from the database. The
+            Deferred fires with None if the message has been deleted in the meantime.
         """
         item = self._items.popleft()
         if isinstance(item, int):
@@ -225,7 +225,7 @@ class _MessageStream(ItemStream):
         return False
 
     def _refill(self) -> None:
-        """Start reading more messages from the store, if the stream needs them."""
+        """Start reading more messages from the database, if the stream needs them."""
 
     @deferred
     async def _check_reloaded(self, message: ChatMessage | None) -> ChatMessage | None:
@@ -264,7 +264,7 @@ class MessagePage(_MessageStream):
         fetch: Reads the page.
         render: Converts a message to a result.
         restore: Reapplies the changes that ``fetch`` made to a message, if the message
-            was dropped from memory and read from the store again.
+            was dropped from memory and read from the database again.
     """
 
     def __init__(
@@ -296,10 +296,10 @@ class Tail(_MessageStream):
     """
     Stream chat messages in each sender's order, without gaps or duplicates.
 
-    The stream subscribes to new messages before it reads from the store, so that no
-    message is missed in between. It is *behind* while the store has messages that it
+    The stream subscribes to new messages before it reads from the database, so that no
+    message is missed in between. It is *behind* while the database has messages that it
     has not queued yet. In that state it does not queue new messages either, but reads
-    them from the store when it gets to them.
+    them from the database when it gets to them.
 
     Where retention may have deleted messages that it has not sent, it sends a notice.
 
@@ -427,7 +427,7 @@ class Tail(_MessageStream):
         room = message.conversation
         if self._conversation not in (None, room, self._shown_as(room)):
             return
-        # A late message or an edit may already have been redacted. Only the store
+        # A late message or an edit may already have been redacted. Only the database
         # knows that, or a reply's parent, so these are always read back from there.
         may_be_redacted = message.late or isinstance(message.body, Edit)
         needs_storage = may_be_redacted or message.reply_to or message.thread
@@ -440,7 +440,7 @@ class Tail(_MessageStream):
             self._wake()
 
     def _fall_behind(self, after: StreamPosition) -> None:
-        """Note that the store has new messages after a position."""
+        """Note that the database has new messages after a position."""
         if not self._is_behind:
             # The cursor has not been set if these are the stream's first messages.
             self._cursor = max(self._cursor, after)

@@ -118,7 +118,7 @@ class Wait:
         self._catch_up.discard_stored(outstanding)
         if not outstanding:
             return None
-        if failure := self._storage.store.transactions.failure:
+        if failure := self._storage.database.transactions.failure:
             return failure
         authors = dict.fromkeys(feed.author for feed in outstanding)
         return f"entries from {self._names(authors)} were offered, but have not arrived"

@@ -135,7 +135,7 @@ class StateFiles:
         await self._enqueue(lambda: succeed(None))
 
     def write_before_commit(self) -> None:
-        """Save the files that a commit depends on. The store's thread calls this."""
+        """Save the files that a commit depends on. The storage thread calls this."""
         while self._needed_by_commit:
             # Messages matter more, so a file that cannot be written does not stop them.
             with suppress(StorageError):

@@ -1,8 +1,8 @@
 """
 Move stored entries between the branches of a forked feed.
 
-Replication decides where entries belong (``gossipchat.gossip.replication.forks``). The
-store follows later, in its own thread, so retention may have deleted some of the
+Replication decides where entries belong (``gossipchat.gossip.replication.forks``).
+Storage follows later, in its own thread, so retention may have deleted some of the
 entries in the meantime. All functions must be called inside a transaction.
 """
 

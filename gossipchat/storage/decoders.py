@@ -1,5 +1,5 @@
 """
-Prepare msgspec for the types that the store's threads, or those of two members, decode.
+Prepare msgspec for the types that the storage threads, or those of two members, decode.
 
 msgspec analyzes a type when it first decodes it, and other threads can see the result
 before it is complete. If two threads meet a new type at once, the process crashes with
@@ -54,7 +54,7 @@ DECODED_TYPES = (
     SharedRoomKeys,
     Skippable,
 )
-"""The types that the store and chat decode without a ``Decoder``."""
+"""The types that storage and chat decode without a ``Decoder``."""
 
 
 def prepare_decoding() -> None:

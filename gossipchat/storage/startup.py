@@ -129,7 +129,7 @@ def read_state(database: sqlite3.Connection, wall_ms: int, last_n: int) -> Store
 
 def resume_arrival_numbers(database: sqlite3.Connection, at_least: int = 0) -> int:
     """
-    Return the next arrival number, and record that the store is open. Call this once.
+    Return the next arrival number, and mark the database as open. Call this once.
 
     If ``at_least`` is set, the numbers continue above it. Use that for a database that
     may have lost numbers which clients have seen.
@@ -151,7 +151,7 @@ def resume_arrival_numbers(database: sqlite3.Connection, at_least: int = 0) -> i
 
 def has_lost_wal(database: sqlite3.Connection, path: Path) -> bool:
     """
-    Return whether the store was not closed cleanly, and yet has no write-ahead log.
+    Return whether the database was not closed cleanly, and yet has no write-ahead log.
 
     Another program has then checkpointed the database after a crash, or has copied it
     while it was open. Call this before writing anything.

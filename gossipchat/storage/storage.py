@@ -1,8 +1,8 @@
 """
-The store, which persists a node's messages and members in one SQLite database.
+Persist a node's messages and members in one SQLite database.
 
 Three threads use the database: a writer, a reader and a checkpointer (see ``wal``). The
-reactor thread only queues jobs. Completion callbacks run on the store's threads, so
+reactor thread only queues jobs. Completion callbacks run on the storage threads, so
 they should do nothing but pass the result on to the reactor.
 
 The writer takes all queued jobs and commits them together (see ``transactions``).
@@ -102,7 +102,7 @@ class Storage:
 
     Args:
         path: The database file.
-        on_crash: Called on one of the store's threads if an unexpected exception ends
+        on_crash: Called on one of the storage threads if an unexpected exception ends
             that thread.
 
     Attributes:
@@ -135,7 +135,7 @@ class Storage:
 
     @property
     def ok(self) -> bool:
-        """Whether the store is open and its writes are succeeding."""
+        """Whether the database is open and its writes are succeeding."""
         return self._is_open and not self.transactions.failure
 
     # --- Opening and closing ----------------------------------------------------------

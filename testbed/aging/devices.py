@@ -1,7 +1,7 @@
 """
 The devices of an aging team, and the links between them.
 
-A device runs the real chat and replication state machines and the real store, with
+A device runs the real chat and replication state machines and the real storage, with
 default settings, in its own data directory. Every start builds a new node from that
 directory. Threads, sockets, membership and file transfers are left out, and time is
 virtual.

@@ -1,5 +1,5 @@
 """
-Generate a large message history by writing directly to a node's store.
+Generate a large message history by writing directly to a node's database.
 
 Sending this many messages through a running node would take too long for a test.
 ``write_history`` signs uniform messages in batches, as a script would send them.
@@ -108,13 +108,13 @@ def stored_batch(
 
 def _store(data_dir: Path, requests: Iterable[Persist]) -> None:
     data_dir.mkdir(mode=0o700, exist_ok=True)
-    store = Storage(data_dir / "gossipchat.db")
-    store.open()
+    storage = Storage(data_dir / "gossipchat.db")
+    storage.open()
     results: SimpleQueue[Persisted | StorageError] = SimpleQueue()
     try:
         for request in requests:
-            store.persist(request, results.put)
+            storage.persist(request, results.put)
             result = results.get()
             assert isinstance(result, Persisted), result
     finally:
-        store.close()
+        storage.close()

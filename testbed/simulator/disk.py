@@ -1,8 +1,8 @@
 """
-In-memory stand-ins for the SQLite store in ``gossipchat.storage``.
+In-memory stand-ins for the SQLite storage in ``gossipchat.storage``.
 
 A simulated disk belongs to a host, so its contents survive when the node's process
-crashes and power failures, because the real store syncs every commit.
+crashes and power failures, because the real storage syncs every commit.
 """
 
 from __future__ import annotations
@@ -250,7 +250,7 @@ class SimulatedDisk:
             self._apply_rename(request)
 
     def reopen(self) -> None:
-        """Forget the deferred renames, which the real store keeps only in memory."""
+        """Forget the deferred renames, which the real storage keeps only in memory."""
         self._deferred_renames.clear()
 
     def reveal(self, request: Reveal) -> Revealed:
@@ -294,7 +294,7 @@ class SimulatedDisk:
         Discard or restore the messages of a device that was removed from the team.
 
         Only the entries that the request lists as still valid remain visible.
-        Unlike the real store, this does all the work in one step.
+        Unlike the real storage, this does all the work in one step.
         """
         if self.write_error:
             return RemovalApplied(failed=True)
@@ -344,7 +344,7 @@ class SimulatedDisk:
         """
         Show the actions that count, and retract those that do not.
 
-        Unlike the real store, this judges every action each time.
+        Unlike the real storage, this judges every action each time.
         """
         if self.write_error:
             return ActionsJudged(failed=True)
@@ -727,7 +727,7 @@ class SimulatedDisk:
         Make a random batch unreadable. Its messages remain visible.
 
         Returns:
-            The event with which the real store would report the corruption.
+            The event with which the real storage would report the corruption.
         """
         batch = rng.choice(self.batches())
         self.corrupt_batches.add(batch)
@@ -738,7 +738,7 @@ class SimulatedDisk:
         Delete a random batch and all earlier ones in its feed, as retention does.
 
         Returns:
-            The event with which the real store would report the new floor.
+            The event with which the real storage would report the new floor.
         """
         return self.trim(rng.choice(self.batches()))
 

@@ -143,11 +143,11 @@ def corrupt_block(scenario: FaultScenario) -> None:
     Choose a fully replicated file on a random node, and corrupt one of its blocks.
     """
     assert isinstance(scenario, FileScenario)
-    store = scenario.random_node().files
-    for file in store.complete:
+    storage = scenario.random_node().files
+    for file in storage.complete:
         if scenario.is_safe(file) and file not in scenario.corrupted:
             scenario.corrupted.add(file)
-            store.corrupt(file, scenario.rng.randrange(file.block_count))
+            storage.corrupt(file, scenario.rng.randrange(file.block_count))
             return
 
 

@@ -1,8 +1,8 @@
 """
-A simulated node's files: a store in memory, and the connections that carry transfers.
+A simulated node's files: in-memory storage, and the connections that carry transfers.
 
-The store behaves like the real one as far as the transfer state machine can tell. It
-has no log, so it accepts any file unless ``refusal`` is set.
+The storage behaves like ``FileStorage`` as far as the transfer state machine can tell.
+It has no log, so it accepts any file unless ``refusal`` is set.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class FileOwner(LinkOwner, Protocol):
 
 class SimulatedFiles:
     """
-    An in-memory attachment store for one simulated node, which survives restarts.
+    In-memory file storage for one simulated node, which survives restarts.
 
     Attributes:
         contents: The stored form of each complete or partial file.
@@ -116,13 +116,13 @@ class SimulatedFiles:
 
     def restore(self) -> None:
         """
-        Report each complete file to the node after it starts, as the real store does.
+        Report each complete file to the node after it starts, as a real node does.
         """
         for file, is_persistent in self.complete.items():
             replicas = self.replicas.get(file, ())
             self._node.handle(events.FileStored(file, is_persistent, replicas))
 
-    # --- The store --------------------------------------------------------------------
+    # --- File storage -----------------------------------------------------------------
 
     def _queue_disk_effect(self, effect: events.DiskEffect) -> None:
         def perform() -> None:

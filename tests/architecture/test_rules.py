@@ -124,11 +124,11 @@ def test_command_line_starts_without_importing_twisted() -> None:
 def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> None:
     core = module("gossip/membership/machine.py", text)
     simulator = Source(path="testbed/simulator/network.py", text=text)
-    store = module("storage/messages/reader.py", text)
+    storage = module("storage/messages/reader.py", text)
 
     assert len(violations(io_violations, core)) == expected_count
     assert len(violations(io_violations, simulator)) == expected_count
-    assert violations(io_violations, store) == []
+    assert violations(io_violations, storage) == []
 
 
 def test_global_reactor_import_is_rejected_only_in_layers_below_the_node() -> None:

@@ -19,9 +19,9 @@ from tests.compat.releases import RELEASES, Release
 
 
 def open_and_close(path: Path) -> None:
-    store = Storage(path)
-    state = store.open()
-    store.close()
+    storage = Storage(path)
+    state = storage.open()
+    storage.close()
     assert not state.recovery_notice
 
 

@@ -545,8 +545,8 @@ class RevocationTests(NodeTestCase):
         self,
     ) -> None:
         await self.set_up_anna()
-        save_roster = self.anna.storage.store.transactions.before_commit
-        self.anna.storage.store.transactions.before_commit = refuse_commit
+        save_roster = self.anna.storage.database.transactions.before_commit
+        self.anna.storage.database.transactions.before_commit = refuse_commit
         obstacles = [
             self.data / f"{name}.new"
             for name in (CREDENTIALS, INVITES, ROSTER, WEBHOOKS, PUSH)
@@ -564,7 +564,7 @@ class RevocationTests(NodeTestCase):
         self.assertEqual(await self.working(), WRITTEN_FIRST)
         self.assertIn("may be lost", self.anna.revocations.warnings()[0].detail)
 
-        self.anna.storage.store.transactions.before_commit = save_roster
+        self.anna.storage.database.transactions.before_commit = save_roster
         for obstacle in obstacles:
             obstacle.rmdir()
         await wait_until(lambda: not self.anna.revocations.warnings())
@@ -726,14 +726,14 @@ class AccountRemovalTests(NodeTestCase):
     @pytest.mark.promise("revocation")
     async def test_account_stays_removed_after_a_full_disk_and_a_crash(self) -> None:
         await self.set_up_anna()
-        store = self.service.node.storage.store
-        before_commit = store.transactions.before_commit
-        store.transactions.before_commit = refuse_commit
+        database = self.service.node.storage.database
+        before_commit = database.transactions.before_commit
+        database.transactions.before_commit = refuse_commit
         with self.assertRaises(StorageError):
             await self.service.node.accounts.remove_bot(self.dora)
         self.assertFalse(await self.is_working())
 
-        store.transactions.before_commit = before_commit
+        database.transactions.before_commit = before_commit
         await self.service.node.revocations.flush()
 
         # The database is written first, so a crash can leave the other file behind.

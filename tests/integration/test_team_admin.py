@@ -22,7 +22,7 @@ class TeamAdminTests(NodeTestCase):
         order: list[str] = []
         node.team_admin.watch(lambda _: order.append("removal"))
         is_disk_ready = Event()
-        node.storage.store.write(
+        node.storage.database.write(
             lambda _: is_disk_ready.wait(), lambda _: order.append("write")
         )
 

@@ -1,1 +1,1 @@
-"""Scenarios with several nodes in one process, on real stores and without sockets."""
+"""Scenarios with several nodes in one process, on real databases without sockets."""

@@ -1,5 +1,5 @@
 """
-Fake devices of a team, each with the real chat state machine and store.
+Fake devices of a team, each with the real chat state machine and storage.
 
 Tests copy log batches between the devices explicitly. Nothing else is transmitted, so
 partitions need no setup.
@@ -99,7 +99,7 @@ class Device(FakeNode):
 
     def batches(self) -> list[Batch]:
         """Return the stored batches in order of arrival."""
-        rows = self.store.reader.database.execute(
+        rows = self.database.reader.database.execute(
             "SELECT encoded FROM batches ORDER BY n"
         )
         return [Batch.parse(encoded) for (encoded,) in rows]
@@ -149,7 +149,7 @@ class Device(FakeNode):
     def texts(self, conversation: Conversation) -> list[str]:
         """Return a conversation's stored message texts, without any access check."""
         page = read_history(
-            self.store.reader,
+            self.database.reader,
             conversation,
             None,
             None,
@@ -164,7 +164,7 @@ class Device(FakeNode):
         return next(state for state in states if state.conversation == conversation)
 
     def entry(self, id: EntryId) -> Entry:
-        (batch,) = self.store.reader.batches(id.feed, id.seq, id.seq, MAX_SEQ)
+        (batch,) = self.database.reader.batches(id.feed, id.seq, id.seq, MAX_SEQ)
         return batch.entries()[id.seq - batch.first]
 
     def handovers_written(self) -> int:

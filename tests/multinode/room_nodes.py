@@ -94,9 +94,9 @@ class Node:
         now: The seconds that the test has let pass.
         timers: The time at which each of chat's timers is due, with a manual clock.
         is_disk_full: Whether writes fail.
-        failing_requests: The types of background work at which the store fails.
+        failing_requests: The types of background work at which storage fails.
         runs_rereads: Whether rereads are carried out.
-        runs_reveals: Whether the store is asked to release held messages.
+        runs_reveals: Whether storage is asked to release held messages.
         key_searches_left: How many more searches for room keys to share get a response.
     """
 

@@ -55,7 +55,7 @@ def expire_all(team: InlineTeam, name: str) -> None:
     for node in team.nodes.values():
         node.wall_ms += 2 * DAY_MS
     node = team[name]
-    trimmer = node.store.trimmer
+    trimmer = node.database.trimmer
     config = RetentionConfig(max_age=86_400, trim_interval=10**6)
     trimmer.enforce(config, on_floor=node.driver.feed_from_thread)
     trimmer.on_news_expired = node.driver.feed_from_thread
@@ -80,7 +80,9 @@ def send_and_capture(team: InlineTeam, letter: str) -> list[Batch]:
     anna = team["anna"]
     first = anna.author.next_seq
     send(team, "anna", letter)
-    return list(anna.store.reader.batches(anna.author.feed, first, first + 1, 10_000))
+    return list(
+        anna.database.reader.batches(anna.author.feed, first, first + 1, 10_000)
+    )
 
 
 def letters(messages: Sequence[JsonObject]) -> str:
@@ -120,7 +122,9 @@ class Readers:
 
     def _read_page(self) -> bool:
         try:
-            page = read_broadcasts(self._node.store.reader, self._position, self._known)
+            page = read_broadcasts(
+                self._node.database.reader, self._position, self._known
+            )
         except PositionError as error:
             assert "may be missing" in str(error)
             self._broadcasts += MISSING
@@ -249,7 +253,7 @@ def test_reply_that_arrives_in_a_gap_and_is_held_does_not_block_the_notice() -> 
     seq = anna.author.next_seq
     anna.api.call("reply", target=parent, text="r")
     team.run()
-    reply = list(anna.store.reader.batches(anna.author.feed, seq, seq, 10_000))
+    reply = list(anna.database.reader.batches(anna.author.feed, seq, seq, 10_000))
     send(team, "anna", "c")
     expire_all(team, "anna")
     team.inject("bert", *send_and_capture(team, "d"))
@@ -308,7 +312,7 @@ def test_newcomer_that_reads_from_the_beginning_is_told_of_nothing(
     cleo.wall_ms = team["anna"].wall_ms + 1000
     tail = cleo.api
     tail.request(1, "tail", since=0, follow=True)
-    known = read_broadcasts(cleo.store.reader, 0).known
+    known = read_broadcasts(cleo.database.reader, 0).known
 
     team.connect("anna", "cleo")
     team["anna"].wall_ms += 2000
@@ -317,7 +321,7 @@ def test_newcomer_that_reads_from_the_beginning_is_told_of_nothing(
     wait_out(team)
 
     assert letters(items(tail.receive())) == "c"
-    page = read_broadcasts(cleo.store.reader, 0, known)
+    page = read_broadcasts(cleo.database.reader, 0, known)
     payloads = b"".join(each.broadcast.payload for each in page.broadcasts)
     assert payloads.decode() == f"{before_join}c"
 
@@ -332,12 +336,12 @@ def test_newcomer_that_has_asked_everyone_does_not_wait_for_expired_history(
     cleo.wall_ms = team["anna"].wall_ms + 1000
     team.connect("anna", "cleo")
     team.run(1)
-    assert not read_broadcasts(cleo.store.reader, 0).broadcasts
+    assert not read_broadcasts(cleo.database.reader, 0).broadcasts
 
     cleo.driver.feed(ReportExpired())
     team.run()
 
-    (stored,) = read_broadcasts(cleo.store.reader, 0).broadcasts
+    (stored,) = read_broadcasts(cleo.database.reader, 0).broadcasts
     assert stored.broadcast.payload == b"b"
 
 
@@ -356,7 +360,7 @@ def test_readers_that_start_after_a_notice_do_not_get_it(team: InlineTeam) -> No
     send(team, "anna", "c")
 
     assert letters(items(api.receive())) == "c"
-    page = read_broadcasts(team["bert"].store.reader, 0)
+    page = read_broadcasts(team["bert"].database.reader, 0)
     assert [each.broadcast.payload for each in page.broadcasts] == [b"a", b"c"]
 
 

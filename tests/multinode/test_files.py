@@ -1,7 +1,7 @@
 """
 Tests that attachments are stored, protected and deleted along with their messages.
 
-The chat, store and file service are real. The tests stand in for the transfer state
+The chat, storage and file service are real. The tests stand in for the transfer state
 machine by passing its effects to the file service.
 """
 
@@ -76,7 +76,7 @@ def devices() -> Iterator[Devices]:
 
 
 def message_on(device: Device, message_id: EntryId) -> ChatMessage:
-    message = read_message(device.store.reader, message_id)
+    message = read_message(device.database.reader, message_id)
     assert message is not None
     return message
 
@@ -305,11 +305,11 @@ def test_file_invalidated_by_a_device_removal_is_not_served_and_is_later_deleted
 def test_retention_removes_a_file_together_with_its_message(devices: Devices) -> None:
     bert = devices.bert
     share(devices)
-    bert.store.trimmer.enforce(
+    bert.database.trimmer.enforce(
         RetentionConfig(max_age=1), on_floor=bert.storage._floor_raised
     )
 
-    bert.store.trimmer.trim(2 * bert.wall_ms, lambda _: None)
+    bert.database.trimmer.trim(2 * bert.wall_ms, lambda _: None)
     bert.settle()
 
     assert not bert.texts(LOBBY)
@@ -531,7 +531,7 @@ def test_evicted_file_is_refused_as_a_replica_but_can_still_be_downloaded(
     devices: Devices, remote: RemoteFile
 ) -> None:
     bert = devices.bert
-    bert.store.remember([PersistEviction(remote.ref)])
+    bert.database.remember([PersistEviction(remote.ref)])
 
     bert.file_service.perform(OpenDownload(remote.ref, is_replica=True))
     bert.file_service.perform(OpenDownload(remote.ref, is_replica=False))
@@ -650,13 +650,13 @@ def test_check_for_deleted_files_is_repeated_if_the_database_cannot_be_read(
     anna = devices.laptop
     sent = result_of(send_file(anna.owner, LOBBY, CONTENT))
     result_of(anna.owner.sending.delete(sent))
-    store: Any = anna.store
-    working_read = store.read
-    store.read = lambda query, done: done(StorageError("the disk is failing"))
+    database: Any = anna.database
+    working_read = database.read
+    database.read = lambda query, done: done(StorageError("the disk is failing"))
     anna.settle()
     assert count_files(anna) == 1
 
-    store.read = working_read
+    database.read = working_read
     anna.clock.advance(RECHECK_INTERVAL)
 
     assert count_files(anna) == 0

@@ -144,7 +144,7 @@ def test_rows_of_a_later_release_are_shown_after_a_rollback(team: InlineTeam) ->
     team.inject("anna", bert.send({"kind": "say", "text": "**lunch**?"}))
     anna = team["anna"]
     later_spans = msgpack.encode([{"type": "spoiler", "children": []}])
-    with closing(connect(anna.store.path)) as database:
+    with closing(connect(anna.database.path)) as database:
         database.execute(
             "UPDATE entries SET kind = 'poll', body = ?, spans = ?"
             " WHERE spans NOT NULL",

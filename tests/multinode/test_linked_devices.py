@@ -1,4 +1,4 @@
-"""Tests that a person's linked devices behave as one, with the real chat and store."""
+"""Tests that a person's linked devices behave as one, with real chat and storage."""
 
 import shutil
 import sqlite3
@@ -216,7 +216,7 @@ def test_key_transfer_to_a_new_device_is_retried_after_a_failed_write(
     direct = laptop.direct(team.bert)
     laptop.say(direct, "hello")
     phone = team.link("phone")
-    with closing(sqlite3.connect(laptop.store.path)) as intruder:
+    with closing(sqlite3.connect(laptop.database.path)) as intruder:
         intruder.execute("ALTER TABLE shared_items RENAME TO elsewhere")
         laptop.settle(1)
         assert laptop.handovers_written() == 0
@@ -334,7 +334,7 @@ def test_keys_of_a_bot_are_not_shared_with_a_linked_device(
     phone.pull(laptop)
 
     assert phone.texts(private) == []
-    assert not phone.store.reader.database.execute(
+    assert not phone.database.reader.database.execute(
         "SELECT * FROM message_keys"
     ).fetchall()
     locks = [lock_of(key) for key in keys_known_to(phone, laptop, public)]

@@ -1261,7 +1261,7 @@ def test_new_room_that_cannot_be_read_from_disk_is_not_mistaken_for_another() ->
 
 @pytest.mark.full
 def test_no_keys_are_shared_while_a_rooms_members_cannot_be_read_from_disk() -> None:
-    """The invitee may have been kicked since the store began to look for the keys."""
+    """The invitee may have been kicked since storage began to look for the keys."""
     ann, _, _, dan, _ = family("bob say one; sync")
     ann.key_searches_left = 0
     ann.perform("invite", "dan history")

@@ -159,7 +159,7 @@ def test_removed_devices_with_only_valid_entries_cause_no_work_after_a_restart(
 
     (feed,) = log.feeds_by(team["carl"].key)
     assert started.state.inventory.sendable(feed.id) == feed.ranges
-    with closing(database.connect(bert.store.path, mode="ro")) as connection:
+    with closing(database.connect(bert.database.path, mode="ro")) as connection:
         assert read_restricted_devices(connection) == ()
 
 
@@ -835,8 +835,8 @@ def test_erased_message_has_a_placeholder_only_while_its_deletion_counts(
 
     team.remove("dora")
     team.announce("bert")
-    assert isinstance(bert.store, InlineStorage)
-    bert.store.finish_erasing()
+    assert isinstance(bert.database, InlineStorage)
+    bert.database.finish_erasing()
     assert bert.texts() == [""]
 
 

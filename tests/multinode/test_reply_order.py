@@ -25,7 +25,7 @@ def answer(node: Node, room: Room) -> None:
 
 def streamed(node: Node) -> str:
     """
-    Return the texts that ``tail`` reads from the store.
+    Return the texts that ``tail`` reads from the database.
 
     A reply that was shown before its parent is followed by ``*``. This also checks that
     the node delivered the same texts live.
@@ -40,7 +40,7 @@ def streamed(node: Node) -> str:
 @pytest.mark.parametrize("founder_asks", [False, True])
 def test_reply_waits_until_its_parent_has_been_decrypted(founder_asks: bool) -> None:
     """
-    An invitation with history unlocks both stored messages. The store decrypts one
+    An invitation with history unlocks both stored messages. Storage decrypts one
     author's log at a time, so in one of the two cases it reaches the reply first.
     """
     ann, bob, cat = Node("ann"), Node("bob"), Node("cat", config=PATIENT)

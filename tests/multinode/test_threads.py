@@ -315,10 +315,10 @@ def test_thread_continues_without_its_first_message(team: Devices, fate: str) ->
     elif fate == "hidden":
         result_of(anna.owner.sending.hide(first))
     else:
-        bert.store.trimmer.enforce(
+        bert.database.trimmer.enforce(
             RetentionConfig(max_age=500), bert.storage._floor_raised
         )
-        bert.store.trimmer.trim(thread(bert, first)[-1].arrived_ms, lambda _: None)
+        bert.database.trimmer.trim(thread(bert, first)[-1].arrived_ms, lambda _: None)
     sync(team)
 
     after = Say(text="after")

@@ -274,7 +274,7 @@ def test_vandal_cannot_replace_an_admins_hide_in_advance() -> None:
 
 
 def stored_batches(node: TeamNode) -> list[Batch]:
-    database = node.store.reader.database
+    database = node.database.reader.database
     rows = database.execute("SELECT encoded FROM batches")
     return [Batch.parse(encoded) for (encoded,) in rows]
 

@@ -249,7 +249,7 @@ class ExportedTimeline:
             await advance(source)
 
     async def _read(self, conversation: Conversation) -> AsyncIterator[ChatMessage]:
-        # The store looks entries up by their senders' times, which may be off.
+        # Storage looks entries up by their senders' times, which may be off.
         after: SortPosition | int = self._since_ms - MAX_TIME_ERROR_MS - 1
         before = self._until_ms + MAX_TIME_ERROR_MS + 1
         while page := await self._view.history.span(

@@ -107,7 +107,7 @@ class LocalDevices:
         return plaintext
 
     def _set(self, devices: list[LocalDevice]) -> None:
-        # The tables are replaced instead of changed, because the store reads them.
+        # The tables are replaced instead of changed, because storage reads them.
         self._by_person = {device.person: device for device in devices}
         self._by_fingerprint = {each.key[:FINGERPRINT_BYTES]: each for each in devices}
         self._people.devices.set_hosted_keys(

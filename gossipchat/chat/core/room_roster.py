@@ -100,7 +100,7 @@ class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     statement: bytes
     """An encoded ``RosterStatement``."""
     is_copy: bool = False
-    """Whether the statement has been published before. The store keeps only an author's
+    """Whether the statement has been published before. Storage keeps only an author's
     latest copy."""
 
 

@@ -1,8 +1,8 @@
 """
 Decode the batches that arrive from other nodes.
 
-The ``BatchDecoder`` turns their entries into values for the store. Batches arrive in
-any order, and none waits for another. The store holds back only replies.
+The ``BatchDecoder`` turns their entries into values for storage. Batches arrive in
+any order, and none waits for another. Storage holds back only replies.
 """
 
 from collections import deque

@@ -1,4 +1,4 @@
-"""Ask the store to judge actions whenever their verdicts may have changed."""
+"""Ask storage to judge actions whenever their verdicts may have changed."""
 
 from collections.abc import Iterable
 
@@ -23,11 +23,11 @@ RETRY_DELAY = 5.0
 
 class Judging:
     """
-    Keep the rules in memory in step with the store's verdicts (see ``authority``).
+    Keep the rules in memory in step with storage's verdicts (see ``authority``).
 
     Args:
         state: The shared state of chat.
-        has_due_actions: Whether the store has actions to judge from an earlier run.
+        has_due_actions: Whether storage has actions to judge from an earlier run.
     """
 
     def __init__(self, state: ChatState, *, has_due_actions: bool) -> None:
@@ -44,7 +44,7 @@ class Judging:
         return self._next_step()
 
     def judge_due(self) -> list[Effect]:
-        """Judge the actions that the store has marked as due."""
+        """Judge the actions that storage has marked as due."""
         self._has_work = True
         return self._next_step()
 
@@ -60,7 +60,7 @@ class Judging:
         return [] if self._admins == previous else self.judge_due()
 
     def handle_judged(self, judged: ActionsJudged) -> list[Effect]:
-        """Apply the store's verdicts to the rules, and start the next step."""
+        """Apply storage's verdicts to the rules, and start the next step."""
         request = self._running
         self._running = None
         self._has_work |= judged.has_more or judged.failed

@@ -1,5 +1,5 @@
 """
-Decide how long the store holds replies whose parents are not visible.
+Decide how long storage holds replies whose parents are not visible.
 
 A parent may never appear: it may have expired, or predate the reader's invitation to a
 private room. The node cannot tell such a parent from a slow one, so it waits while it
@@ -21,9 +21,9 @@ malicious member could otherwise prolong the wait forever."""
 
 class ReplyWait:
     """
-    The deadline until which the store holds back replies whose parents are missing.
+    The deadline until which storage holds back replies whose parents are missing.
 
-    One shared deadline lets the store release the replies in key order, so that
+    One shared deadline lets storage release the replies in key order, so that
     only the first reply in a chain is shown without its parent.
     """
 

@@ -6,10 +6,10 @@ entries remain valid. The rest are *discarded*, because a thief may have written
 The ``core.discarded`` module decides which entries those are. This module updates the
 stored messages and the names of people to match, for one device at a time:
 
-1. The store moves the discarded messages to the table of withheld messages, where no
+1. Storage moves the discarded messages to the table of withheld messages, where no
    query sees them. Messages that are no longer discarded are released from there, and
    are then delivered like held replies whose parents have arrived.
-2. The store reads the name statements that the discarded entries overrode, and chat
+2. Storage reads the name statements that the discarded entries overrode, and chat
    applies them again.
 
 Rule changes and other actions of admins are left to ``judging``.
@@ -72,10 +72,10 @@ class Discarding:
         self._discarded = state.discarded
         self._on_change = on_change
         self._restricted = dict.fromkeys(restricted)
-        """The devices that may have discarded messages in the store."""
+        """The devices that may have discarded messages in the database."""
         self._queue: dict[AuthorKey, int] = {}
         """The devices whose messages still have to be discarded or restored, each
-        with the position at which the store resumes."""
+        with the position at which storage resumes."""
         self._running: ApplyRemoval | None = None
         self._is_outdated = False
         """Whether the device's discarded entries changed after the running step was
@@ -158,7 +158,7 @@ class Discarding:
 
     def handle_applied(self, applied: RemovalApplied) -> list[Effect]:
         """
-        Handle the store's response to one step of discarding a device's messages.
+        Handle storage's response to one step of discarding a device's messages.
 
         Clients are notified of the newly discarded messages, and the next step is
         started.
@@ -214,7 +214,7 @@ class Discarding:
 
     def _name_sources(self, device: AuthorKey) -> dict[AuthorKey, ValidRanges | None]:
         """
-        Return the devices whose name statements the store must read again.
+        Return the devices whose name statements storage must read again.
 
         If a person's name came from an entry of ``device`` that is now invalid, an
         earlier statement from any of their devices may replace it. Each device is

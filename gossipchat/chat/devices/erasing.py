@@ -1,7 +1,7 @@
 """
 Erase what this node could read only because it hosted a device that has been removed.
 
-Chat forgets the device's keys at once. The store then deletes the keys that the device
+Chat forgets the device's keys at once. Storage then deletes the keys that the device
 was sent, and the plaintext of the conversations that no remaining local person has.
 Only after that does the node delete its saved copy of the device's keys, so the work
 starts again if the node crashes.
@@ -26,13 +26,13 @@ RETRY_DELAY = 5.0
 
 class Erasing:
     """
-    Have the store erase the data of removed hosted devices, one device at a time.
+    Have storage erase the data of removed hosted devices, one device at a time.
 
     Args:
         state: The shared chat state.
         readable_rooms: Returns the IDs of the rooms that a local person may read, by
             name. It returns None while that is uncertain, or while anything that was
-            decrypted earlier has yet to be passed to the store.
+            decrypted earlier has yet to be passed to storage.
     """
 
     def __init__(

@@ -8,13 +8,13 @@ owner's current devices. Every node stores and forwards that entry, so two devic
 never be online together.
 
 A device is known to have an item, and is one of its *holders*, if an entry that
-contains the item was encrypted for that device. The store records the holders in the
+contains the item was encrypted for that device. Storage records the holders in the
 transaction that writes the entry, so nothing is lost or repeated after a restart. Only
 one entry is written at a time, which paces a large transfer. The person's *choices*,
 such as mutes, only pass through here: the node keeps them and their holders in a file.
-So do the pages of their read sets, which the store merges and marks as shared.
+So do the pages of their read sets, which storage merges and marks as shared.
 
-The keys of direct messages do not fit in memory. The store therefore searches for the
+The keys of direct messages do not fit in memory. Storage therefore searches for the
 keys that such a device lacks (``FindUnsharedKeys``), and decrypts messages with the
 keys that those devices have sent (``OpenMessages``). For the keys of private rooms,
 see ``room_sharing``.
@@ -129,7 +129,7 @@ class Handovers:
         self._shared_generation = 0
         self._scan_position: int | None = None
         """The arrival number of the last direct message checked for unshared keys, or
-        None to resume from the store's saved position. The store saves the position
+        None to resume from storage's saved position. Storage saves the position
         once the keys have been sent."""
         self._needs_scan = True
         self._is_scanning = False
@@ -364,7 +364,7 @@ class Handovers:
 
     def items_in(self, batch: Batch) -> tuple[HeldItem, ...]:
         """
-        Return the shared keys and preferences in a local batch, for the store to save.
+        Return the shared keys and preferences in a local batch, for storage to save.
         """
         if not self._sending:
             return ()
@@ -463,7 +463,7 @@ class Handovers:
         """
         Queue direct message keys to be sent to the person's devices that lack them.
 
-        ``found`` is the result of one step of the store's search for those keys.
+        ``found`` is the result of one step of storage's search for those keys.
         """
         self._is_scanning = False
         if found.failed:
@@ -473,7 +473,7 @@ class Handovers:
         self._scan_position = found.resume_after
         for item in found.items:
             self._queue(item)
-        # After sending keys, one more step lets the store record the position.
+        # After sending keys, one more step lets storage record the position.
         self._needs_scan |= bool(found.items) or not found.is_finished
         return self.announce_completion()
 
@@ -502,6 +502,6 @@ def _has_handover(batches: Iterable[StoredBatch]) -> bool:
 
 
 def _key_of(cipher: NodeCipher, author: AuthorKey, envelope: Envelope) -> bytes:
-    """Return a direct message's key. The store calls this from its own thread."""
+    """Return a direct message's key. Storage calls this from its own thread."""
     key, _ = cipher.open_envelope(DIRECT_CONTEXT, author, envelope)
     return key

@@ -208,15 +208,15 @@ class LinkedDevices:
         ]
 
     def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
-        """Pass the store's response to the device that asked for it."""
+        """Pass storage's response to the device that asked for it."""
         handovers = self._handovers.get(found.account)
         return [] if handovers is None else handovers.handle_keys_found(found)
 
     def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
         """
-        Handle the store's report that it decrypted direct messages with shared keys.
+        Handle storage's report that it decrypted direct messages with shared keys.
 
-        If more messages can be decrypted, or the attempt failed, the store is asked
+        If more messages can be decrypted, or the attempt failed, storage is asked
         again.
         """
         self._is_opening = False
@@ -244,7 +244,7 @@ def _read_message(
     seq: int,
     key: bytes,
 ) -> ChatMessage | None:
-    """Decrypt a direct message with a shared key, in the store's thread."""
+    """Decrypt a direct message with a shared key, in the storage thread."""
     entry = batch.entries()[seq - batch.first]
     envelope = try_decode(entry.body, Envelope)
     if entry.kind != EntryKind.DIRECT_MESSAGE or envelope is None:

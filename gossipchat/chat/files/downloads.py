@@ -156,7 +156,7 @@ class DownloadQueue:
         """
         Remove a file's download from the queue, and return the download, if any.
 
-        The file store is not notified.
+        The file storage is not notified.
         """
         self.fetches.pop(file, None)
         download = self._downloads.pop(file, None)
@@ -173,10 +173,10 @@ class DownloadQueue:
             download.retry_delay = INITIAL_RETRY_DELAY
             self._next_start_at = min(self._next_start_at, soon)
 
-    # --- Responses from the store -----------------------------------------------------
+    # --- Responses from file storage --------------------------------------------------
 
     def handle_opened(self, opened: events.DownloadOpened) -> None:
-        """Start fetching a file's missing blocks, now that the store has opened it."""
+        """Start fetching a file's missing blocks, now that the file has been opened."""
         file = opened.file
         download = self._downloads.get(file)
         if download is None or download.phase is not _Phase.OPENING:
@@ -195,7 +195,7 @@ class DownloadQueue:
 
     def handle_finished(self, file: FileRef) -> PendingDownload | None:
         """
-        Handle the store's report that a file has been synced.
+        Handle file storage's report that a file has been synced.
 
         This returns the completed download, or None if the report is out of date.
         """
@@ -208,7 +208,7 @@ class DownloadQueue:
 
     def handle_failed(self, failure: events.DownloadFailed) -> PendingDownload | None:
         """
-        Handle the store's report that it refused a file or could not write it.
+        Handle file storage's report that it refused a file or could not write it.
 
         This returns the failed download, or None if the report is out of date.
         """
@@ -216,7 +216,7 @@ class DownloadQueue:
         if download is None or download.phase is _Phase.WAITING:
             return None
         if download.is_wanted and download.is_replica and download.requesters:
-            # The store may have refused the replica but still have room for an
+            # File storage may have refused the replica but still have room for an
             # ordinary download, so try that for the user who wants the file.
             self.remove(failure.file)
             self.want(failure.file)
@@ -278,7 +278,7 @@ class DownloadQueue:
     def _finish(self, download: PendingDownload) -> None:
         del self.fetches[download.file]
         download.phase = _Phase.FINISHING
-        # If a replica was requested during the download, the store has not reserved
+        # If a replica was requested during the download, file storage has not reserved
         # space for it, so finish the file as a cached download. The requester asks
         # again, and the cached file is then opened as a replica.
         finishing = events.FinishDownload(download.file, download.is_stored_as_replica)

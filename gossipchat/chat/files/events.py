@@ -1,11 +1,11 @@
 """
 The events and effects of the transfer state machine.
 
-The state machine knows only the files that this node stores or is fetching. The store
-knows which files exist and decides which of them fit on the disk.
+The state machine knows only the files that this node stores or is fetching. File
+storage knows which files exist and decides which of them fit on the disk.
 
 A download is ``OpenDownload``, any number of ``WriteBlocks``, and then either
-``FinishDownload`` or ``CloseDownload``. The store must carry out the effects for one
+``FinishDownload`` or ``CloseDownload``. File storage must carry out the effects for one
 file in order. It may respond to any of the first three with ``DownloadFailed``, which
 closes the download. No effect follows ``FileRemoved``, and late responses are ignored.
 """
@@ -58,7 +58,7 @@ class FileUnwanted(Struct, frozen=True):
 
 
 class FileRemoved(Struct, frozen=True):
-    """The store has removed a complete or partial file. Any download of it ends."""
+    """File storage has removed a complete or partial file. Any download of it ends."""
 
     file: FileRef
     is_evicted: bool = False
@@ -70,14 +70,14 @@ class FileDamaged(Struct, frozen=True):
     """
     A local reader found a corrupt block, so the file has to be repaired.
 
-    The repair is a download for which the store opens the damaged file in place. The
+    The repair is a download for which file storage opens the damaged file in place. The
     intact blocks are still served in the meantime.
     """
 
     file: FileRef
 
 
-# --- Effects for the store, and its responses -----------------------------------------
+# --- Effects for file storage, and its responses --------------------------------------
 
 
 class OpenDownload(Struct, frozen=True):
@@ -86,9 +86,9 @@ class OpenDownload(Struct, frozen=True):
 
     The file may already be on disk, partly or completely.
 
-    Any member can ask this node to store a backup copy (a *replica*) of a file. The
-    store must therefore refuse a replica if the uploader's log does not announce the
-    file, or if the store has evicted the file before.
+    Any member can ask this node to store a backup copy (a *replica*) of a file.
+    File storage must therefore refuse a replica if the uploader's log does not announce
+    the file, or if file storage has evicted the file before.
     """
 
     file: FileRef
@@ -96,7 +96,7 @@ class OpenDownload(Struct, frozen=True):
 
 
 class DownloadOpened(Struct, frozen=True):
-    """The store has opened a file for download, and is ready to write its blocks."""
+    """File storage has opened a file for download, and is ready to write its blocks."""
 
     file: FileRef
     missing: bytes
@@ -140,7 +140,7 @@ class CloseDownload(Struct, frozen=True):
 
 
 class DownloadFailed(Struct, frozen=True):
-    """The store has refused a file, or could not write it."""
+    """File storage has refused a file, or could not write it."""
 
     file: FileRef
     reason: str
@@ -159,7 +159,7 @@ class ReadBlocks(Struct, frozen=True):
 
 
 class BlocksRead(Struct, frozen=True):
-    """The store has read the file blocks that a ``ReadBlocks`` effect asked for."""
+    """File storage has read the file blocks that a ``ReadBlocks`` effect asked for."""
 
     request: ReadBlocks
     blocks: tuple[bytes | None, ...]
@@ -204,7 +204,7 @@ class ReplicasChanged(Struct, frozen=True):
 
     A member has gained or lost its backup copy (*replica*), or the search for more
     replicas has stalled or resumed. This is reported only for files that this node has
-    uploaded or is a replica of. The store should persist the list of replicas.
+    uploaded or is a replica of. File storage should persist the list of replicas.
     """
 
     file: FileRef

@@ -185,7 +185,7 @@ class FileFetch:
             self._sources[peer] = _Source()
 
     def handle_written(self) -> None:
-        """Record that the store has finished the current write."""
+        """Record that file storage has finished the current write."""
         self._writing = 0
 
     def handle_block(self, peer: AuthorKey, block: FileBlock, now: float) -> None:

@@ -149,7 +149,7 @@ class FileTransfers:
             self._tick_at = due_at
             self._effects.append(StartTimer(_Tick(due_at), due_at - now))
 
-    # --- The node and its store -------------------------------------------------------
+    # --- The node and file storage ----------------------------------------------------
 
     def _handle_node_event(self, event: events.NodeEvent, now: float) -> None:
         file = event.file

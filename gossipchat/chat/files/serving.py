@@ -26,7 +26,7 @@ spends on the result."""
 
 MAX_READING_PER_PEER = 16
 MAX_READING = 64
-"""Maximum number of blocks that the store is reading, for all members together."""
+"""Maximum number of blocks that file storage is reading, for all members together."""
 
 
 class BlockServer:
@@ -74,7 +74,7 @@ class BlockServer:
             self._channels.send(peer, FileBlock(file, request.numbers[0], b""), now)
 
     def handle_read(self, result: BlocksRead, now: float) -> None:
-        """Send the blocks that the store has read."""
+        """Send the blocks that file storage has read."""
         request = result.request
         peer = request.peer
         self._reading -= Counter({peer: len(request.numbers)})

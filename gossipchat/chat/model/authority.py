@@ -8,7 +8,7 @@ an appointment lists cutoffs (see ``log.chains``), and later actions do not coun
 
 A verdict depends only on the roster and on which entries are stored, not on their
 timestamps or, once a feed has no gaps, on their order of arrival. When either changes,
-the store judges the affected actions again.
+storage judges the affected actions again.
 
 In a private room, a message's key names the appointment, and decrypting voids the
 actions that lack one.

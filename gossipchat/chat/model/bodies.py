@@ -1,7 +1,7 @@
 """
 The kinds of chat message, and one struct for the body of each kind.
 
-A kind is one row of ``MessageKind`` and one struct. The lists of kinds, and the store's
+A kind is one row of ``MessageKind`` and one struct. The lists of kinds, and storage's
 SQL conditions, are derived from those. CONTRIBUTING.md explains how to add a kind.
 
 A body is the same in a public room, a private room and a direct message. The encoding

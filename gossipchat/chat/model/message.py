@@ -110,7 +110,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     conversation: Conversation
     sender: PersonId
     body: Body
-    """The body. When the store returns an edited message, this has the latest text."""
+    """The body. When storage returns an edited message, this has the latest text."""
     formatting: Spans | None = None
     """The parsed text, or None if it is plain. Read it through ``spans``."""
     n: int = 0

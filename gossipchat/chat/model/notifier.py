@@ -56,7 +56,7 @@ MAX_NAMED_CONVERSATIONS = 3
 """Number of conversations that a summary lists."""
 
 MAX_SHOWN_COUNT = 99
-"""Largest exact count. The store finds only the latest hundred unread messages."""
+"""Largest exact count. Storage finds only the latest hundred unread messages."""
 
 MAX_LINE_CHARACTERS = 200
 """Maximum length of a title or a body. Both must fit into one push message."""

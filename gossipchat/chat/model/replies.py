@@ -1,7 +1,7 @@
 """
 Describe the message that a reply answers, which is called its *parent*.
 
-A reply contains only a reference. The store looks the parent up each time it reads the
+A reply contains only a reference. Storage looks the parent up each time it reads the
 reply, so an edit or a deletion of the parent leaves no copy of the old text behind.
 
 The reference does not say which version was answered, and times cannot tell either: an

@@ -88,7 +88,7 @@ class RuleSource(Protocol):
 
 class Rules:
     """
-    The current rules of all rooms, read from the store on demand.
+    The current rules of all rooms, read from the database on demand.
 
     The methods raise ``RefusedError`` if the disk cannot be read.
     """

@@ -1,5 +1,5 @@
 """
-Connect the table of people to the log, the store and the frontends.
+Connect the table of people to the log, storage and the frontends.
 
 A person's name is announced in a log entry, called a name *statement*. Every node
 stores the statements that it has seen, regardless of retention. A newcomer, however,

@@ -92,7 +92,7 @@ class KnownRoom:
         self.is_stale = False
         """Whether the room's records, or the team, have changed since it was loaded."""
         self.is_reported = False
-        """Whether the store has been told the standings of the loaded senders."""
+        """Whether storage has been told the standings of the loaded senders."""
         self.is_joined = False
         """Whether a local person's devices have published a record in the room."""
 
@@ -115,9 +115,9 @@ class KnownRoom:
         self.snapshot_bytes = 0
 
         self.senders: dict[RoomSender, Standing] = {}
-        """The devices that have published keys. The store's thread reads this too."""
+        """The devices that have published keys. The storage thread reads this too."""
         self.new_senders: list[RoomSender] = []
-        """The senders that the store has yet to be told about."""
+        """The senders that storage has yet to be told about."""
         self.own_keys: dict[bytes, tuple[EntryId, RoomKey]] = {}
         """The latest key that this node has published under each grant."""
         self.accepted: set[MembershipId] = set()
@@ -251,7 +251,7 @@ class KnownRoom:
 
     def owner_of(self, sender: RoomSender) -> KeyOwner | None:
         """
-        Return how to decode the messages of a sender that the store has been told of.
+        Return how to decode the messages of a sender that storage has been told of.
 
         The result is None if nobody here can read the room. If the sender's statement
         is no longer valid, all of their messages are void. This method is thread-safe.

@@ -1,7 +1,7 @@
 """
 Decrypt the messages of private rooms, and decide whether each of them is valid.
 
-These functions change nothing, so the store can call them from its own thread.
+These functions change nothing, so storage can call them from its own thread.
 """
 
 from msgspec.structs import replace

@@ -2,7 +2,7 @@
 Decrypt the messages of private rooms, with keys from memory or from disk.
 
 Room keys are stored in the database, and the recently used ones are cached here. A
-message whose key is not in the cache is stored undecrypted. The store then looks up the
+message whose key is not in the cache is stored undecrypted. Storage then looks up the
 key and *rereads* the message (see ``storage.private_rooms.room_keys``). It does the
 same if the key arrives after the message, or if the sender's standing in the room
 changes.
@@ -65,7 +65,7 @@ class RoomKeys:
             self.cache.put(key_id, replace(room_key, seen=b""), CACHED_KEY_BYTES)
 
     def decrypt(self, batch: Batch, seq: int) -> ChatMessage | None:
-        """Decrypt entry ``seq`` of a batch, or return None to leave it to the store."""
+        """Decrypt entry ``seq`` of a batch, or return None to leave it to storage."""
         key_id = key_id_of(batch, batch.entries()[seq - batch.first])
         cipher = None if key_id is None else self._cached_cipher(key_id)
         if cipher is None:
@@ -75,7 +75,7 @@ class RoomKeys:
         )
         if owner is None:
             return None
-        # Only the store can check a message against a removal's or demotion's cutoff.
+        # Only storage can check a message against a removal's or demotion's cutoff.
         if owner.standing.cutoffs is not None or owner.standing.demotion is not None:
             return None
         senders = self._state.people.devices

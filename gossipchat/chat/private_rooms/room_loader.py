@@ -7,7 +7,7 @@ that the founder signed, then those of the admins, and then the members' leaves 
 keys. What outsiders publish is never read, and what one person can make it read is
 limited by ``MemoryCap.admits_from``.
 
-The store has verified every signature. Whether a statement is valid also depends on the
+Storage has verified every signature. Whether a statement is valid also depends on the
 team's roster, which can change, so that is decided here each time.
 """
 

@@ -2,9 +2,9 @@
 Send a private room's earlier keys to the devices that they were not encrypted for.
 
 There are two kinds of recipient: a person whom a local device has invited with history,
-and the other devices of that device's own person. For each of them, the store goes
+and the other devices of that device's own person. For each of them, storage goes
 through the room's keys in order of arrival (``FindRoomKeys``), and each portion is sent
-in one log entry. The store remembers how far it got, so a transfer of any length
+in one log entry. Storage remembers how far it got, so a transfer of any length
 resumes after a restart, and keys that arrive late are sent too.
 
 A key can outlive the entry that published it. If retention has deleted that entry but
@@ -194,7 +194,7 @@ class RoomSharing:
     # --- Recipients -------------------------------------------------------------------
 
     def _is_still_wanted(self, request: FindRoomKeys) -> bool:
-        """Return whether the recipient is unchanged since the store began its step."""
+        """Return whether the recipient is unchanged since storage began its step."""
         room = self._load(request.room)
         if room is not None:
             if request.recipient in self._recipients(room):
@@ -247,7 +247,7 @@ class RoomSharing:
             if room.statements[snapshot.by].person == person
         )
         # If any of these changes, the search starts over. It repeats no key, because
-        # the store knows which of the person's devices have been sent each one.
+        # storage knows which of the person's devices have been sent each one.
         description = msgpack.encode(
             [sender, sorted(devices), since, sorted(snapshots)]
         )

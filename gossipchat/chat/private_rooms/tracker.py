@@ -10,8 +10,8 @@ room, and the database is their only copy. Memory has two things:
   clients need, and all that is read at startup.
 - A cache of loaded rooms (``KnownRoom``), for sending, decrypting and changing members.
 
-The store numbers the changes to our rooms. In the background, this module *checks* each
-changed room in that order: it loads the room, updates the summary, and tells the store
+Storage numbers the changes to our rooms. In the background, this module *checks* each
+changed room in that order: it loads the room, updates the summary, and tells storage
 whose messages are valid. A change to the team starts the checks again from the first
 room. Once they have caught up, their position is saved, so that a restart repeats none.
 
@@ -79,7 +79,7 @@ STEPS_PER_CHECK = 10
 """Number of steps that checking a room counts as, apart from loading it."""
 
 MAX_UNSAVED_CHECKS = 32
-"""Number of checked rooms at which the checks wait for the store to save them."""
+"""Number of checked rooms at which the checks wait for storage to save them."""
 
 
 class PrivateRooms:
@@ -132,9 +132,9 @@ class PrivateRooms:
         self._unsaved: list[CheckedRoom] = []
         self._has_due_messages = stored.has_due_room_messages
         self._reread: events.Reread | None = None
-        """The request that the store is working on."""
+        """The request that storage is working on."""
         self._needed_room: bytes | None = None
-        """A room that has to be loaded before the store can decrypt more messages."""
+        """A room that has to be loaded before storage can decrypt more messages."""
         self.handle_roster_changed()
         self.handle_account_removed()
         if self.needs_upgrade:
@@ -470,7 +470,7 @@ class PrivateRooms:
             yield from [None] * STEPS_PER_CHECK
 
     def _report(self, id: bytes) -> None:
-        """Tell the store, the clients and the rest of chat about a loaded room."""
+        """Tell storage, the clients and the rest of chat about a loaded room."""
         room = self.cache.get(id)
         if room is None:
             self._check_after(self._position - 1)
@@ -499,7 +499,7 @@ class PrivateRooms:
         """Repeat the recent checks next time, because what they led to has failed."""
         self._position = self._checked.position
 
-    # --- Requests to the store --------------------------------------------------------
+    # --- Requests to storage ----------------------------------------------------------
 
     def next_reread(self, *, is_idle: bool) -> events.Reread | None:
         """
@@ -548,7 +548,7 @@ class PrivateRooms:
             self._check_after(self._position)
 
     def _owner_of(self, sender: RoomSender) -> KeyOwner | None:
-        """Return whose keys a sender publishes, or None to leave it to the store."""
+        """Return whose keys a sender publishes, or None to leave it to storage."""
         room = self.cache.get(sender.room)
         standing = None if room is None else room.standing_of(sender)
         if room is None or room.name is None or standing is None:

@@ -42,7 +42,7 @@ class ForkedFeed:
     Args:
         state: The replication state, which is updated in place.
         signed: The ID that the feed's batches were signed for.
-        effects: Receives a ``Rename`` for each move, for the store to apply on disk.
+        effects: Receives a ``Rename`` for each move, for storage to apply on disk.
     """
 
     def __init__(

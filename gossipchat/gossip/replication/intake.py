@@ -331,7 +331,7 @@ def _use_loaded_batch(
     """
     Record a stored batch that was read from disk for a comparison.
 
-    If it is missing or corrupt, which the store checks, drop the incoming batch that
+    If it is missing or corrupt, which storage checks, drop the incoming batch that
     was waiting for it.
     """
     _batch, link, offered = queue.arrivals[0]

@@ -44,7 +44,7 @@ TRACE_DELAY = 0.02
 
 MAX_FAILED_LOADS = 50
 """Number of times that a disk read of a removed device's entry is retried before the
-entry is treated as unreadable. A read finds nothing while the store is still moving the
+entry is treated as unreadable. A read finds nothing while storage is still moving the
 entry to a branch."""
 
 

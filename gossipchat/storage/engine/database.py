@@ -718,7 +718,7 @@ SCHEMA = f"""
     -- Members, counters and the names of private rooms, as JSON.
     CREATE TABLE facts (kind TEXT, key ANY, fact TEXT, UNIQUE (kind, key)) STRICT;
 
-    -- The store's own bookkeeping; see get_mark.
+    -- Internal bookkeeping; see get_mark.
     CREATE TABLE marks (what TEXT PRIMARY KEY, value ANY) STRICT, WITHOUT ROWID;
 
     -- The cost of all batches that each author has ever had stored. See allowance.
@@ -775,7 +775,7 @@ def fetch_value(database: sqlite3.Connection, query: str, *parameters: object) -
 
 def get_mark(database: sqlite3.Connection, name: str) -> Any:
     """
-    Return one of the store's bookkeeping values (a *mark*), or 0 if it is not set.
+    Return a bookkeeping value (a *mark*), or 0 if it is not set.
 
     These marks exist:
 
@@ -789,7 +789,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``old_floors``: the order key below which the first neighbors listed no floors.
     - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``contacts``: the ``ContactState``, as MessagePack. See ``outages``.
-    - ``open``: set while the store is open.
+    - ``open``: set while the database is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
     - ``written_at``: the wall time at which the node last wrote to any of its feeds.
     - ``clock``, ``clock_at``: the ``RetentionClock``, and the wall time of its reading.
@@ -824,7 +824,7 @@ def connect(path: Path, mode: str = "rw") -> sqlite3.Connection:
         isolation_level=None,  # Transactions are managed explicitly.
         check_same_thread=False,  # One thread opens it and hands it to another.
     )
-    # The store schedules checkpoints itself.
+    # Storage schedules checkpoints itself.
     database.execute("PRAGMA wal_autocheckpoint = 0")
     # Overwrite deleted rows with zeros. The default depends on how SQLite was built.
     database.execute("PRAGMA secure_delete = ON")

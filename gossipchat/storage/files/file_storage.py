@@ -233,7 +233,7 @@ class FileStorage:
         self._open_for_reading: dict[FileRef, int] = {}
 
     def usage(self) -> FileUsage:
-        """Return the file store's usage statistics. Any thread can call this."""
+        """Return the usage statistics. Any thread can call this."""
         return FileUsage(
             files=self._count,
             used_bytes=self._used_bytes,
@@ -307,7 +307,7 @@ class FileStorage:
 
     def commit_draft(self, draft: FileDraft, file: FileRef) -> None:
         """
-        Move a fully written upload from its temporary file into the store.
+        Move a fully written upload from its temporary file to its final path.
 
         Call ``release`` after trying to send the message that the file is attached to.
         """

@@ -6,7 +6,7 @@ database has every entry of ours that any other node has. A database that was re
 from a backup may not, and a copy on another machine shares its feed with the original.
 Continuing the feed would then reuse entry IDs.
 
-To notice this, the store recreates an empty *marker file* whenever it opens or closes
+To notice this, storage recreates an empty *marker file* whenever it opens or closes
 the database, and records the file's inode number and change time in the database. No
 program that copies files can reproduce those. A snapshot of a whole disk does, and is
 left to ``gossipchat.gossip.replication.forks``.

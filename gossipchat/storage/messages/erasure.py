@@ -4,9 +4,9 @@ Erase deleted messages from the database's rows.
 To delete a message, its author publishes a *deletion key*: a secret whose hash is in
 the message's header, and which proves to any node that the body may be erased.
 
-The store remembers every deletion key that it has seen, in the ``deletions`` table,
+Storage remembers every deletion key that it has seen, in the ``deletions`` table,
 under the device that sent the deleted message. Edits are filed under that device too,
-because they can come from any device of the same person. The store applies the keys to
+because they can come from any device of the same person. Storage applies the keys to
 a batch in two situations:
 
 - **The batch arrives after the deletion.** It is erased before it is written, so the

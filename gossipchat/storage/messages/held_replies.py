@@ -2,7 +2,7 @@
 Hold a reply on disk until the message that it answers (its *parent*) is visible.
 
 A stored parent is not necessarily visible: it may lack its key or be held itself.
-Only the ``entries`` table has the answer, so the store checks it
+Only the ``entries`` table has the answer, so storage checks it
 whenever a reply is about to get an arrival number. Every stream follows those numbers.
 
 A held reply is a row of ``withheld`` with a ``parent``. No query

@@ -1,5 +1,5 @@
 """
-The work of the store's writer thread.
+The work of the database's writer thread.
 
 Start with ``batch_writer`` for what is written, and with ``transactions`` for when it
 becomes durable.

@@ -22,7 +22,7 @@ class RosterIndex:
     """
     Lookup tables for the devices, roles and handles in one version of a roster.
 
-    An instance never changes, so the store can use it from its own thread.
+    An instance never changes, so storage can use it from its own thread.
 
     Attributes:
         roster: The roster.

@@ -179,7 +179,7 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class PersistPeople(Struct, frozen=True, kw_only=True):
-    """Ask the store to save some records and to delete others."""
+    """Ask storage to save some records and to delete others."""
 
     records: tuple[PersonRecord, ...] = ()
     unloaded: tuple[PersonRecord, ...] = ()

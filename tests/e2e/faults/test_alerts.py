@@ -252,7 +252,7 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
         assert http_request(bert, "/livez")[0] == 200
         assert "disk" in bert.run_in_process("status", "--check").last_line
         lab.assert_holds(
-            lambda: "storage_failing" in bert.warning_codes(), "the store stays down", 6
+            lambda: "storage_failing" in bert.warning_codes(), "storage stays down", 6
         )
         assert bert.output().count("[error] cannot store messages: ") in (1, 2)
 

@@ -143,8 +143,8 @@ def batch_sizes(node: NodeProcess, before: int) -> list[int]:
     """Return the encoded size of each batch stored after the first `before` entries."""
     with sqlite3.connect(
         f"file:{node.data_dir}/gossipchat.db?mode=ro", uri=True
-    ) as store:
-        rows = store.execute(
+    ) as database:
+        rows = database.execute(
             "SELECT length(encoded) FROM batches WHERE n > ?", [before]
         )
         return [size for (size,) in rows]

@@ -271,9 +271,9 @@ def cloned_author(node: NodeProcess, replica: NodeProcess) -> Author:
     """
     key = read_identity(node.data_dir)
     public_key = key.public_key().public_bytes_raw()
-    with open_storage(replica.data_dir / "gossipchat.db") as store:
-        feeds = [feed for feed in store.state.feeds if feed.author == public_key]
-        last_segment = store.state.feeds[feeds[-1]].segments[-1]
+    with open_storage(replica.data_dir / "gossipchat.db") as storage:
+        feeds = [feed for feed in storage.state.feeds if feed.author == public_key]
+        last_segment = storage.state.feeds[feeds[-1]].segments[-1]
     end = FeedEnd(feed=feeds[-1], last=last_segment.last, tip=last_segment.tip)
     return Author(key, epoch=1, resume=end)
 
@@ -292,8 +292,8 @@ def test_every_node_shows_both_branches_of_a_forked_feed(lab: Lab) -> None:
     now_ms = time.time_ns() // 1_000_000
     entries = [make_entry(f"twin {number}", wall_ms=now_ms) for number in range(3)]
     batches = [clone.compose([entry]) for entry in entries]
-    with open_storage(ben.data_dir / "gossipchat.db") as store:
-        store.put(*batches)
+    with open_storage(ben.data_dir / "gossipchat.db") as storage:
+        storage.put(*batches)
     assert EntryId(*batches[0].feed, batches[0].first) == EntryId.parse(original_ids[0])
     ben.restart()
     anna.restart()

@@ -68,7 +68,7 @@ def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(
     assert "is full" in lab.wait_for(lambda: try_send(sick, acked_ids, "short"))
     lab.wait_for(
         lambda: not sick.status()["storage"]["ok"],
-        "the status reports the store failure",
+        "the status reports the storage failure",
     )
     lab.wait_for(lambda: None in [row["member"] for row in sick.status()["warnings"]])
 
@@ -123,7 +123,7 @@ def test_node_with_failing_disk_rejects_messages_and_recovers(
         assert "the disk" in try_send(sick, [], "not on disk")
         lab.wait_for(
             lambda: not sick.status()["storage"]["ok"],
-            "the status reports the store failure",
+            "the status reports the storage failure",
         )
         missed_id = ben.say("meanwhile")
         if read_only:

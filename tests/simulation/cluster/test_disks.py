@@ -111,7 +111,7 @@ def test_corrupt_batches_and_an_erased_disk_are_restored_from_peers(seed: int) -
     assert node.disk.messages == messages
     assert no_duplicate_deliveries(cluster)
 
-    # A node starts with an empty store after it has moved a corrupt one aside.
+    # A node starts with an empty database after it has moved a corrupt one aside.
     cluster.crash("n1")
     node.disk = SimulatedDisk()
     cluster.start("n1", seeds=["n3"])

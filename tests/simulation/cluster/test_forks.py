@@ -159,11 +159,11 @@ def react_to_latest_message(node: SimulatedNode) -> None:
 
 
 def reactions_by_text(node: SimulatedNode, directory: Path) -> dict[str, list[str]]:
-    """Load a node's batches into a real store, and read the reactions back from it."""
-    with open_storage(directory / f"{node.name}.db") as store:
+    """Load a node's batches into a real database, and read the reactions back."""
+    with open_storage(directory / f"{node.name}.db") as storage:
         for feed in node.disk.feeds():
-            store.put(*node.disk.load(feed, first=1, last=1 << 62, max_bytes=1 << 30))
-        messages = read_messages(store.reader, None, since=None, limit=1000)
+            storage.put(*node.disk.load(feed, first=1, last=1 << 62, max_bytes=1 << 30))
+        messages = read_messages(storage.reader, None, since=None, limit=1000)
     return {
         message.text: [emoji for emoji, _ in message.reactions]
         for message in messages

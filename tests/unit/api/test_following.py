@@ -123,7 +123,7 @@ def test_slow_reader_receives_only_the_latest_state_of_each_member() -> None:
 
 @pytest.mark.full
 def test_slow_reader_receives_every_message() -> None:
-    """Messages that do not fit in the queue are read back from the store."""
+    """Messages that do not fit in the queue are read back from the database."""
     node = FakeNode()
     client = InMemoryClient(node)
     client.request(1, "tail", follow=True)
@@ -137,7 +137,7 @@ def test_slow_reader_receives_every_message() -> None:
     assert texts(client.resume_reading()) == sent
 
 
-# --- Tail, with a store whose reads the test controls ---------------------------------
+# --- Tail, with a database whose reads the test controls ------------------------------
 
 LOBBY_MESSAGE = ChatMessage(
     id=EntryId(author=AuthorKey(bytes(32)), epoch=1, seq=1),
@@ -229,31 +229,31 @@ class SlowStorage:
         replace(LOBBY_MESSAGE, body=Edit(target=Reference(LOBBY_MESSAGE.id), text="x")),
     ],
 )
-def test_late_messages_and_edits_are_read_back_from_the_store(
+def test_late_messages_and_edits_are_read_back_from_the_database(
     message: ChatMessage,
 ) -> None:
     """
     A delayed message or an edit may already have been redacted when it arrives, so the
     stream sends the stored version instead of the one that arrived.
     """
-    store = SlowStorage()
-    tail = store.follow(since=None)
+    storage = SlowStorage()
+    tail = storage.follow(since=None)
     tail.start(lambda: None)
 
-    store.receive_messages(1, like=message)
-    store.stored[0] = replace(store.stored[0], redacted=True)
+    storage.receive_messages(1, like=message)
+    storage.stored[0] = replace(storage.stored[0], redacted=True)
 
     assert tail.take_message() is None
-    store.complete_read()
-    assert tail.take_message() == store.stored[0]
+    storage.complete_read()
+    assert tail.take_message() == storage.stored[0]
 
 
 def test_store_error_ends_the_stream() -> None:
-    store = SlowStorage()
-    tail = store.follow(since=0)
+    storage = SlowStorage()
+    tail = storage.follow(since=0)
     TailReader(tail)
 
-    store.pending_reads[0][0].errback(StorageError("the disk has failed"))
+    storage.pending_reads[0][0].errback(StorageError("the disk has failed"))
 
     assert tail.finished
     assert tail.failure is not None
@@ -305,10 +305,10 @@ def test_tail_delivers_each_message_exactly_once_and_in_order(
     last: int,
     unordered: bool,
 ) -> None:
-    """Arrivals, store reads and client pauses may be interleaved in any order."""
-    store = SlowStorage()
-    store.receive_messages(stored_count)
-    tail = store.follow(since, last, unordered)
+    """Arrivals, database reads and client pauses may be interleaved in any order."""
+    storage = SlowStorage()
+    storage.receive_messages(stored_count)
+    tail = storage.follow(since, last, unordered)
     reader = TailReader(tail)
 
     for step in steps:
@@ -318,17 +318,17 @@ def test_tail_delivers_each_message_exactly_once_and_in_order(
             case "resume":
                 reader.resume()
             case "complete read":
-                store.complete_read()
+                storage.complete_read()
             case int(count):
-                store.receive_messages(count)
+                storage.receive_messages(count)
         assert tail.queued_count <= MAX_QUEUED_MESSAGES + PAGE_SIZE
     reader.resume()
-    while store.complete_read():
+    while storage.complete_read():
         pass
     tail.stop()
 
-    assert len(store.watchers) == 0
-    all_numbers = [message.n for message in store.stored]
+    assert len(storage.watchers) == 0
+    all_numbers = [message.n for message in storage.stored]
     if since is not None:
         assert reader.numbers == [n for n in all_numbers if n > since]
     elif last == 0:

@@ -92,7 +92,7 @@ def test_message_deleted_while_queued_for_a_slow_client_is_sent_without_text() -
     assert texts(client.resume_reading()) == [*LARGE_TEXTS[:-2], "", LARGE_TEXTS[-1]]
 
 
-def test_message_queued_without_its_text_is_reloaded_from_the_store() -> None:
+def test_message_queued_without_its_text_is_reloaded_from_the_database() -> None:
     """The message must be reloaded even though the queue is below its size limit."""
     node = node_with_messages("hello")
     (stored,) = node.stored_messages

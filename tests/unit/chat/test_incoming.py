@@ -353,7 +353,7 @@ def test_due_messages_are_revealed_after_a_restart() -> None:
 
 
 def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() -> None:
-    """The store cannot divide a write, so a large one would exceed ``max_bytes``."""
+    """Storage cannot divide a write, so a large one would exceed ``max_bytes``."""
     node = chat_node()
     author = Author(BOB, 1)
     batches = [author.compose([raw_entry("x", bytes(30_000))]) for _ in range(20)]

@@ -1,4 +1,4 @@
-"""Test how long chat lets the store hold replies whose parents are missing."""
+"""Test how long chat lets storage hold replies whose parents are missing."""
 
 import pytest
 

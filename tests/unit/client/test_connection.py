@@ -128,7 +128,7 @@ def test_response_from_another_api_version_raises_a_clear_error(
             client.request(schema.VersionRequest())
 
 
-async def test_store_failure_raises_store_error_with_the_original_message(
+async def test_storage_failure_raises_storage_error_with_the_original_message(
     served: ServedNode,
 ) -> None:
     served.node.next_error = StorageError("the disk is full")

@@ -74,12 +74,12 @@ def test_files_are_private_even_if_restored_with_loose_permissions(
     assert file_modes(tmp_path) == {0o600}
 
     for _ in range(2):
-        store = Storage(tmp_path / "gossipchat.db")
-        store.open()
+        storage = Storage(tmp_path / "gossipchat.db")
+        storage.open()
         assert read_identity(tmp_path).public_key() == public_key
         read_keyring(tmp_path / "keyring.json", is_ours=True)
         modes_while_open = file_modes(tmp_path)
-        store.close()
+        storage.close()
         assert modes_while_open == {0o600}
         for file in tmp_path.glob("*.*"):
             file.chmod(0o644)

@@ -54,7 +54,7 @@ LINK_WITH_ROOM = 2
 
 class Harness(Clock):
     """
-    A driver, and a single fake that serves as its reactor, peer, transport and store.
+    A driver, and a single fake that serves as its reactor, peer, transport and storage.
 
     The fake has no methods for sending packets or using the disk, so those effects fail
     with ``AttributeError``.
@@ -77,7 +77,7 @@ class Harness(Clock):
             on_event=print,
             on_crash=self._record_crash,
         )
-        ChatEffects(self.driver, reactor=fake, store=fake, transfers=fake)
+        ChatEffects(self.driver, reactor=fake, storage=fake, transfers=fake)
 
     def perform(self, *effects: object) -> None:
         """Make the peer return these effects to the driver."""

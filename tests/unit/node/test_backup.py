@@ -31,18 +31,18 @@ def ignore_progress(stage: str, done: int, total: int) -> None:
 
 @pytest.fixture
 def archive(tmp_path: Path) -> Path:
-    """Back up an open store that is written to, and whose attachment is renamed."""
+    """Back up an open database that is written to, and whose attachment is renamed."""
     data = tmp_path / "data"
     attachment = data / ATTACHMENT
     attachment.parent.mkdir(parents=True)
     attachment.write_bytes(b"ciphertext")
     read_identity(data)
     (data / "webhooks.json").write_text('{"version": 1, "webhooks": []}')
-    with open_storage(data / "gossipchat.db") as store:
-        store.write("before")
+    with open_storage(data / "gossipchat.db") as storage:
+        storage.write("before")
 
         def interfere(stage: str, done: int, total: int) -> None:
-            store.write("during")
+            storage.write("during")
             if stage == "Writing" and attachment.exists():
                 attachment.rename(attachment.with_suffix(".cached"))
 
@@ -69,9 +69,9 @@ def test_restore_brings_back_one_moment_and_overwrites_nothing(archive: Path) ->
         assert not any(
             each.stat().st_mode & 0o77 for each in (archive, *data.rglob("*"))
         )
-    with open_storage(data / "gossipchat.db") as store:
-        assert store.texts() == ["before"]
-        assert store.state.last_n >= WALL
+    with open_storage(data / "gossipchat.db") as storage:
+        assert storage.texts() == ["before"]
+        assert storage.state.last_n >= WALL
     with pytest.raises(RefusedError, match="never overwrites"):
         restore_backup(archive, data, ignore_progress)
     with pytest.raises(RefusedError, match="already exists"):
@@ -109,8 +109,8 @@ def test_damaged_file_that_is_not_essential_is_named_and_skipped(
     assert skipped.name == name
     assert skipped.loss
     assert not (data / name).exists()
-    with open_storage(data / "gossipchat.db") as store:
-        assert store.texts() == ["before"]
+    with open_storage(data / "gossipchat.db") as storage:
+        assert storage.texts() == ["before"]
 
 
 @pytest.mark.parametrize(

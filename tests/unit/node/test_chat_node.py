@@ -47,9 +47,9 @@ def node() -> FakeNode:
 
 def count_reads(node: FakeNode) -> MagicMock:
     """Return a spy that records the node's database queries."""
-    store: Any = node.store
-    spy = MagicMock(wraps=store.read)
-    store.read = spy
+    database: Any = node.database
+    spy = MagicMock(wraps=database.read)
+    database.read = spy
     return spy
 
 
@@ -302,7 +302,7 @@ def test_failed_refresh_of_the_partition_notices_is_not_logged_as_a_bug(
 ) -> None:
     node.owner.partitions.watch(lambda notice: None)
     node.outages.watchers.notify(None)
-    node.store.close()
+    node.database.close()
 
     with logging_failures():
         node.clock.advance(SETTLE_DELAY)

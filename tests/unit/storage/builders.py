@@ -1,4 +1,4 @@
-"""Builders for entries and write requests, and a blocking wrapper around the store."""
+"""Builders for entries and write requests, and a blocking ``Storage``."""
 
 import sqlite3
 import time
@@ -71,7 +71,7 @@ DUE = WALL + 60_000
 """A later time, at which withheld messages are revealed."""
 
 TIMEOUT = 30.0
-"""Seconds to wait for the store, which needs only milliseconds on an idle host."""
+"""Seconds to wait for storage, which needs only milliseconds on an idle host."""
 
 
 def make_author(key: Ed25519PrivateKey = ANN, epoch: int = 7) -> Author:
@@ -180,10 +180,10 @@ class BlockingStorage:
     A ``Storage`` wrapper whose methods block, then return a result or raise an error.
 
     Attributes:
-        raw: The underlying store.
+        raw: The underlying ``Storage``.
         ann: The default author of the batches that ``write`` creates.
         state: The state that was loaded at the most recent startup.
-        reader: The store's reader, for direct use on the test's thread.
+        reader: The ``Reader``, for direct use on the test's thread.
     """
 
     def __init__(self, path: Path) -> None:
@@ -199,7 +199,7 @@ class BlockingStorage:
         local_author: AuthorKey | None = None,
     ) -> StoredState:
         """
-        Close the store, run SQL statements to tamper with the file, and reopen it.
+        Close the database, run SQL statements to tamper with the file, and reopen it.
         """
         self.raw.close()
         for statement in statements:
@@ -317,7 +317,7 @@ class BlockingStorage:
         self.restart(f"UPDATE marks SET value = value + {SHARD_SIZE} WHERE what = 'n'")
 
     def wait_for_index(self) -> None:
-        """Wait for the store to index its backlog, and index the few that it leaves."""
+        """Wait for storage to index its backlog, and index the few that it leaves."""
         enough = self.fetch_value("SELECT max(n) FROM entries") - MAX_IDLE_BACKLOG
         wait_until(lambda: self.read(lambda r: indexed_up_to(r.database)) >= enough)
         with closing(connect(self.path)) as database:
@@ -357,9 +357,9 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 @contextmanager
 def open_storage(path: Path) -> Iterator[BlockingStorage]:
-    """Open the store at a path, and close it afterward."""
-    store = BlockingStorage(path)
+    """Open the database at a path, and close it afterward."""
+    storage = BlockingStorage(path)
     try:
-        yield store
+        yield storage
     finally:
-        store.raw.close()
+        storage.raw.close()

@@ -1,4 +1,4 @@
-"""Fixtures for the store's tests."""
+"""Fixtures for the storage tests."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +9,7 @@ from tests.unit.storage.builders import BlockingStorage, open_storage
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[BlockingStorage]:
-    """Open an empty store."""
-    with open_storage(tmp_path / "chat.db") as store:
-        yield store
+def storage(tmp_path: Path) -> Iterator[BlockingStorage]:
+    """Open an empty database."""
+    with open_storage(tmp_path / "chat.db") as storage:
+        yield storage

@@ -49,7 +49,7 @@ print(*(code.co_name for code in calls))
 """
 
 
-def test_every_type_that_the_store_or_chat_decodes_is_in_decoded_types() -> None:
+def test_every_type_that_storage_or_chat_decodes_is_in_decoded_types() -> None:
     package = Path(decoders.__file__).parents[1]
     paths = [*package.glob("storage/**/*.py"), *package.glob("chat/**/*.py")]
     sources = [path.read_text(encoding="utf-8") for path in paths]
@@ -62,7 +62,7 @@ def test_every_type_that_the_store_or_chat_decodes_is_in_decoded_types() -> None
 
 
 @pytest.mark.full
-def test_first_decoding_runs_no_python_code_once_a_store_exists() -> None:
+def test_first_decoding_runs_no_python_code_once_storage_exists() -> None:
     """Only in Python code could another thread take over, and see a partial result."""
     command = [sys.executable, "-c", LIST_PYTHON_CALLS]
 

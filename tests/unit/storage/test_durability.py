@@ -84,8 +84,8 @@ def test_failed_sync_rejects_the_write_and_forces_a_checkpoint(tmp_path: Path) -
     synced_files = re.findall(r"sync\(\d+<\S*(chat\.db\S*)>", after_failure)
     # A checkpoint syncs the WAL and then the database.
     assert synced_files[:2] == ["chat.db-wal", "chat.db"]
-    with open_storage(path) as store:
-        assert store.texts() == [str(number) for number in range(1, 27)]
+    with open_storage(path) as storage:
+        assert storage.texts() == [str(number) for number in range(1, 27)]
 
 
 @pytest.fixture
@@ -101,35 +101,35 @@ def test_full_disk_rejects_writes_until_space_is_freed(small_disk: Path) -> None
     """Acknowledged batches survive, and the rejected batch leaves nothing behind."""
     filler = small_disk / "filler"
     filler.write_bytes(bytes(1 << 20))
-    with open_storage(small_disk / "chat.db") as store:
+    with open_storage(small_disk / "chat.db") as storage:
         with pytest.raises(StorageError, match="is full: free some space"):
             while True:
-                batch = store.ann.compose([make_entry()] * 64)
-                store.put(batch, is_local=True)
+                batch = storage.ann.compose([make_entry()] * 64)
+                storage.put(batch, is_local=True)
         with pytest.raises(StorageError, match="is full: free some space"):
-            store.put(batch, is_local=True)
-        assert len(store.texts()) == batch.first - 1
+            storage.put(batch, is_local=True)
+        assert len(storage.texts()) == batch.first - 1
 
         filler.unlink()
-        store.put(batch, is_local=True)
-        store.restart()
-        assert len(store.texts()) == batch.last
+        storage.put(batch, is_local=True)
+        storage.restart()
+        assert len(storage.texts()) == batch.last
 
 
 def test_store_opens_repeatedly_on_a_disk_that_stays_full(small_disk: Path) -> None:
-    with open_storage(small_disk / "chat.db") as store:
-        store.put(store.ann.compose([make_entry()]), is_local=True)
+    with open_storage(small_disk / "chat.db") as storage:
+        storage.put(storage.ann.compose([make_entry()]), is_local=True)
 
         for number in range(10):
-            store.raw.close()
+            storage.raw.close()
             filler = small_disk / f"filler-{number}"
             filler.write_bytes(bytes(shutil.disk_usage(small_disk).free))
-            store.restart()
+            storage.restart()
 
-        assert len(store.texts()) == 1
+        assert len(storage.texts()) == 1
 
 
-def test_new_store_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
+def test_new_database_cannot_be_opened_on_a_full_disk(small_disk: Path) -> None:
     (small_disk / "filler").write_bytes(bytes(2 << 20))
 
     with pytest.raises(StorageError, match=r"chat\.db.*full"):
@@ -140,16 +140,16 @@ def test_corrupt_database_is_salvaged_once_disk_space_is_freed(
     small_disk: Path,
 ) -> None:
     """The old file must stay in place until its replacement has been created."""
-    with open_storage(small_disk / "chat.db") as store:
-        store.raw.close()
+    with open_storage(small_disk / "chat.db") as storage:
+        storage.raw.close()
         filler = small_disk / "filler"
         filler.write_bytes(bytes(shutil.disk_usage(small_disk).free - 65536))
 
         with pytest.raises(StorageError, match="is full"):
-            store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
+            storage.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
         filler.unlink()
-        assert store.restart().salvage_from is not None
+        assert storage.restart().salvage_from is not None
 
 
 OPEN_AS_NOBODY = """
@@ -170,10 +170,10 @@ except StorageError as exc:
 @pytest.mark.full
 @requires_other_users
 @pytest.mark.parametrize("file_mode", [None, 0o600, 0o644])
-def test_opening_the_store_fails_without_write_permission(
+def test_opening_the_database_fails_without_write_permission(
     file_mode: int | None,
 ) -> None:
-    """Root can write anywhere, so the test opens the store as the user ``nobody``."""
+    """Root can write anywhere, so the test opens the database as ``nobody``."""
     # Other users cannot enter pytest's temporary directories.
     with TemporaryDirectory() as directory:
         Path(directory).chmod(0o755)
@@ -188,23 +188,23 @@ def test_opening_the_store_fails_without_write_permission(
 
 
 def test_writes_fail_but_reads_succeed_while_a_required_file_cannot_be_saved(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     def fail() -> None:
         raise StorageError("cannot write the roster")
 
-    batch = store.ann.compose([make_entry("hello")])
-    store.raw.transactions.before_commit = fail
+    batch = storage.ann.compose([make_entry("hello")])
+    storage.raw.transactions.before_commit = fail
 
     with pytest.raises(StorageError, match="cannot write the roster"):
-        store.put(batch)
-    assert store.raw.transactions.failure == "cannot write the roster"
-    assert store.texts() == []
+        storage.put(batch)
+    assert storage.raw.transactions.failure == "cannot write the roster"
+    assert storage.texts() == []
     only_reads = OpenMessages(read=lambda *_: None, wall_ms=0)
-    assert not call_and_wait(store.raw.execute, only_reads).failed
-    assert not store.raw.ok
+    assert not call_and_wait(storage.raw.execute, only_reads).failed
+    assert not storage.raw.ok
 
-    store.raw.transactions.before_commit = lambda: None
-    store.put(batch)
-    assert store.raw.ok
-    assert store.texts() == ["hello"]
+    storage.raw.transactions.before_commit = lambda: None
+    storage.put(batch)
+    assert storage.raw.ok
+    assert storage.texts() == ["hello"]

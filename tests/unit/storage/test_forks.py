@@ -47,32 +47,32 @@ def branch_id(batch: Batch) -> FeedId:
     return branch_of(batch.signed, batch.first, batch.tip)
 
 
-def move_to_branch(store: BlockingStorage, batch: Batch, **overrides: object) -> None:
+def move_to_branch(storage: BlockingStorage, batch: Batch, **overrides: object) -> None:
     """Move a batch and its successors to the branch that starts with that batch."""
     part = Segment(first=batch.first, last=3, prev=batch.prev, tip=LEFT_NEXT.tip)
     rename = Rename(old=FEED, new=branch_id(batch), part=part, first_hash=batch.tip)
-    store.raw.rename(replace(rename, **overrides))
-    store.flush()
+    storage.raw.rename(replace(rename, **overrides))
+    storage.flush()
 
 
 def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.put(TRUNK, LEFT)
-    store.persist(persist_request_with(LEFT_NEXT, is_withheld=True))
+    storage.put(TRUNK, LEFT)
+    storage.persist(persist_request_with(LEFT_NEXT, is_withheld=True))
     branch = branch_id(LEFT)
 
-    move_to_branch(store, LEFT)
+    move_to_branch(storage, LEFT)
 
-    assert store.reveal(DUE).messages[0].id.feed == branch
+    assert storage.reveal(DUE).messages[0].id.feed == branch
     assert [
-        (message.n, message.id.feed, message.fork) for message in store.messages()
+        (message.n, message.id.feed, message.fork) for message in storage.messages()
     ] == [(1, FEED, False), (2, branch, True), (4, branch, True)]
-    batches = store.reader.batches(branch, 1, 9, max_bytes=1 << 20)
+    batches = storage.reader.batches(branch, 1, 9, max_bytes=1 << 20)
     assert batches == [LEFT, LEFT_NEXT]
     assert [batch.feed for batch in batches] == [branch, branch]
 
-    feeds = store.restart().feeds
+    feeds = storage.restart().feeds
     assert feeds[FEED].signed == feeds[branch].signed == FEED
     (trunk_segment,) = feeds[FEED].segments
     (branch_segment,) = feeds[branch].segments
@@ -81,153 +81,160 @@ def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
     assert branch_segment.prev == trunk_segment.tip
 
 
-def test_long_branch_is_moved_completely(store: BlockingStorage) -> None:
+def test_long_branch_is_moved_completely(storage: BlockingStorage) -> None:
     author = make_author()
     trunk, *moved = (
         author.compose([make_entry(order_key=number)])
         for number in range(1, 2 * BATCHES_PER_STATEMENT + 3)
     )
-    store.put(trunk, *moved)
+    storage.put(trunk, *moved)
     first, last = moved[0], moved[-1]
     part = Segment(first=first.first, last=last.last, prev=first.prev, tip=last.tip)
     branch = branch_id(first)
 
-    move_to_branch(store, first, part=part)
+    move_to_branch(storage, first, part=part)
 
-    assert store.reader.batches(FEED, 1, last.last, max_bytes=1 << 20) == [trunk]
-    assert store.reader.batches(branch, 1, last.last, max_bytes=1 << 20) == moved
+    assert storage.reader.batches(FEED, 1, last.last, max_bytes=1 << 20) == [trunk]
+    assert storage.reader.batches(branch, 1, last.last, max_bytes=1 << 20) == moved
 
 
 def test_batches_are_read_from_their_branch_although_the_writer_is_behind(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.put(TRUNK, LEFT)
+    storage.put(TRUNK, LEFT)
     branch = branch_id(LEFT)
     may_write = Event()
     results: SimpleQueue[object] = SimpleQueue()
-    store.raw.write(lambda _: may_write.wait(TIMEOUT), lambda _: None)
+    storage.raw.write(lambda _: may_write.wait(TIMEOUT), lambda _: None)
 
-    store.raw.rename(Rename(old=FEED, new=branch, part=Segment.of(LEFT)))
-    store.raw.read_after_renames(
+    storage.raw.rename(Rename(old=FEED, new=branch, part=Segment.of(LEFT)))
+    storage.raw.read_after_renames(
         lambda reader: reader.batches(branch, 2, 2, max_bytes=1), results.put
     )
-    store.read(lambda _: None)  # The reader has now done all that it could.
+    storage.read(lambda _: None)  # The reader has now done all that it could.
     may_write.set()
 
     assert results.get(timeout=TIMEOUT) == [LEFT]
 
 
 def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     original_id = EntryId(*FEED, 2)
-    store.put(LEFT)
-    move_to_branch(store, LEFT)
-    assert store.message(original_id).id.feed == branch_id(LEFT)
+    storage.put(LEFT)
+    move_to_branch(storage, LEFT)
+    assert storage.message(original_id).id.feed == branch_id(LEFT)
 
-    store.put(RIGHT.with_feed(branch_id(RIGHT)))
+    storage.put(RIGHT.with_feed(branch_id(RIGHT)))
 
     with pytest.raises(UsageError, match="ambiguous"):
-        store.message(original_id)
+        storage.message(original_id)
 
 
-def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStorage) -> None:
+def test_reply_quotes_the_branch_that_its_sender_saw(storage: BlockingStorage) -> None:
     """The reference has the ID from before the fork, which both messages share."""
     reference = Reference(FEED.entry(2), order_key=3)
-    store.put(TRUNK, LEFT)
-    store.write(
+    storage.put(TRUNK, LEFT)
+    storage.write(
         make_entry(body=Say(text="yes", reply_to=reference)), by=make_author(BOB)
     )
-    store.execute(Reveal(WALL, ends_reply_wait=True))
+    storage.execute(Reveal(WALL, ends_reply_wait=True))
 
     def reply() -> tuple[Reference | None, str]:
-        (message,) = [each for each in store.messages() if each.text == "yes"]
+        (message,) = [each for each in storage.messages() if each.text == "yes"]
         assert message.parent is not None
         return message.reply_to, message.parent.describe(lambda _: "ann")
 
     assert reply() == (reference, "a message that is not available")
 
-    move_to_branch(store, LEFT)
-    store.put(RIGHT.with_feed(branch_id(RIGHT)))
+    move_to_branch(storage, LEFT)
+    storage.put(RIGHT.with_feed(branch_id(RIGHT)))
 
     assert reply() == (Reference(branch_id(RIGHT).entry(2), order_key=3), "ann: right")
 
 
-def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStorage) -> None:
-    reply = Say(text="yes", reply_to=Reference(FEED.entry(2), order_key=3))
-    store.put(TRUNK, LEFT)
-    store.write(make_entry(body=reply), by=make_author(BOB))
-
-    move_to_branch(store, LEFT)
-    store.put(RIGHT.with_feed(branch_id(RIGHT)))
-    store.reveal(WALL)
-
-    assert store.texts()[-2:] == ["right", "yes"]
-    assert not store.messages()[-1].gap
-
-
-def test_request_to_move_entries_to_a_branch_is_ignored_unless_it_matches_the_store(
-    store: BlockingStorage,
+def test_reply_waits_for_the_branch_that_its_sender_saw(
+    storage: BlockingStorage,
 ) -> None:
-    store.put(TRUNK, LEFT)
+    reply = Say(text="yes", reply_to=Reference(FEED.entry(2), order_key=3))
+    storage.put(TRUNK, LEFT)
+    storage.write(make_entry(body=reply), by=make_author(BOB))
 
-    move_to_branch(store, LEFT, first_hash=bytes(32))
+    move_to_branch(storage, LEFT)
+    storage.put(RIGHT.with_feed(branch_id(RIGHT)))
+    storage.reveal(WALL)
+
+    assert storage.texts()[-2:] == ["right", "yes"]
+    assert not storage.messages()[-1].gap
+
+
+def test_request_to_move_entries_to_a_branch_is_ignored_unless_it_matches_storage(
+    storage: BlockingStorage,
+) -> None:
+    storage.put(TRUNK, LEFT)
+
+    move_to_branch(storage, LEFT, first_hash=bytes(32))
     other_chain = replace(Segment.of(LEFT), prev=b"p" * 32)
-    move_to_branch(store, LEFT, part=other_chain, first_hash=None)
-    move_to_branch(store, LEFT, old=branch_id(RIGHT))
+    move_to_branch(storage, LEFT, part=other_chain, first_hash=None)
+    move_to_branch(storage, LEFT, old=branch_id(RIGHT))
 
-    assert {message.id.feed for message in store.messages()} == {FEED}
+    assert {message.id.feed for message in storage.messages()} == {FEED}
 
 
 def test_truncated_batch_is_moved_to_its_branch_like_an_intact_one(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.put(TRUNK, LEFT, LEFT_NEXT)
-    store.restart("UPDATE batches SET encoded = x'00' WHERE first = 2")
+    storage.put(TRUNK, LEFT, LEFT_NEXT)
+    storage.restart("UPDATE batches SET encoded = x'00' WHERE first = 2")
 
-    move_to_branch(store, LEFT, first_hash=None)
+    move_to_branch(storage, LEFT, first_hash=None)
 
-    assert [message.fork for message in store.messages()] == [False, True, True]
+    assert [message.fork for message in storage.messages()] == [False, True, True]
 
 
 def test_batch_that_ends_after_the_moved_range_stays_with_all_of_its_messages(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     longer = sign_batch(ANN, FEED, 3, LEFT.tip, LEFT_NEXT.contents * 2)
-    store.put(TRUNK, LEFT, longer)
+    storage.put(TRUNK, LEFT, longer)
 
-    move_to_branch(store, LEFT)
+    move_to_branch(storage, LEFT)
 
-    assert [message.fork for message in store.messages()] == [False, True, False, False]
+    assert [message.fork for message in storage.messages()] == [
+        False,
+        True,
+        False,
+        False,
+    ]
 
 
 @pytest.mark.parametrize(
     ("last", "old_floor"), [(LEFT, 3), (LEFT_NEXT, 1)], ids=["inside", "at the end"]
 )
 def test_expired_entries_that_move_to_a_branch_are_not_fetched_again(
-    store: BlockingStorage, last: Batch, old_floor: int
+    storage: BlockingStorage, last: Batch, old_floor: int
 ) -> None:
     """If the floor lies in the moved range, the feed can take other entries there."""
-    store.put_earlier(TRUNK, LEFT, LEFT_NEXT)
-    store.trim(max_age=1)
+    storage.put_earlier(TRUNK, LEFT, LEFT_NEXT)
+    storage.trim(max_age=1)
     part = Segment(first=LEFT.first, last=last.last, prev=LEFT.prev, tip=last.tip)
 
-    move_to_branch(store, LEFT, part=part)
+    move_to_branch(storage, LEFT, part=part)
 
-    feeds = store.restart().feeds
+    feeds = storage.restart().feeds
     assert (feeds[FEED].floor, feeds[branch_id(LEFT)].floor) == (old_floor, last.last)
 
 
-def test_branch_can_be_merged_back_into_its_feed(store: BlockingStorage) -> None:
-    store.put(TRUNK, LEFT_NEXT)
-    move_to_branch(store, LEFT_NEXT)
-    store.put(LEFT)
+def test_branch_can_be_merged_back_into_its_feed(storage: BlockingStorage) -> None:
+    storage.put(TRUNK, LEFT_NEXT)
+    move_to_branch(storage, LEFT_NEXT)
+    storage.put(LEFT)
 
     move_to_branch(
-        store, LEFT_NEXT, old=branch_id(LEFT_NEXT), new=FEED, first_hash=None
+        storage, LEFT_NEXT, old=branch_id(LEFT_NEXT), new=FEED, first_hash=None
     )
 
-    feeds = [(message.id.feed, message.fork) for message in store.messages()]
+    feeds = [(message.id.feed, message.fork) for message in storage.messages()]
     assert feeds == [(FEED, False)] * 3
 
 
@@ -236,21 +243,21 @@ def test_branch_can_be_merged_back_into_its_feed(store: BlockingStorage) -> None
 )
 @pytest.mark.parametrize("order_key", [2, 3])
 def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_order_key(
-    store: BlockingStorage, feed: FeedId, order_key: int
+    storage: BlockingStorage, feed: FeedId, order_key: int
 ) -> None:
     """
     The reference can use any branch's ID, and can arrive before or after the fork.
     """
     reference = Reference(EntryId(*feed, 2), order_key)
-    store.put(TRUNK, LEFT)
-    store.write(
+    storage.put(TRUNK, LEFT)
+    storage.write(
         make_entry("new", kind="edit", target=reference), by=make_author(epoch=8)
     )
-    move_to_branch(store, LEFT)
-    store.put(RIGHT.with_feed(branch_id(RIGHT)))
-    store.write(make_entry("+", kind="react", target=reference), by=make_author(BOB))
+    move_to_branch(storage, LEFT)
+    storage.put(RIGHT.with_feed(branch_id(RIGHT)))
+    storage.write(make_entry("+", kind="react", target=reference), by=make_author(BOB))
 
-    messages = store.messages()
+    messages = storage.messages()
 
     (target,) = [message for message in messages if message.edited or message.reactions]
     assert (target.order_key, target.text, len(target.reactions)) == (
@@ -263,23 +270,25 @@ def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_order_
 
 
 def deliver(
-    replication: ReplicationHarness, store: BlockingStorage, batches: list[Batch]
+    replication: ReplicationHarness, storage: BlockingStorage, batches: list[Batch]
 ) -> None:
-    """Deliver batches to replication, and carry out its effects on the store."""
+    """Deliver batches to replication, and carry out its effects on the database."""
     effects = replication.receive_batches(1, *batches)
     for effect in effects:
         match effect:
             case Load(link, feed, first, last):
-                loaded = tuple(store.reader.batches(feed, first, last, max_bytes=1))
+                loaded = tuple(storage.reader.batches(feed, first, last, max_bytes=1))
                 effects += replication.handle(Loaded(link, feed, first, last, loaded))
             case Rename():
-                store.raw.rename(effect)
+                storage.raw.rename(effect)
             case BatchesArrived(batches=arrived):
-                store.put(*arrived)
+                storage.put(*arrived)
 
 
-def report_corruption(replication: ReplicationHarness, store: BlockingStorage) -> None:
-    for corruption in corrupt_batches(store.reader):
+def report_corruption(
+    replication: ReplicationHarness, storage: BlockingStorage
+) -> None:
+    for corruption in corrupt_batches(storage.reader):
         replication.handle(corruption)
 
 
@@ -290,40 +299,42 @@ def report_corruption(replication: ReplicationHarness, store: BlockingStorage) -
     ids=["left", "left then right", "right then left", "right"],
 )
 def test_fork_at_a_corrupt_batch_shows_each_message_once(
-    store: BlockingStorage, incoming: list[Batch], is_detected_first: bool
+    storage: BlockingStorage, incoming: list[Batch], is_detected_first: bool
 ) -> None:
     """Corruption that has not been detected yet must not be mistaken for a branch."""
-    store.put(TRUNK, LEFT, LEFT_NEXT)
+    storage.put(TRUNK, LEFT, LEFT_NEXT)
     corrupt = LEFT.encoded.replace(b"left", b"lift").hex()
-    state = store.restart(f"UPDATE batches SET encoded = x'{corrupt}' WHERE first = 2")
+    state = storage.restart(
+        f"UPDATE batches SET encoded = x'{corrupt}' WHERE first = 2"
+    )
     replication = ReplicationHarness(1, feeds=state.feeds.values())
 
     if is_detected_first:
-        report_corruption(replication, store)
-    deliver(replication, store, incoming)
-    report_corruption(replication, store)
-    deliver(replication, store, incoming)
+        report_corruption(replication, storage)
+    deliver(replication, storage, incoming)
+    report_corruption(replication, storage)
+    deliver(replication, storage, incoming)
 
     has_forked = RIGHT in incoming
     expected = ["trunk", "left", "left next"] + (["right"] if has_forked else [])
-    assert store.texts() == expected
-    assert {message.fork for message in store.messages()[1:]} == {has_forked}
+    assert storage.texts() == expected
+    assert {message.fork for message in storage.messages()[1:]} == {has_forked}
     assert replication.core.entries == 2 + len(incoming)
 
 
 def test_same_entries_with_other_batch_boundaries_are_a_fork(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents
     whole = sign_batch(ANN, FEED, 1, TRUNK.prev, contents)
-    store.put(whole)
-    replication = ReplicationHarness(1, feeds=store.restart().feeds.values())
+    storage.put(whole)
+    replication = ReplicationHarness(1, feeds=storage.restart().feeds.values())
 
-    deliver(replication, store, [TRUNK, LEFT])
+    deliver(replication, storage, [TRUNK, LEFT])
 
-    feeds = store.restart().feeds
+    feeds = storage.restart().feeds
     assert {feed.id: feed.ranges for feed in feeds.values() if feed.ranges} == {
         branch_id(whole): ((1, 3),),
         branch_id(TRUNK): ((1, 2),),
     }
-    assert not corrupt_batches(store.reader)
+    assert not corrupt_batches(storage.reader)

@@ -20,12 +20,12 @@ BOBS_DEVICE = make_author(BOB).feed.author
 
 
 def test_search_for_keys_passes_over_a_malformed_envelope_and_a_corrupt_batch(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """These entries are not encrypted, so their bodies are not envelopes."""
-    store.write(make_entry(room=DIRECT.id))
-    store.write(make_entry(room=DIRECT.id))
-    store.restart("UPDATE batches SET encoded = x'00' WHERE first = 1")
+    storage.write(make_entry(room=DIRECT.id))
+    storage.write(make_entry(room=DIRECT.id))
+    storage.restart("UPDATE batches SET encoded = x'00' WHERE first = 1")
     request = FindUnsharedKeys(
         person=ANN_ID,
         account=OWNER,
@@ -34,20 +34,20 @@ def test_search_for_keys_passes_over_a_malformed_envelope_and_a_corrupt_batch(
         key_of=lambda author, envelope: bytes(32),
     )
 
-    found = store.execute(request)
+    found = storage.execute(request)
 
     assert found.is_finished
     assert not found.items
 
 
 def test_long_conversation_of_a_removed_device_is_erased_in_steps(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The public messages stay, including one that is not shown yet."""
-    store.write(*[make_entry("private", room=DIRECT.id)] * MAX_ROWS_PER_STEP)
-    store.write(make_entry("private", room=DIRECT.id), "public")
-    withheld = store.ann.compose([make_entry("withheld")])
-    store.persist(persist_request_with(withheld, is_withheld=True))
+    storage.write(*[make_entry("private", room=DIRECT.id)] * MAX_ROWS_PER_STEP)
+    storage.write(make_entry("private", room=DIRECT.id), "public")
+    withheld = storage.ann.compose([make_entry("withheld")])
+    storage.persist(persist_request_with(withheld, is_withheld=True))
     request = ErasePrivateData(
         person=BOB_ID,
         account=OWNER,
@@ -57,10 +57,10 @@ def test_long_conversation_of_a_removed_device_is_erased_in_steps(
         rooms={},
     )
 
-    assert store.execute(request).has_more
-    assert store.texts() == ["private", "public"]
-    while store.execute(request).has_more:
+    assert storage.execute(request).has_more
+    assert storage.texts() == ["private", "public"]
+    while storage.execute(request).has_more:
         pass
 
-    store.reveal(DUE)
-    assert store.texts() == ["public", "withheld"]
+    storage.reveal(DUE)
+    assert storage.texts() == ["public", "withheld"]

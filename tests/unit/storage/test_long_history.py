@@ -107,21 +107,21 @@ def entry_number(number: int, age: int) -> Entry:
     return make_entry(body=bodies[number % 4], wall_ms=wall_ms, token=f"t{number}")
 
 
-def write_history(store: BlockingStorage, shards: int) -> None:
+def write_history(storage: BlockingStorage, shards: int) -> None:
     """Write one message per batch in a single feed, which has a gap near its end."""
     count = shards * MESSAGES_PER_SHARD
     long_ago_ms = WALL - (count + 1) * MESSAGE_INTERVAL_MS
     quiet = make_entry("common", room=QUIET.id, wall_ms=long_ago_ms)
-    store.write(quiet, by=make_author(BOB))
+    storage.write(quiet, by=make_author(BOB))
     for first in range(0, count, MESSAGES_PER_SHARD):
         numbers = range(first, first + MESSAGES_PER_SHARD)
-        batches = [store.ann.compose([entry_number(n, count - n)]) for n in numbers]
-        store.put(*batches, is_local=True)
-        store.start_next_shard()
-    store.ann.compose([make_entry("lost")])
-    store.write("after the gap")
-    store.wait_for_index()
-    store.restart()
+        batches = [storage.ann.compose([entry_number(n, count - n)]) for n in numbers]
+        storage.put(*batches, is_local=True)
+        storage.start_next_shard()
+    storage.ann.compose([make_entry("lost")])
+    storage.write("after the gap")
+    storage.wait_for_index()
+    storage.restart()
 
 
 @pytest.fixture(scope="module")
@@ -136,7 +136,7 @@ def histories(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Histories]:
         yield short, long
 
 
-def count_steps(store: BlockingStorage, query: Callable[[Reader], object]) -> int:
+def count_steps(storage: BlockingStorage, query: Callable[[Reader], object]) -> int:
     """Return the number of instructions that SQLite executes for a query."""
     steps = 0
 
@@ -144,12 +144,12 @@ def count_steps(store: BlockingStorage, query: Callable[[Reader], object]) -> in
         nonlocal steps
         steps += 1
 
-    assert store.read(query), "the query found nothing"
-    store.reader.database.set_progress_handler(on_step, 1)
+    assert storage.read(query), "the query found nothing"
+    storage.reader.database.set_progress_handler(on_step, 1)
     try:
-        store.read(query)
+        storage.read(query)
     finally:
-        store.reader.database.set_progress_handler(None, 1)
+        storage.reader.database.set_progress_handler(None, 1)
     return steps
 
 
@@ -241,7 +241,7 @@ EXHAUSTIVE_SEARCHES: dict[str, Callable[[Reader], object]] = {
 def test_query_does_the_same_work_in_a_longer_history(
     histories: Histories, name: str
 ) -> None:
-    short, long = (count_steps(store, QUERIES[name]) for store in histories)
+    short, long = (count_steps(storage, QUERIES[name]) for storage in histories)
     assert long < 1.2 * short
 
 
@@ -249,13 +249,15 @@ def test_query_does_the_same_work_in_a_longer_history(
 def test_search_with_few_results_visits_each_shard_but_not_each_message(
     histories: Histories, name: str
 ) -> None:
-    short, long = (count_steps(store, EXHAUSTIVE_SEARCHES[name]) for store in histories)
+    short, long = (
+        count_steps(storage, EXHAUSTIVE_SEARCHES[name]) for storage in histories
+    )
     assert long - short < (LONG_SHARDS - SHORT_SHARDS) * MESSAGES_PER_SHARD
 
 
 @pytest.mark.skipif(not IO_COUNTERS.exists(), reason="requires Linux's I/O counters")
 def test_restart_reads_no_more_of_a_longer_history(histories: Histories) -> None:
-    short, long = (bytes_read_by(store.restart) for store in histories)
+    short, long = (bytes_read_by(storage.restart) for storage in histories)
     assert long < 1.3 * short
 
 
@@ -263,17 +265,17 @@ def test_restart_reads_no_more_of_a_longer_history(histories: Histories) -> None
 def test_deleting_a_message_reads_no_more_of_a_longer_history(
     histories: Histories,
 ) -> None:
-    def bytes_to_delete(store: BlockingStorage) -> int:
+    def bytes_to_delete(storage: BlockingStorage) -> int:
         sender = Sender(make_author(epoch=8))
         message = sender.send("delete me")
-        store.put(message)
-        store.wait_for_index()
-        store.restart()
+        storage.put(message)
+        storage.wait_for_index()
+        storage.restart()
 
         def delete() -> None:
-            store.put(sender.delete(message))
+            storage.put(sender.delete(message))
             wait_until(
-                lambda: not store.read(lambda r: get_mark(r.database, "unerased"))
+                lambda: not storage.read(lambda r: get_mark(r.database, "unerased"))
             )
 
         return bytes_read_by(delete)
@@ -282,24 +284,24 @@ def test_deleting_a_message_reads_no_more_of_a_longer_history(
     assert long < 1.3 * short
 
 
-def write_threads(store: BlockingStorage, count: int) -> None:
+def write_threads(storage: BlockingStorage, count: int) -> None:
     """Write threads in which only Ann takes part."""
     for _ in range(0, count, THREADS_PER_BATCH):
         entries = []
         for offset in range(0, 2 * THREADS_PER_BATCH, 2):
-            seq = store.ann.next_seq + offset
-            reply = Say(text="a", thread=Reference(store.ann.feed.entry(seq), seq))
+            seq = storage.ann.next_seq + offset
+            reply = Say(text="a", thread=Reference(storage.ann.feed.entry(seq), seq))
             entries.append(make_entry(order_key=seq))
             entries.append(make_entry(body=reply, order_key=seq + 1))
-        store.put(store.ann.compose(entries))
+        storage.put(storage.ann.compose(entries))
 
 
-def follow(store: BlockingStorage, seq: int) -> None:
+def follow(storage: BlockingStorage, seq: int) -> None:
     """Make Bob follow the thread that starts at one of Ann's messages."""
-    key = thread_key(Reference(store.ann.feed.entry(seq), seq))
+    key = thread_key(Reference(storage.ann.feed.entry(seq), seq))
     following = Following(thread=key, is_followed=True, order_key=1)
     change = partial(set_following, key=key_of(IN_LOBBY), following=following)
-    call_and_wait(store.raw.write, change)
+    call_and_wait(storage.raw.write, change)
 
 
 def test_listing_and_following_threads_does_not_examine_other_peoples(
@@ -313,19 +315,19 @@ def test_listing_and_following_threads_does_not_examine_other_peoples(
         query = with_bookmark(reader, IN_LOBBY, key_of(IN_LOBBY))
         return Survey(reader, query).unread_threads(PAGE)
 
-    def work_after_more_threads(store: BlockingStorage) -> tuple[int, int]:
-        write_threads(store, MAX_EXAMINED_THREADS + THREADS_PER_BATCH)
-        count_and_remember(store)
-        follow(store, store.ann.next_seq - 2)
-        return count_steps(store, list_threads), count_steps(store, count_replies)
+    def work_after_more_threads(storage: BlockingStorage) -> tuple[int, int]:
+        write_threads(storage, MAX_EXAMINED_THREADS + THREADS_PER_BATCH)
+        count_and_remember(storage)
+        follow(storage, storage.ann.next_seq - 2)
+        return count_steps(storage, list_threads), count_steps(storage, count_replies)
 
-    with open_storage(tmp_path / "store") as store:
-        follow(store, 1)
-        short_list, short_count = work_after_more_threads(store)
-        middle = store.ann.next_seq - 2
-        long_list, long_count = work_after_more_threads(store)
+    with open_storage(tmp_path / "storage") as storage:
+        follow(storage, 1)
+        short_list, short_count = work_after_more_threads(storage)
+        middle = storage.ann.next_seq - 2
+        long_list, long_count = work_after_more_threads(storage)
 
-        assert store.read(list_threads) == [store.ann.next_seq - 2, middle, 1]
+        assert storage.read(list_threads) == [storage.ann.next_seq - 2, middle, 1]
     assert long_list < 1.2 * short_list
     assert long_count < 1.6 * short_count  # Bob follows three threads instead of two.
 

@@ -63,19 +63,19 @@ CORRUPTION_MISSED_AT_STARTUP = {
 
 
 @pytest.fixture
-def batches(store: BlockingStorage) -> list[Batch]:
+def batches(storage: BlockingStorage) -> list[Batch]:
     """Store 300 batches, which fill many pages."""
     text = "hello " + "x" * 399
     batches = [
-        store.ann.compose([make_entry(text, order_key=order_key)])
+        storage.ann.compose([make_entry(text, order_key=order_key)])
         for order_key in range(300)
     ]
-    store.put(*batches)
+    storage.put(*batches)
     return batches
 
 
-def find_corruption(store: BlockingStorage) -> list[CorruptionFound]:
-    return store.read(corrupt_batches)
+def find_corruption(storage: BlockingStorage) -> list[CorruptionFound]:
+    return storage.read(corrupt_batches)
 
 
 def salvaged_batches(path: Path | None) -> list[Batch]:
@@ -94,89 +94,89 @@ def salvaged_batches(path: Path | None) -> list[Batch]:
     ids=["first batch", "last batch", "truncated", "zeroed"],
 )
 def test_corrupt_batch_is_repaired_without_changing_its_messages(
-    store: BlockingStorage, batches: list[Batch], seq: int, corrupt_value: str
+    storage: BlockingStorage, batches: list[Batch], seq: int, corrupt_value: str
 ) -> None:
-    messages_before = store.messages()
+    messages_before = storage.messages()
     batch = batches[seq - 1]
-    store.restart(f"UPDATE batches SET encoded = {corrupt_value} WHERE first = {seq}")
-    assert find_corruption(store) == [CorruptionFound(batch.feed, Segment.of(batch))]
+    storage.restart(f"UPDATE batches SET encoded = {corrupt_value} WHERE first = {seq}")
+    assert find_corruption(storage) == [CorruptionFound(batch.feed, Segment.of(batch))]
     intact = [other for other in batches if other != batch]
-    assert store.reader.batches(batch.feed, 1, 300, max_bytes=10**6) == intact
+    assert storage.reader.batches(batch.feed, 1, 300, max_bytes=10**6) == intact
 
     # The batch is reported as already stored, so that users do not see it twice.
-    assert store.put(batch).already_stored == (0,)
+    assert storage.put(batch).already_stored == (0,)
 
-    assert find_corruption(store) == []
-    assert store.messages() == messages_before
-    assert store.restart().salvage_from is None
+    assert find_corruption(storage) == []
+    assert storage.messages() == messages_before
+    assert storage.restart().salvage_from is None
 
 
 def test_invalid_utf8_in_one_message_does_not_hide_the_others(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write("1", "2", "3")
+    storage.write("1", "2", "3")
 
-    store.restart("UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 2")
+    storage.restart("UPDATE entries SET text = CAST(x'ff41' AS TEXT) WHERE n = 2")
 
-    assert store.texts() == ["1", "\ufffdA", "3"]
+    assert storage.texts() == ["1", "\ufffdA", "3"]
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("corruption", CORRUPTION_MISSED_AT_STARTUP)
 def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
-    store: BlockingStorage, batches: list[Batch], corruption: str
+    storage: BlockingStorage, batches: list[Batch], corruption: str
 ) -> None:
-    store.wait_for_index()
-    state = store.restart(*CORRUPTION_MISSED_AT_STARTUP[corruption])
+    storage.wait_for_index()
+    state = storage.restart(*CORRUPTION_MISSED_AT_STARTUP[corruption])
 
     assert state.salvage_from is None
 
     with pytest.raises(StorageCorruptError, match="restart the node"):
-        find_corruption(store)
-        store.search("hello")
-        store.read(
+        find_corruption(storage)
+        storage.search("hello")
+        storage.read(
             lambda reader: read_history(reader, LOBBY, None, None, 999, False, None)
         )
-    wait_until(lambda: "restart the node" in store.raw.transactions.corruption)
-    store.restart()
+    wait_until(lambda: "restart the node" in storage.raw.transactions.corruption)
+    storage.restart()
 
-    assert salvaged_batches(store.state.salvage_from) == batches
+    assert salvaged_batches(storage.state.salvage_from) == batches
 
 
 @pytest.mark.full
 def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
-    store: BlockingStorage, batches: list[Batch]
+    storage: BlockingStorage, batches: list[Batch]
 ) -> None:
     """The feed's next batch would otherwise look like a fork."""
-    state = store.restart("UPDATE batches SET tip = zeroblob(32) WHERE first = 300")
+    state = storage.restart("UPDATE batches SET tip = zeroblob(32) WHERE first = 300")
 
     assert salvaged_batches(state.salvage_from) == batches
 
 
-def test_messages_are_still_stored_if_indexing_fails(store: BlockingStorage) -> None:
-    store.restart(
+def test_messages_are_still_stored_if_indexing_fails(storage: BlockingStorage) -> None:
+    storage.restart(
         "CREATE TRIGGER broken BEFORE INSERT ON shards BEGIN SELECT * FROM missing; END"
     )
-    first = store.write(*["1"] * (MAX_IDLE_BACKLOG + 1), is_local=True)
-    wait_until(lambda: get_mark(store.reader.database, "damaged"))
-    assert store.raw.ok
+    first = storage.write(*["1"] * (MAX_IDLE_BACKLOG + 1), is_local=True)
+    wait_until(lambda: get_mark(storage.reader.database, "damaged"))
+    assert storage.raw.ok
 
-    second = store.write("2", is_local=True)
+    second = storage.write("2", is_local=True)
 
-    assert salvaged_batches(store.restart().salvage_from) == [first, second]
+    assert salvaged_batches(storage.restart().salvage_from) == [first, second]
 
 
 def test_unwritable_disk_is_not_mistaken_for_a_corrupt_search_index(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write("word")
-    store.raw.close()
+    storage.write("word")
+    storage.raw.close()
     with (
-        closing(connect(store.path)) as database,
-        closing(WriteAheadLog(database, store.path)) as wal,
+        closing(connect(storage.path)) as database,
+        closing(WriteAheadLog(database, storage.path)) as wal,
     ):
         tables = LogTables(database, 2, None)
-        transactions = Transactions(tables, wal, store.path)
+        transactions = Transactions(tables, wal, storage.path)
         indexer = Indexer(tables, transactions, wal, indexed_up_to=0)
         database.execute("PRAGMA query_only = ON")
 
@@ -186,7 +186,9 @@ def test_unwritable_disk_is_not_mistaken_for_a_corrupt_search_index(
     assert not transactions.corruption
 
 
-def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStorage) -> None:
+def test_unreadable_file_is_reported_as_a_disk_failure(
+    storage: BlockingStorage,
+) -> None:
     """SQLite reports corruption, but neither a restart nor a restore would help."""
 
     def corrupt_query(reader: object) -> None:
@@ -194,21 +196,21 @@ def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStorage) -
         error.sqlite_errorcode = sqlite3.SQLITE_CORRUPT
         raise error
 
-    store.raw.path = UNREADABLE_FILE
+    storage.raw.path = UNREADABLE_FILE
 
     for _ in range(2):
         with pytest.raises(StorageError, match="dmesg"):
-            store.read(corrupt_query)
-    assert store.restart().salvage_from is None
+            storage.read(corrupt_query)
+    assert storage.restart().salvage_from is None
 
 
 def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """SQLite's error message is invalid UTF-8 because it quotes the corrupt schema."""
-    batch = store.write("1")
+    batch = storage.write("1")
 
-    state = store.restart(
+    state = storage.restart(
         "UPDATE sqlite_schema SET sql = 'CREATE ' || CAST(x'afaf' AS TEXT)"
         " WHERE name = 'conversations'"
     )
@@ -217,16 +219,16 @@ def test_database_with_a_corrupt_schema_is_replaced_and_salvaged(
         f"corrupt and has been moved to {state.salvage_from}" in state.recovery_notice
     )
     assert salvaged_batches(state.salvage_from) == [batch]
-    assert store.texts() == []
+    assert storage.texts() == []
 
 
 def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.remember(PersistCounter("clock", 5))
-    batch = store.write("1")
+    storage.remember(PersistCounter("clock", 5))
+    batch = storage.write("1")
 
-    state = store.restart("INSERT INTO facts VALUES ('member', 1, '[1]')")
+    state = storage.restart("INSERT INTO facts VALUES ('member', 1, '[1]')")
 
     assert salvaged_batches(state.salvage_from) == [batch]
     assert state.counters == {"clock": 5}
@@ -234,57 +236,57 @@ def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
 
 @pytest.mark.parametrize(("damage", "kept"), [("entries", 1), ("bookmarks", 0)])
 def test_repair_keeps_what_was_read_unless_its_conversation_is_unknown(
-    store: BlockingStorage, damage: str, kept: int
+    storage: BlockingStorage, damage: str, kept: int
 ) -> None:
-    state = store.restart(
+    state = storage.restart(
         "INSERT INTO bookmarks (id, person, subject) VALUES (1, 'ann', '#ops')",
         "INSERT INTO read_ranges VALUES (x'01', 1, 0, 0, 5, 1, 5, FALSE)",
         f"REPLACE INTO marks VALUES ('damaged', 1); DROP TABLE {damage}",
     )
 
     assert state.last_n >= state.first_n == WALL
-    ranges = store.reader.database.execute("SELECT * FROM read_ranges").fetchall()
+    ranges = storage.reader.database.execute("SELECT * FROM read_ranges").fetchall()
     assert len(ranges) == kept
 
 
-def test_recovered_message_keeps_its_first_arrival(store: BlockingStorage) -> None:
-    batch = store.write("1")
-    old_path = store.restart(
+def test_recovered_message_keeps_its_first_arrival(storage: BlockingStorage) -> None:
+    batch = storage.write("1")
+    old_path = storage.restart(
         "UPDATE entries SET arrived = 5, outage = 7",
         "REPLACE INTO marks VALUES ('damaged', 1)",
     ).salvage_from
     assert old_path is not None
-    store.put(batch)
+    storage.put(batch)
 
-    with closing(sqlite3.connect(store.path)) as database:
+    with closing(sqlite3.connect(storage.path)) as database:
         database.execute("UPDATE entries SET news_number = -1")
         write_arrivals(database, *salvage_arrivals(old_path))
         assert list(database.execute("SELECT arrived, outage FROM entries")) == [(5, 7)]
 
 
 def test_corrupt_withheld_message_is_dropped_and_the_database_is_rebuilt(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """
     Restored messages wait in a queue until they are shown. A corrupt message
     that stayed in the queue would block all the messages behind it.
     """
-    batch = store.ann.compose([make_entry()])
-    store.persist(persist_request_with(batch, is_withheld=True))
-    store.restart("UPDATE withheld SET message = x'c1'")
+    batch = storage.ann.compose([make_entry()])
+    storage.persist(persist_request_with(batch, is_withheld=True))
+    storage.restart("UPDATE withheld SET message = x'c1'")
 
-    assert not store.reveal(WALL).has_due_messages
-    assert salvaged_batches(store.restart().salvage_from) == [batch]
+    assert not storage.reveal(WALL).has_due_messages
+    assert salvaged_batches(storage.restart().salvage_from) == [batch]
 
 
 def test_second_repair_within_a_second_does_not_overwrite_the_first_file(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    batch = store.write("1")
-    first = store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
-    store.raw.end_salvage()
+    batch = storage.write("1")
+    first = storage.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
+    storage.raw.end_salvage()
 
-    second = store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
+    second = storage.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
 
     assert second == Path(f"{first}-2")
     assert salvaged_batches(first) == [batch]
@@ -313,47 +315,47 @@ def test_corrupt_record_of_a_person_is_skipped(record: str) -> None:
 
 
 def test_corrupt_table_of_revocations_lets_the_node_start_and_causes_a_rebuild(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     query = "SELECT rootpage FROM sqlite_schema WHERE tbl_name = 'revocations'"
-    pages = store.reader.database.execute(query).fetchall()
-    store.restart()
-    with store.path.open("r+b") as file:
+    pages = storage.reader.database.execute(query).fetchall()
+    storage.restart()
+    with storage.path.open("r+b") as file:
         for (page,) in pages:
             file.seek((page - 1) * PAGE_SIZE)
             file.write(bytes(PAGE_SIZE))
 
-    assert store.raw.find_revoked(["id"]) == set()
-    assert store.restart().salvage_from is not None
+    assert storage.raw.find_revoked(["id"]) == set()
+    assert storage.restart().salvage_from is not None
 
 
 def test_revocations_that_cannot_be_read_for_another_reason_are_an_error(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.path.rename(store.path.with_name("elsewhere"))
+    storage.path.rename(storage.path.with_name("elsewhere"))
 
     with pytest.raises(StorageError):
-        store.raw.find_revoked(["id"])
+        storage.raw.find_revoked(["id"])
 
 
 def test_truncated_database_is_replaced(
-    store: BlockingStorage, batches: list[Batch]
+    storage: BlockingStorage, batches: list[Batch]
 ) -> None:
-    store.raw.close()
-    os.truncate(store.path, 60 * PAGE_SIZE)
+    storage.raw.close()
+    os.truncate(storage.path, 60 * PAGE_SIZE)
 
-    assert store.restart().salvage_from is not None
-    store.write("new")
-    assert store.texts() == ["new"]
+    assert storage.restart().salvage_from is not None
+    storage.write("new")
+    assert storage.texts() == ["new"]
 
 
 @pytest.mark.full
 def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
-    store: BlockingStorage, batches: list[Batch]
+    storage: BlockingStorage, batches: list[Batch]
 ) -> None:
     """Salvage does not modify the old file, and resumes at each startup until done."""
-    store.raw.close()
-    content = bytearray(store.path.read_bytes())
+    storage.raw.close()
+    content = bytearray(storage.path.read_bytes())
     pages = {
         content.rindex(batches[index].encoded) // PAGE_SIZE for index in (30, 80, 86)
     }
@@ -362,12 +364,12 @@ def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
     # Change the row ID of row 151, which is a varint, to 16,279.
     row_id_offset = content.rindex(b"\x81\x17", 0, content.rindex(batches[150].encoded))
     content[row_id_offset] = 255
-    store.path.write_bytes(content)
+    storage.path.write_bytes(content)
     # The node checks the whole file only if it looks like a restored backup.
-    Path(f"{store.path}{MARKER_SUFFIX}").unlink()
-    old_path = store.path.with_name("chat.db.damaged-20260921-141320")
+    Path(f"{storage.path}{MARKER_SUFFIX}").unlink()
+    old_path = storage.path.with_name("chat.db.damaged-20260921-141320")
 
-    state = store.restart()
+    state = storage.restart()
 
     assert state.salvage_from == old_path
     assert not state.feeds
@@ -375,10 +377,10 @@ def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
     intact = [batch for batch in batches if batch.encoded in content]
     assert salvaged_batches(old_path) == intact
 
-    state = store.restart()
+    state = storage.restart()
     assert (state.salvage_from, state.recovery_notice) == (old_path, "")
-    store.raw.end_salvage()
-    assert store.restart().salvage_from is None
+    storage.raw.end_salvage()
+    assert storage.restart().salvage_from is None
     assert old_path.read_bytes() == content
 
 

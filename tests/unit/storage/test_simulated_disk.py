@@ -1,11 +1,11 @@
 """
-Check that the simulator's model of the disk behaves like the real store.
+Check that the simulator's model of the disk behaves like the real storage.
 
 If the two differed, simulation results would say little about real nodes.
 
 This module can also be run as a program, with the arguments PATH SEED START. It then
-writes the steps of a script from START onward and prints a line for each one that the
-store acknowledges, so that a test can kill it at any point.
+writes the steps of a script from START onward and prints a line for each one that
+storage acknowledges, so that a test can kill it at any point.
 """
 
 import os
@@ -79,16 +79,16 @@ def apply_step(disk: SimulatedDisk, step: Step) -> object:
     return None
 
 
-def have_same_contents(disk: SimulatedDisk, store: BlockingStorage) -> bool:
+def have_same_contents(disk: SimulatedDisk, storage: BlockingStorage) -> bool:
     """
-    Return whether the disk and the store have the same messages and startup state.
+    Return whether the disk and storage have the same messages and startup state.
     """
-    state = store.state
+    state = storage.state
     disk_segments = {feed.id: feed.segments for feed in disk.feeds().values()}
     storage_segments = {feed.id: feed.segments for feed in state.feeds.values()}
     streamed = {message.n: message for message in disk.read_news(first_number=1)}
     return (
-        store.messages() == [streamed.get(each.n, each) for each in disk.messages]
+        storage.messages() == [streamed.get(each.n, each) for each in disk.messages]
         and storage_segments == disk_segments
         and {member.name: member for member in state.members} == disk.members
         and state.counters == disk.counters
@@ -98,28 +98,28 @@ def have_same_contents(disk: SimulatedDisk, store: BlockingStorage) -> bool:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_simulated_disk_and_store_give_the_same_results(
-    store: BlockingStorage, seed: int
+def test_simulated_disk_and_storage_give_the_same_results(
+    storage: BlockingStorage, seed: int
 ) -> None:
     disk = SimulatedDisk()
     rng = Random(seed)
     for step_number, step in enumerate(make_script(seed), start=1):
         expected = apply_step(disk, step)
         if isinstance(step, Persist):
-            assert store.persist(step) == expected
+            assert storage.persist(step) == expected
             feed = step.batches[0].batch.feed
             first = rng.randint(1, 8)
             max_bytes = rng.choice((1, 10**6))
-            batches = store.reader.batches(feed, first, first + 6, max_bytes)
+            batches = storage.reader.batches(feed, first, first + 6, max_bytes)
             assert tuple(batches) == disk.load(feed, first, first + 6, max_bytes)
         else:
-            store.remember(step)
+            storage.remember(step)
 
         if step_number % 6 == 0:
             now_ms = WALL + 2000 * step_number
-            assert store.reveal(now_ms) == disk.reveal(Reveal(now_ms))
-            store.restart()
-            assert have_same_contents(disk, store)
+            assert storage.reveal(now_ms) == disk.reveal(Reveal(now_ms))
+            storage.restart()
+            assert have_same_contents(disk, storage)
 
 
 @pytest.mark.full
@@ -134,9 +134,9 @@ def test_store_that_is_killed_retains_a_prefix_of_its_writes(tmp_path: Path) -> 
     while applied < len(steps):
         acknowledged = applied + run_and_kill(path, seed, start=applied)
         assert acknowledged > applied
-        with open_storage(path) as store:
-            while applied < acknowledged or not have_same_contents(disk, store):
-                assert applied < len(steps), "the store matches no prefix of the script"
+        with open_storage(path) as storage:
+            while applied < acknowledged or not have_same_contents(disk, storage):
+                assert applied < len(steps), "storage matches no prefix of the script"
                 apply_step(disk, steps[applied])
                 applied += 1
 
@@ -159,13 +159,13 @@ def main(path: str, seed: str, start: str) -> None:
         os.write(1, b"\n")
         writes_in_flight.release()
 
-    with open_storage(Path(path)) as store:
+    with open_storage(Path(path)) as storage:
         for step in make_script(int(seed))[int(start) :]:
             writes_in_flight.acquire()
             if isinstance(step, Persist):
-                store.raw.persist(step, acknowledge)
+                storage.raw.persist(step, acknowledge)
             else:
-                store.raw.remember([step], acknowledge)
+                storage.raw.remember([step], acknowledge)
 
 
 if __name__ == "__main__":

@@ -78,7 +78,7 @@ def room_key(rng: Random) -> Entry:
 
 def files_containing(directory: Path, text: str) -> list[str]:
     """
-    Search the store's files from another process.
+    Search the database's files from another process.
 
     Opening and closing the files in this process would release SQLite's locks on them.
     """
@@ -96,57 +96,59 @@ def files_containing(directory: Path, text: str) -> list[str]:
 @pytest.mark.full
 @pytest.mark.promise("limits")
 def test_store_reports_when_permanent_data_exceeds_max_bytes(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    keys = [store.ann.compose([room_key(Random(seed))]) for seed in range(220)]
-    store.persist(request_for(*keys))
+    keys = [storage.ann.compose([room_key(Random(seed))]) for seed in range(220)]
+    storage.persist(request_for(*keys))
 
-    store.trim(max_bytes=LIMIT)
-    assert store.raw.trimmer.is_limit_too_low
+    storage.trim(max_bytes=LIMIT)
+    assert storage.raw.trimmer.is_limit_too_low
 
-    store.trim(max_bytes=2 * LIMIT)
-    assert not store.raw.trimmer.is_limit_too_low
+    storage.trim(max_bytes=2 * LIMIT)
+    assert not storage.raw.trimmer.is_limit_too_low
 
 
 @pytest.mark.full
 def test_database_file_shrinks_to_max_bytes_and_no_further(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     padding = raw_entry("x-pad", bytes(31_000))
-    store.put(*(store.ann.compose([padding]) for _ in range(300)))
-    store.restart()
-    assert store.path.stat().st_size > 2 * LIMIT
+    storage.put(*(storage.ann.compose([padding]) for _ in range(300)))
+    storage.restart()
+    assert storage.path.stat().st_size > 2 * LIMIT
 
-    store.trim(max_bytes=LIMIT)
+    storage.trim(max_bytes=LIMIT)
 
-    wait_until(lambda: store.path.stat().st_size <= LIMIT)
-    assert store.fetch_value("SELECT sum(length(encoded)) FROM batches") > 0.75 * LIMIT
-    assert not store.raw.trimmer.is_limit_too_low
+    wait_until(lambda: storage.path.stat().st_size <= LIMIT)
+    assert (
+        storage.fetch_value("SELECT sum(length(encoded)) FROM batches") > 0.75 * LIMIT
+    )
+    assert not storage.raw.trimmer.is_limit_too_low
 
 
 def test_message_from_a_clock_that_is_ahead_is_as_old_as_its_arrival(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.put_earlier(make_author(BOB).compose([make_entry("old", wall_ms=2 * WALL)]))
+    storage.put_earlier(make_author(BOB).compose([make_entry("old", wall_ms=2 * WALL)]))
     padding = raw_entry("x-pad", bytes(31_000))
-    store.put(*(store.ann.compose([padding]) for _ in range(150)))
-    store.write("new")
+    storage.put(*(storage.ann.compose([padding]) for _ in range(150)))
+    storage.write("new")
 
-    store.trim(max_bytes=LIMIT)
+    storage.trim(max_bytes=LIMIT)
 
-    assert store.texts() == ["new"]
+    assert storage.texts() == ["new"]
 
 
 def test_large_withheld_messages_become_visible_a_few_at_a_time(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     for _ in range(50):
-        request = persist_request(store.ann.compose([make_entry("x" * 20_000)]))
+        request = persist_request(storage.ann.compose([make_entry("x" * 20_000)]))
         (stored,) = request.batches
         hidden = tuple(replace(each, is_withheld=True) for each in stored.messages)
-        store.persist(replace(request, batches=(replace(stored, messages=hidden),)))
+        storage.persist(replace(request, batches=(replace(stored, messages=hidden),)))
 
-    revealed = store.reveal(DUE)
+    revealed = storage.reveal(DUE)
 
     assert 0 < len(revealed.messages) < 20
     assert revealed.has_due_messages
@@ -163,32 +165,34 @@ def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None
 @pytest.mark.full
 @pytest.mark.promise("limits")
 def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """No local user has been invited to the private room yet."""
-    removal = change_entry(store.ann, OUR_ROOM)
+    removal = change_entry(storage.ann, OUR_ROOM)
     key = room_key(Random(1))
     rule = make_entry(kind="archive")
-    store.persist(request_for(store.ann.compose([removal, key, rule])))
+    storage.persist(request_for(storage.ann.compose([removal, key, rule])))
 
     for _ in range(150):
-        store.write(raw_entry("x-pad", bytes(31_000)))
-    store.trim(max_bytes=LIMIT)
+        storage.write(raw_entry("x-pad", bytes(31_000)))
+    storage.trim(max_bytes=LIMIT)
 
-    bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    lobby = store.read(lambda r: Rules(RoomRecords(r.database)).for_room(LOBBY))
-    assert store.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
+    bodies = storage.read(lambda r: [row.body for row in read_room_records(r.database)])
+    lobby = storage.read(lambda r: Rules(RoomRecords(r.database)).for_room(LOBBY))
+    assert (
+        storage.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
+    )
     assert bodies == [removal.body, key.body]
     assert lobby.is_archived
 
 
 def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write_earlier(make_entry(kind="archive"))
-    store.trim(max_age=DAY)
+    storage.write_earlier(make_entry(kind="archive"))
+    storage.trim(max_age=DAY)
 
-    state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
+    state = storage.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
     assert state.recovery_notice
     assert Rules(state.room_source).for_room(LOBBY).is_archived
@@ -201,27 +205,27 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
 @pytest.mark.promise("limits")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_text_deleted_by_retention_is_erased_from_every_file(
-    store: BlockingStorage, restarts: bool
+    storage: BlockingStorage, restarts: bool
 ) -> None:
     """The deleted and the remaining messages share pages and search index shards."""
     bob = make_author(BOB)
     batches = []
-    store.write("first")  # Retention stops here, so all of Ann's later batches stay.
+    storage.write("first")  # Retention stops here, so all of Ann's later batches stay.
     for number in range(300):
         secret = make_entry(f"{number}zsecretz " * (number % 40 + 1), room="#zsecretz")
         batches.append(bob.compose([secret] * 10))
-        batches.append(store.ann.compose([make_entry(f"public {number}")] * 10))
-    store.put_earlier(*batches)
-    store.wait_for_index()
-    assert files_containing(store.path.parent, "zsecretz")
+        batches.append(storage.ann.compose([make_entry(f"public {number}")] * 10))
+    storage.put_earlier(*batches)
+    storage.wait_for_index()
+    assert files_containing(storage.path.parent, "zsecretz")
 
-    store.trim(max_age=DAY)
+    storage.trim(max_age=DAY)
     if restarts:
-        store.restart()
+        storage.restart()
 
-    assert len(store.search("public", limit=9999)) == 3000
-    wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
-    assert files_containing(store.path.parent, "zsecretz") == []
-    assert len(store.search("public", limit=9999)) == 3000
+    assert len(storage.search("public", limit=9999)) == 3000
+    wait_until(lambda: not storage.read(lambda r: get_mark(r.database, "unerased")))
+    assert files_containing(storage.path.parent, "zsecretz") == []
+    assert len(storage.search("public", limit=9999)) == 3000
     # The check uses a connection's cached view of the index, which a search refreshes.
-    assert store.fetch_value("PRAGMA integrity_check") == "ok"
+    assert storage.fetch_value("PRAGMA integrity_check") == "ok"

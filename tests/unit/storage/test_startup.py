@@ -52,19 +52,19 @@ def member(name: str, wall_ms: int = WALL) -> PersistMember:
     )
 
 
-def test_new_store_is_empty_and_accessible_only_to_its_owner(
-    store: BlockingStorage,
+def test_new_database_is_empty_and_accessible_only_to_its_owner(
+    storage: BlockingStorage,
 ) -> None:
-    assert not store.state.feeds
-    assert not store.state.members
-    assert store.state.last_n == 0
-    modes = [file.stat().st_mode & 0o777 for file in store.path.parent.iterdir()]
+    assert not storage.state.feeds
+    assert not storage.state.members
+    assert storage.state.last_n == 0
+    modes = [file.stat().st_mode & 0o777 for file in storage.path.parent.iterdir()]
     assert modes == [0o600] * 5
 
 
 @pytest.mark.parametrize("seed", range(5))
 def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
-    store: BlockingStorage, seed: int
+    storage: BlockingStorage, seed: int
 ) -> None:
     rng = Random(seed)
     expected = []
@@ -79,69 +79,69 @@ def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
         feed = Feed(author.feed)
         for batch in rng.sample(batches, stored_count):
             feed.add(Segment.of(batch))
-            store.put(batch)
+            storage.put(batch)
         expected.append((author.feed, list(feed.segments)))
 
-    feeds = store.restart().feeds.values()
+    feeds = storage.restart().feeds.values()
 
     assert [(feed.id, list(feed.segments)) for feed in feeds] == expected
 
 
-def test_arrival_numbers_continue_after_a_crash(store: BlockingStorage) -> None:
-    batch = store.ann.compose([make_entry("1"), make_entry()])
-    store.persist(persist_request_with(batch, is_withheld=True))
+def test_arrival_numbers_continue_after_a_crash(storage: BlockingStorage) -> None:
+    batch = storage.ann.compose([make_entry("1"), make_entry()])
+    storage.persist(persist_request_with(batch, is_withheld=True))
 
-    state = store.restart("REPLACE INTO marks VALUES ('open', 1), ('n', 0)")
+    state = storage.restart("REPLACE INTO marks VALUES ('open', 1), ('n', 0)")
 
-    assert store.texts() == ["1"]
+    assert storage.texts() == ["1"]
     assert state.last_n == 2
 
 
 def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """SQLite converts an integer sum to a float if it overflows."""
-    store.restart("UPDATE marks SET value = 1500 WHERE what = 'n'")
-    store.write("last", by=store.ann.for_register(7, MAX_SEQ))
+    storage.restart("UPDATE marks SET value = 1500 WHERE what = 'n'")
+    storage.write("last", by=storage.ann.for_register(7, MAX_SEQ))
 
-    assert store.restart().last_n == 1501
+    assert storage.restart().last_n == 1501
 
 
 @pytest.mark.full
 def test_number_of_rooms_is_limited_in_the_room_list(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The list has the rooms that were active most recently."""
     names = [f"#{number:05}" for number in range(MAX_CONVERSATIONS + 256)]
     for chunk in batched(names, 256):
-        store.write(*(make_entry(room=name) for name in chunk))
+        storage.write(*(make_entry(room=name) for name in chunk))
 
-    listed = summarize_conversations(store.reader, scope=None)
+    listed = summarize_conversations(storage.reader, scope=None)
     assert [summary.conversation.id for summary in listed] == names[256:]
 
 
 def test_highest_order_key_of_the_node_survives_a_restart_whatever_the_time(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     for key in (9, 5):
         request = persist_request_with(
-            store.ann.compose([make_entry(order_key=2**64 - 1)])
+            storage.ann.compose([make_entry(order_key=2**64 - 1)])
         )
-        store.persist(replace(request, highest_order_key=key))
+        storage.persist(replace(request, highest_order_key=key))
 
-    assert store.restart(wall_ms=0).highest_order_key == 9
+    assert storage.restart(wall_ms=0).highest_order_key == 9
 
 
-def test_latest_members_and_counters_are_restored(store: BlockingStorage) -> None:
+def test_latest_members_and_counters_are_restored(storage: BlockingStorage) -> None:
     """Members never expire, and a name can contain any bytes."""
     ten_years_ago_ms = WALL - 3650 * 24 * 3600 * 1000
     departed = replace(member("päule 🦆", ten_years_ago_ms), key=None, left=True)
     expected = (member("bob"), member("\udcff\udc80", WALL - 1), departed)
-    store.remember(member("bob", 1), member("eve"))
-    store.remember(*reversed(expected), ForgetMember(NodeName("eve")))
-    store.remember(PersistCounter("clock", 5), PersistCounter("clock", 2**64 - 1))
+    storage.remember(member("bob", 1), member("eve"))
+    storage.remember(*reversed(expected), ForgetMember(NodeName("eve")))
+    storage.remember(PersistCounter("clock", 5), PersistCounter("clock", 2**64 - 1))
 
-    state = store.restart(wall_ms=2 * WALL)
+    state = storage.restart(wall_ms=2 * WALL)
 
     assert set(state.members) == set(expected)
     assert state.counters == {"clock": 2**64 - 1}
@@ -149,28 +149,28 @@ def test_latest_members_and_counters_are_restored(store: BlockingStorage) -> Non
 
 @pytest.mark.full
 def test_stored_members_are_limited_to_those_seen_most_recently(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.remember(member("bob", WALL - 2))
+    storage.remember(member("bob", WALL - 2))
     count = MAX_MEMBERS + 1500
-    store.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2)))
-    store.remember(member("bob", WALL + count))
-    store.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2, count)))
+    storage.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2)))
+    storage.remember(member("bob", WALL + count))
+    storage.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2, count)))
 
-    members = store.restart().members
+    members = storage.restart().members
 
-    assert store.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS
+    assert storage.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS
     assert [member.name for member in members[:2]] == ["bob", f"m{count - 1}"]
 
 
-def test_stored_members_are_limited_in_size(store: BlockingStorage) -> None:
+def test_stored_members_are_limited_in_size(storage: BlockingStorage) -> None:
     """Each row takes about 3,000 bytes, because its name counts three times."""
     members = [member(str(age) * 1000, WALL - age) for age in range(3)]
-    store.remember(*members)
+    storage.remember(*members)
 
-    call_and_wait(store.raw.write, partial(trim_members, max_bytes=7000))
+    call_and_wait(storage.raw.write, partial(trim_members, max_bytes=7000))
 
-    assert set(store.restart().members) == set(members[:2])
+    assert set(storage.restart().members) == set(members[:2])
 
 
 @pytest.mark.parametrize(
@@ -185,18 +185,18 @@ def test_stored_members_are_limited_in_size(store: BlockingStorage) -> None:
     ids=["older", "newer", "other application", "not SQLite", "invalid header"],
 )
 def test_unsupported_or_foreign_database_file_is_rejected_and_left_unchanged(
-    store: BlockingStorage, offset: int, replacement: bytes, message: str
+    storage: BlockingStorage, offset: int, replacement: bytes, message: str
 ) -> None:
-    store.raw.close()
-    content = bytearray(store.path.read_bytes())
+    storage.raw.close()
+    content = bytearray(storage.path.read_bytes())
     content[offset : offset + len(replacement)] = replacement
-    store.path.write_bytes(content)
+    storage.path.write_bytes(content)
 
-    with pytest.raises(StorageError, match=f"^{store.path} .*{message}.*$"):
-        store.restart()
+    with pytest.raises(StorageError, match=f"^{storage.path} .*{message}.*$"):
+        storage.restart()
 
-    assert not store.raw.ok
-    assert store.path.read_bytes() == content
+    assert not storage.raw.ok
+    assert storage.path.read_bytes() == content
 
 
 def test_old_sqlite_is_rejected_with_the_found_and_required_versions() -> None:

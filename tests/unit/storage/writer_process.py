@@ -3,7 +3,7 @@ A program for tests to run under strace. It persists one batch per line of input
 
 Usage: python -m tests.unit.storage.writer_process PATH local|remote
 
-The program prints "open" when the store is ready. For each batch, it then prints either
+The program prints "open" when storage is ready. For each batch, it then prints either
 "stored" or "failed" followed by the error message.
 """
 
@@ -17,12 +17,12 @@ from tests.unit.storage.builders import make_author, make_entry, open_storage
 
 def main(path: str, origin: str) -> None:
     author = make_author()
-    with open_storage(Path(path)) as store:
+    with open_storage(Path(path)) as storage:
         report("open")
         for _ in sys.stdin:
             batch = author.compose([make_entry(str(author.next_seq))])
             try:
-                store.put(batch, is_local=origin == "local")
+                storage.put(batch, is_local=origin == "local")
             except StorageError as exc:
                 author.roll_back(batch)
                 report(f"failed {exc}")

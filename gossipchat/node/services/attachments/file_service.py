@@ -124,7 +124,7 @@ class FileService:
     Args:
         member: The running node.
         reactor: Its reactor.
-        read: Runs a query on the store's reader thread.
+        read: Runs a query on the database's reader thread.
         new_worker: Creates the executor that uses the disk, on first use.
 
     Attributes:
@@ -149,7 +149,7 @@ class FileService:
         self._people = member.peer.chat.people
         self._driver = member.driver
         self._read = storage.read
-        self._store = storage.store
+        self._database = storage.database
         self._config: FilesConfig = member.settings.config_for("files")
         self._directory = member.settings.data / "files"
         self._disk = FileStorage(
@@ -215,7 +215,7 @@ class FileService:
         return self._disk.usage()
 
     def on_disk(self, work: Callable[[FileStorage], T]) -> Deferred[T]:
-        """Run a function in the file store's thread, after all earlier calls."""
+        """Run a function in the file storage thread, after all earlier calls."""
         if self._is_closed:
             return fail(RefusedError("the node is shutting down"))
         result: Deferred[T] = Deferred()
@@ -468,7 +468,7 @@ class FileService:
 
     def _store_replicas(self, file: FileRef, replicas: tuple[AuthorKey, ...]) -> None:
         self._stored[file] = replicas
-        self._store.remember([PersistReplicas(file, replicas)])
+        self._database.remember([PersistReplicas(file, replicas)])
         has_copies = bool(replicas)
         updated = self.on_disk(
             lambda disk: disk.set_has_copies(file, has_copies=has_copies)
@@ -573,7 +573,7 @@ class FileService:
 
     def _handle_eviction(self, evicted: DiskFile) -> None:
         if evicted.role is FileRole.PERSISTENT:
-            self._store.remember([PersistEviction(evicted.file)])
+            self._database.remember([PersistEviction(evicted.file)])
         self._withdraw(evicted.file, is_evicted=True)
         self._orphaned_at.pop(evicted.file, None)
 

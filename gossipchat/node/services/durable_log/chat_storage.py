@@ -96,7 +96,7 @@ class ChatStorage:
             belongs to someone, so this is ignored there.
 
     Attributes:
-        store: The database.
+        database: Runs the reads and writes of the SQLite database.
         stored: The state that the database had when it was opened.
         effects: Carries out the effects of chat, once ``connect`` has been called.
         file_usage: Returns the disk usage of attachments.
@@ -124,13 +124,13 @@ class ChatStorage:
         self._transport = transport
         self._reactor = transport.reactor
         self.transfers = TransferManager(transport, transport.links)
-        self.store = Storage(
+        self.database = Storage(
             self._settings.data / DATABASE_FILE,
             on_crash=partial(self._reactor.callFromThread, self._storage_crashed),
         )
         self._spare = SpareMemberFile(files, self._settings.data)
         spare, _ = self._spare.open()
-        self.stored = self.store.open(
+        self.stored = self.database.open(
             wall_ms(), local_author=transport.key, has_run=self._spare.existed
         )
         self._spare.create()
@@ -185,18 +185,19 @@ class ChatStorage:
 
     def remember(self, changes: Sequence[Any]) -> None:
         """Save changes to the members and counters in the background."""
-        self.store.remember(changes)
+        self.database.remember(changes)
         self._spare.remember(changes)
 
     @deferred
     async def report(self) -> StorageReport:
         """Return the state of the log and the database."""
-        counts = {f"storage.{name}": n for name, n in self.store.trimmer.counts.items()}
+        trimmed = self.database.trimmer.counts
+        counts = {f"storage.{name}": n for name, n in trimmed.items()}
         behind, backfill = await self._count_missing_entries()
         storage_bytes = 0
         try:
             storage_bytes = await self.read(lambda reader: reader.bytes_on_disk())
-            storage_ok = self.store.ok
+            storage_ok = self.database.ok
         except GossipChatError:
             storage_ok = False
         files = self.file_usage()
@@ -252,7 +253,7 @@ class ChatStorage:
 
     def close(self) -> Deferred[None]:
         """Finish the pending writes, and close the database."""
-        return self._transport.in_thread(self.store.close)
+        return self._transport.in_thread(self.database.close)
 
     # --- For the member's owner -------------------------------------------------------
 
@@ -262,30 +263,30 @@ class ChatStorage:
         self._peer = member.peer
         self._on_crash = member.fail
         self.effects = ChatEffects(
-            member.driver, self._reactor, self.store, self.transfers
+            member.driver, self._reactor, self.database, self.transfers
         )
-        self.store.scrubber.on_erased = member.driver.feed_from_thread
-        self.store.trimmer.on_news_expired = member.driver.feed_from_thread
+        self.database.scrubber.on_erased = member.driver.feed_from_thread
+        self.database.trimmer.on_news_expired = member.driver.feed_from_thread
         self._peer.replication.catch_up.is_trying_seeds = lambda: (
             member.joining.seeds.is_first_attempt
         )
         member.memory_sources.append(self.transfers.buffers.usage)
-        self.store.transactions.before_commit = self._write_other_files
+        self.database.transactions.before_commit = self._write_other_files
         self._schedule_maintenance()
 
     def read(self, query: Callable[[Reader], T]) -> Deferred[T]:
-        """Run a database query in the store's reader thread."""
-        return call_in_worker(self._reactor, self.store.read, query)
+        """Run a query in the database's reader thread."""
+        return call_in_worker(self._reactor, self.database.read, query)
 
     def write(self, change: Callable[[sqlite3.Connection], T]) -> Deferred[T]:
-        """Run a small change to the database in the store's writer thread."""
-        return call_in_worker(self._reactor, self.store.write, change)
+        """Run a small change in the database's writer thread."""
+        return call_in_worker(self._reactor, self.database.write, change)
 
     async def flush(self) -> None:
         """Wait for the queued writes, and raise ``StorageError`` if they fail."""
-        await call_in_worker(self._reactor, self.store.when_written)
-        if not self.store.ok:
-            raise StorageError(self.store.transactions.failure)
+        await call_in_worker(self._reactor, self.database.when_written)
+        if not self.database.ok:
+            raise StorageError(self.database.transactions.failure)
 
     def _capacity_warnings(self) -> list[Problem]:
         """Return a warning for each limit on stored data that is close."""
@@ -293,7 +294,9 @@ class ChatStorage:
         rooms = self._peer.chat.private_rooms.memory
         removed = self._refused_authors(is_admitted=False)
         return [
-            *retention_warnings(is_limit_too_low=self.store.trimmer.is_limit_too_low),
+            *retention_warnings(
+                is_limit_too_low=self.database.trimmer.is_limit_too_low
+            ),
             *limit_warnings(
                 feed_limit_used=replication.feed_limit_used,
                 own_allowance_used=replication.own_allowance_used,
@@ -316,12 +319,12 @@ class ChatStorage:
             member.warnings.add(warnings.DATA_DAMAGED.problem(stored.recovery_notice))
         maintenance = StorageMaintenance(
             reactor=self._reactor,
-            store=self.store,
+            storage=self.database,
             feed=member.driver.feed,
         )
-        self.store.reader.on_corruption = maintenance.report_corruption
+        self.database.reader.on_corruption = maintenance.report_corruption
         retention = self._settings.config_for("retention")
-        self.store.trimmer.enforce(retention, on_floor=self._floor_raised)
+        self.database.trimmer.enforce(retention, on_floor=self._floor_raised)
         add_job = member.resources.add_job
         add_job(maintenance.trim, retention)
         add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
@@ -388,13 +391,14 @@ class ChatStorage:
 
     def _refusals(self) -> Iterator[Problem]:
         """Describe every reason why the node refuses to store or show messages."""
-        if self.store.transactions.failure:
+        transactions = self.database.transactions
+        if transactions.failure:
             yield warnings.STORAGE_FAILING.problem(
-                f"{self.store.transactions.failure}; until this is fixed, the node"
+                f"{transactions.failure}; until this is fixed, the node"
                 " cannot send or store messages"
             )
-        elif self.store.transactions.corruption:
-            yield warnings.STORAGE_FAILING.problem(self.store.transactions.corruption)
+        elif transactions.corruption:
+            yield warnings.STORAGE_FAILING.problem(transactions.corruption)
         yield from refusal_warnings(
             self._refused_authors(is_admitted=True), self._name_author
         )

@@ -76,7 +76,7 @@ class StorageMaintenance(Struct):
     """The database's background jobs. Each runs until it finishes or is canceled."""
 
     reactor: INodeReactor
-    store: Storage
+    storage: Storage
     feed: Callable[[Event], None]
     """Passes an event to the peer."""
 
@@ -94,11 +94,11 @@ class StorageMaintenance(Struct):
             # A failing disk is already reported in the node's status.
             with suppress(GossipChatError):
                 has_deleted = await call_in_worker(
-                    self.reactor, self.store.trimmer.trim, wall_ms()
+                    self.reactor, self.storage.trimmer.trim, wall_ms()
                 )
             if not has_deleted:
                 delay = config.trim_interval
-            elif self.store.trimmer.is_outpaced:
+            elif self.storage.trimmer.is_outpaced:
                 # Pauses cap the rate of deletion, and a steady load can exceed the cap.
                 delay = 0
             else:
@@ -108,7 +108,7 @@ class StorageMaintenance(Struct):
         """Wait for some time, or until a fast sender may have exceeded the limit."""
         while max_bytes and seconds > GROWTH_CHECK_INTERVAL:
             await deferLater(self.reactor, GROWTH_CHECK_INTERVAL)
-            if self.store.trimmer.growth > max_bytes * MAX_UNCHECKED_GROWTH:
+            if self.storage.trimmer.growth > max_bytes * MAX_UNCHECKED_GROWTH:
                 return
             seconds -= GROWTH_CHECK_INTERVAL
         await deferLater(self.reactor, seconds)
@@ -119,7 +119,7 @@ class StorageMaintenance(Struct):
             self.feed(UptimeCounted(seconds))
             await deferLater(self.reactor, UPTIME_INTERVAL)
             seconds += UPTIME_INTERVAL
-            self.store.remember([PersistCounter(what=UPTIME_COUNTER, value=seconds)])
+            self.storage.remember([PersistCounter(what=UPTIME_COUNTER, value=seconds)])
 
     async def limit_log(self, path: Path) -> None:
         """
@@ -129,7 +129,7 @@ class StorageMaintenance(Struct):
             await deferLater(self.reactor, LOG_CHECK_INTERVAL)
             with suppress(GossipChatError):
                 await call_in_worker(
-                    self.reactor, self.store.read, lambda _: shorten_log(path)
+                    self.reactor, self.storage.read, lambda _: shorten_log(path)
                 )
 
     async def salvage(
@@ -157,9 +157,9 @@ class StorageMaintenance(Struct):
         while rows := await self._next_step(steps):
             write = partial(write_arrivals, rows=rows)
             with suppress(GossipChatError):  # The status reports a failing disk.
-                await call_in_worker(self.reactor, self.store.write, write)
+                await call_in_worker(self.reactor, self.storage.write, write)
             await deferLater(self.reactor, SALVAGE_STEP_PAUSE)
-        self.store.end_salvage()
+        self.storage.end_salvage()
 
     async def _salvage_round(
         self, corrupt_path: Path, holds: Callable[[EntryId], bool]
@@ -173,7 +173,7 @@ class StorageMaintenance(Struct):
         steps = salvage(corrupt_path)
         seen = defaultdict[FeedId, Ranges](Ranges)
         while (batches := await self._next_step(steps)) is not None:
-            while not self.store.ok:
+            while not self.storage.ok:
                 await deferLater(self.reactor, SALVAGE_ROUND_PAUSE)
             missing = _select_missing(batches, seen, holds)
             if missing:
@@ -184,10 +184,10 @@ class StorageMaintenance(Struct):
 
     def _next_step(self, steps: Iterator[object]) -> Deferred[Any]:
         """
-        Advance an iterator in the store's reader thread, returning None at its end.
+        Advance an iterator in the database's reader thread, returning None at its end.
         """
         return call_in_worker(
-            self.reactor, self.store.read, lambda _: next(steps, None)
+            self.reactor, self.storage.read, lambda _: next(steps, None)
         )
 
 

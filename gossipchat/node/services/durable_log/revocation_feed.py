@@ -17,13 +17,13 @@ class StoredRevocationFeed(RevocationFeed):
     def __init__(self, member: RunningMember, storage: ChatStorage) -> None:
         self.is_restored = storage.stored.is_restored
         self._member = member
-        self._store = storage.store
+        self._database = storage.database
 
     def find_revoked(
         self, ids: Collection[str], device: AuthorKey | None = None
     ) -> Set[str]:
         """Return the IDs that we, or ``device``, have revoked. This blocks briefly."""
-        return self._store.find_revoked(ids, device)
+        return self._database.find_revoked(ids, device)
 
     @deferred
     async def publish(self, ids: Collection[str]) -> None:
@@ -35,4 +35,4 @@ class StoredRevocationFeed(RevocationFeed):
 
     def end_restore(self) -> None:
         """Record that the invites that may have come from a backup are canceled."""
-        self._store.end_restore()
+        self._database.end_restore()

@@ -62,8 +62,8 @@ class MessageService:
     Args:
         member: The running node.
         reactor: The reactor that times the waits for backfill.
-        read: Runs a query on the store's reader thread.
-        write: Runs a change on the store's writer thread.
+        read: Runs a query on the database's reader thread.
+        write: Runs a change on the database's writer thread.
     """
 
     def __init__(

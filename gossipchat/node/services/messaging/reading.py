@@ -220,7 +220,7 @@ class Reading:
         run: Callable[[Reader, UnreadQuery], T],
         within: Level | Thread | None = Level.TOP,
     ) -> T:
-        """Run a query about the unread messages on the store's reader thread."""
+        """Run a query about the unread messages on the database's reader thread."""
         part = self._access.part_of(conversation)
         key = self._preferences.bookmark_key(conversation)
         query = UnreadQuery(

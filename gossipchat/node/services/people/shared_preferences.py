@@ -67,8 +67,8 @@ class SharedPreferences:
         preferences: Their preferences.
         reactor: The reactor that times the exchange.
         feed: Passes an event to the chat state machine.
-        read: Runs a query on the store's reader thread.
-        write: Runs a change on the store's writer thread.
+        read: Runs a query on the database's reader thread.
+        write: Runs a change on the database's writer thread.
         on_applied: Called with each conversation that another device has read, or
             with None if the devices have changed.
     """
@@ -96,7 +96,7 @@ class SharedPreferences:
         self._timer = CoalescedCall(reactor, self._share)
         self._outgoing_choices: dict[bytes, SharedItem] = {}
         self._recorded_devices: frozenset[AuthorKey] | None = None
-        """The other devices, as far as the store knows."""
+        """The other devices, as far as storage knows."""
         self._is_stopped = False
         preferences.choices.on_new_value = self._share_choice
         preferences.on_read = self._schedule

@@ -144,7 +144,7 @@ class TeamAdmin:
         reactor: INodeReactor,
         storage: ChatStorage,
     ) -> None:
-        self._store = storage.store
+        self._database = storage.database
         self._team = team
         self._member = member
         self._people = people
@@ -574,7 +574,7 @@ class TeamAdmin:
         # only copy. If a crash lost them, no node could verify, and therefore fetch,
         # the entries before them. A failing database must not prevent a removal.
         with suppress(StorageError):
-            await call_in_worker(self._reactor, self._store.when_written)
+            await call_in_worker(self._reactor, self._database.when_written)
         request = AddStatementsRequest(
             request_id=object(), statements=tuple(statements)
         )

@@ -74,7 +74,7 @@ def test_live_messages_are_shown_after_the_backlog_without_duplicates(
 
 def test_notice_of_expired_messages_is_shown_once(chat: SessionDriver) -> None:
     chat.receive("lobby", "seen")
-    chat.node.store.write(
+    chat.node.database.write(
         lambda database: database.execute(
             "INSERT INTO expiry_notices VALUES (100, 100, 100, 1)"
         ),

@@ -354,7 +354,7 @@ def test_download_cannot_be_canceled_while_it_is_being_synced() -> None:
     ids=lambda event: type(event).__name__,
 )
 @pytest.mark.parametrize("is_postponed", [False, True])
-def test_late_response_from_the_store_is_ignored(
+def test_late_response_from_storage_is_ignored(
     late: events.DiskEvent, is_postponed: bool
 ) -> None:
     node = Transfers()

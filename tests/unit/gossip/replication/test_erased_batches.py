@@ -72,7 +72,7 @@ def test_peer_that_omits_a_message_body_is_disconnected_and_another_supplies_it(
 
 
 @pytest.mark.parametrize("is_still_pending", [False, True])
-def test_cached_batch_is_not_served_after_the_store_has_erased_its_body(
+def test_cached_batch_is_not_served_after_storage_has_erased_its_body(
     is_still_pending: bool,
 ) -> None:
     node = ReplicationHarness(1)

@@ -155,7 +155,7 @@ def test_branch_ids_do_not_depend_on_which_ranges_arrive_first() -> None:
 
 
 def test_local_entries_are_kept_if_duplicates_from_a_clone_cannot_be_written() -> None:
-    """Our batch reached the disk first, so the store refuses the clone's batch."""
+    """Our batch reached the disk first, so storage refuses the clone's batch."""
     node = ReplicationHarness(1)
     node.receive_batches(1, LEFT[0])
 

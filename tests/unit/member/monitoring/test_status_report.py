@@ -44,14 +44,14 @@ def peer(node: FakeNode) -> Any:
 
 
 @pytest.fixture
-def store(node: FakeNode) -> Any:
-    """Replace the node's store with a stub, which reports that all is well."""
-    node.storage.store = MagicMock(
+def database(node: FakeNode) -> Any:
+    """Replace the node's database with a stub, which reports that all is well."""
+    node.storage.database = MagicMock(
         transactions=MagicMock(failure="", corruption=""),
         trimmer=MagicMock(is_limit_too_low=False, counts={}),
-        read=node.store.read,
+        read=node.database.read,
     )
-    return node.storage.store
+    return node.storage.database
 
 
 def request_status(node: FakeNode) -> list[Any]:
@@ -141,11 +141,11 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
 
 
 def test_node_is_unhealthy_with_a_corrupt_database_that_can_still_be_written(
-    store: Any,
+    database: Any,
     node: FakeNode,
 ) -> None:
     corruption = "the database is corrupt; restart the node"
-    store.transactions.corruption = corruption
+    database.transactions.corruption = corruption
 
     (status,) = request_status(node)
 
@@ -189,17 +189,17 @@ def test_sender_that_has_reached_a_limit_by_its_own_count_is_unhealthy(
 
 
 def test_status_counts_deletions_and_warns_only_if_max_bytes_leaves_no_room(
-    store: Any,
+    database: Any,
     node: FakeNode,
 ) -> None:
-    store.trimmer.counts = {"deleted.age": 3, "deleted.size": 7}
+    database.trimmer.counts = {"deleted.age": 3, "deleted.size": 7}
 
     (status,) = request_status(node)
 
     assert status.counts["storage.deleted.size"] == 7
     assert "max_bytes" not in str(status.warnings)
 
-    store.trimmer.is_limit_too_low = True
+    database.trimmer.is_limit_too_low = True
     (status,) = request_status(node)
     assert "deleting every message" in status.warnings[0].text
 
@@ -223,7 +223,7 @@ def test_relayed_node_is_warned_only_if_none_of_its_relays_carries_chat(
 def test_status_is_still_reported_if_the_database_cannot_be_read(
     node: FakeNode,
 ) -> None:
-    node.store.close()
+    node.database.close()
 
     (status,) = request_status(node)
 
@@ -231,7 +231,7 @@ def test_status_is_still_reported_if_the_database_cannot_be_read(
 
 
 def test_flush_fails_while_writes_are_failing(node: FakeNode) -> None:
-    node.store.transactions.failure = "the disk is full"
+    node.database.transactions.failure = "the disk is full"
 
     with pytest.raises(StorageError, match="the disk is full"):
         result_of(Deferred.fromCoroutine(node.storage.flush()))

@@ -133,7 +133,7 @@ class Target:
         self.handle(LinkOpened(LINK, AuthorKey(b"n" * 32), dialed=False))
 
     def handle(self, first: Any) -> None:
-        """Handle an event, and fake the store's response to each resulting request."""
+        """Handle an event, and fake storage's response to each resulting request."""
         waiting = deque([first])
         while waiting:
             for effect in self.peer.handle(waiting.popleft(), Moment(1.0, WALL_MS)):

@@ -117,7 +117,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
         write = Persist(
             number=branch, batches=(stored,), is_local=False, arrived_ms=node.wall_ms
         )
-        node.store.persist(write, lambda _: None)
+        node.database.persist(write, lambda _: None)
     return node, Reference(id=signed.entry(1), order_key=entry.order_key)
 
 

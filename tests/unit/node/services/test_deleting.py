@@ -1,4 +1,4 @@
-"""Tests for deleting messages through a person's view, with the real chat and store."""
+"""Tests for deleting messages through a person's view, with real chat and storage."""
 
 import pytest
 from twisted.internet.defer import Deferred
@@ -21,7 +21,7 @@ def assert_refused(deferred: Deferred[EntryId]) -> None:
 
 def is_erased(node: FakeNode, message_id: EntryId) -> bool:
     seq = message_id.seq
-    (batch,) = node.store.reader.batches(message_id.feed, seq, seq, MAX_SEQ)
+    (batch,) = node.database.reader.batches(message_id.feed, seq, seq, MAX_SEQ)
     return batch.entries()[seq - batch.first].is_erased
 
 

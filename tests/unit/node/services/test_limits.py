@@ -93,7 +93,7 @@ def test_old_message_has_its_senders_name_after_years_of_other_bots() -> None:
     (shown,) = team.wait(team.alice.history.page(LOBBY))
 
     assert people.table.get(shown.sender).nick == "p1"
-    assert len(read_people(team.node.store.reader.database)) < MAX_REMOTE_PEOPLE
+    assert len(read_people(team.node.database.reader.database)) < MAX_REMOTE_PEOPLE
 
 
 @pytest.mark.full

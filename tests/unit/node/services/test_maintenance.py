@@ -46,7 +46,7 @@ BATCHES = [AUTHOR.compose([make_entry()]) for _ in range(4)]
 
 class Harness(Reactor):
     """
-    A fake reactor and store that answers each job with scripted results.
+    A fake reactor and database that answers each job with scripted results.
 
     Attributes:
         fed: The events passed to the peer, and ``"salvage ended"`` when that happens.
@@ -60,10 +60,10 @@ class Harness(Reactor):
         self.is_outpaced = False
         self.growth = 0
         self.trimmer = self
-        store: Any = self
+        database: Any = self
         self.maintenance = StorageMaintenance(
             reactor=cast(INodeReactor, self),
-            store=store,
+            storage=database,
             feed=self.fed.append,
         )
 
@@ -261,7 +261,7 @@ def test_member_fails_if_a_thread_of_its_database_crashes(tmp_path: Path) -> Non
         raise ZeroDivisionError
 
     with logging_failures(ZeroDivisionError):
-        storage.store.read(lambda reader: None, crash)
-        storage.store.close()  # This waits for the threads.
+        storage.database.read(lambda reader: None, crash)
+        storage.database.close()  # This waits for the threads.
 
     member.fail.assert_called_once()

@@ -230,7 +230,7 @@ def test_removal_is_published_only_after_the_log_is_on_disk(
     admin = team.admin("anna")
     removal = RosterEdit(person=builder.person("bert"), is_removal=True)
     waiting: list[Callable[[None], None]] = []
-    monkeypatch.setattr(team["anna"].store, "when_written", waiting.append)
+    monkeypatch.setattr(team["anna"].database, "when_written", waiting.append)
 
     pending = admin.edit(removal, None, out_of_date=True)
     team.run(MAX_WAIT_SECONDS)

@@ -39,32 +39,32 @@ class Disk:
         self.directory = directory
         self.evicted: list[DiskFile] = []
         self._numbers = count()
-        self.store = self._open(min_free_bytes=0)
+        self.storage = self._open(min_free_bytes=0)
 
     def _open(self, min_free_bytes: int) -> FileStorage:
         config = FilesConfig(SLOTS * MIN_CHARGE, min_free_bytes)
-        store = FileStorage(self.directory, config, LOCAL, self.evicted.append)
-        store.load()
-        return store
+        storage = FileStorage(self.directory, config, LOCAL, self.evicted.append)
+        storage.load()
+        return storage
 
     def restart(self, min_free_bytes: int = 0) -> None:
-        self.store.close()
-        self.store = self._open(min_free_bytes)
+        self.storage.close()
+        self.storage = self._open(min_free_bytes)
 
     def receive(
         self, uploader: AuthorKey, purpose: SpacePurpose = SpacePurpose.REPLICA
     ) -> FileRef:
         file = FileRef(uploader, 1, sha256(str(next(self._numbers)).encode()).digest())
-        self.store.open_download(file, LOCK, purpose)
-        self.store.finish_download(file, is_replica=purpose is SpacePurpose.REPLICA)
+        self.storage.open_download(file, LOCK, purpose)
+        self.storage.finish_download(file, is_replica=purpose is SpacePurpose.REPLICA)
         return file
 
     def upload(self, content: bytes = b"x") -> FileRef:
-        draft = self.store.new_draft(len(content))
+        draft = self.storage.new_draft(len(content))
         draft.write(content)
         file = draft.finish()
-        self.store.commit_draft(draft, file)
-        self.store.release([file])
+        self.storage.commit_draft(draft, file)
+        self.storage.release([file])
         return file
 
     def counts(self) -> dict[bytes, int]:
@@ -76,7 +76,7 @@ class Disk:
 def disk(tmp_path: Path) -> Iterator[Disk]:
     disk = Disk(tmp_path / "files")
     yield disk
-    disk.store.close()
+    disk.storage.close()
 
 
 def encrypted(content: bytes) -> tuple[FileRef, list[tuple[int, bytes]]]:
@@ -93,26 +93,26 @@ def test_partial_download_resumes_after_a_restart_and_corruption_is_not_served(
 ) -> None:
     content = Random(1).randbytes(3 * CHUNK_BYTES)
     file, blocks = encrypted(content)
-    disk.store.open_download(file, LOCK, SpacePurpose.DOWNLOAD)
-    disk.store.write_blocks(file, [blocks[3], blocks[1]])
+    disk.storage.open_download(file, LOCK, SpacePurpose.DOWNLOAD)
+    disk.storage.write_blocks(file, [blocks[3], blocks[1]])
     disk.restart()
 
-    assert disk.store.open_download(file, LOCK, SpacePurpose.DOWNLOAD) == b"\1\0\1"
-    disk.store.write_blocks(file, [blocks[0], blocks[2]])
-    disk.store.finish_download(file, is_replica=True)
+    assert disk.storage.open_download(file, LOCK, SpacePurpose.DOWNLOAD) == b"\1\0\1"
+    disk.storage.write_blocks(file, [blocks[0], blocks[2]])
+    disk.storage.finish_download(file, is_replica=True)
     disk.restart()
 
-    assert disk.store.get(file) == DiskFile(
+    assert disk.storage.get(file) == DiskFile(
         file=file, role=FileRole.PERSISTENT, lock=LOCK
     )
-    assert disk.store.read_range(file, KEY, 65_000, 70_000) == content[65_000:135_000]
+    assert disk.storage.read_range(file, KEY, 65_000, 70_000) == content[65_000:135_000]
     (path,) = disk.directory.glob("*/*")
     assert path.stat().st_mode & 0o777 == 0o600
     with path.open("r+b") as stored:
         stored.write(b"rot")
-    assert disk.store.read_block(file, 0) is None
-    assert disk.store.read_block(file, 1) == blocks[1][1]
-    assert disk.store.read_range(file, KEY, 0, 1) is None
+    assert disk.storage.read_block(file, 0) is None
+    assert disk.storage.read_block(file, 1) == blocks[1][1]
+    assert disk.storage.read_range(file, KEY, 0, 1) is None
 
 
 @pytest.mark.promise("files")
@@ -128,7 +128,7 @@ def test_member_who_uploads_ten_times_the_quota_displaces_only_their_own_files(
 
     assert disk.counts() == {LOCAL: 1, ANNA: 4, BERT: 4, MALLORY: 11}
     assert [evicted.file for evicted in disk.evicted] == flood[:-11]
-    assert disk.store.usage().used_bytes == SLOTS * MIN_CHARGE
+    assert disk.storage.usage().used_bytes == SLOTS * MIN_CHARGE
 
 
 def test_new_uploader_gets_a_fair_share_by_evicting_the_largest_uploaders_files(
@@ -148,10 +148,10 @@ def test_download_evicts_the_least_recently_used_download_before_any_replica(
 ) -> None:
     replicas = [disk.receive(MALLORY) for _ in range(SLOTS - 2)]
     used, unused = (disk.receive(ANNA, SpacePurpose.DOWNLOAD) for _ in range(2))
-    disk.store.mark_used(used)
+    disk.storage.mark_used(used)
 
     large = FileRef(BERT, 2 * MIN_CHARGE, bytes(32))
-    disk.store.open_download(large, LOCK, SpacePurpose.DOWNLOAD)
+    disk.storage.open_download(large, LOCK, SpacePurpose.DOWNLOAD)
 
     assert [evicted.file for evicted in disk.evicted] == [unused, used, replicas[0]]
 
@@ -166,17 +166,17 @@ def test_download_of_a_huge_file_cannot_evict_all_replicas_and_uploads(
     """
     for _ in range(SLOTS // 2):
         disk.receive(ANNA)
-        disk.store.set_has_copies(disk.upload(), has_copies=True)
+        disk.storage.set_has_copies(disk.upload(), has_copies=True)
 
     huge = FileRef(MALLORY, (SLOTS - 1) * MIN_CHARGE, bytes(32))
     with pytest.raises(RefusedError, match="cannot evict"):
-        disk.store.open_download(huge, LOCK, SpacePurpose.DOWNLOAD)
+        disk.storage.open_download(huge, LOCK, SpacePurpose.DOWNLOAD)
     assert not disk.evicted
 
     for digest in (b"a" * 32, b"b" * 32):
         large = FileRef(MALLORY, (SLOTS // 2 - 1) * MIN_CHARGE, digest)
-        disk.store.open_download(large, LOCK, SpacePurpose.DOWNLOAD)
-        disk.store.close_download(large)
+        disk.storage.open_download(large, LOCK, SpacePurpose.DOWNLOAD)
+        disk.storage.close_download(large)
     assert disk.counts() == {LOCAL: SLOTS // 4, ANNA: SLOTS // 4, MALLORY: 1}
 
 
@@ -189,7 +189,7 @@ def test_local_upload_is_evicted_only_once_another_member_has_a_copy(
         disk.upload()
     with pytest.raises(RefusedError, match="cannot evict"):
         disk.receive(ANNA, SpacePurpose.DOWNLOAD)
-    disk.store.set_has_copies(own[5], has_copies=True)
+    disk.storage.set_has_copies(own[5], has_copies=True)
     disk.upload()
 
     assert [evicted.file for evicted in disk.evicted] == [own[5]]
@@ -199,18 +199,18 @@ def test_no_upload_or_replica_is_evicted_until_the_user_has_been_warned(
     disk: Disk,
 ) -> None:
     for _ in range(SLOTS // 2):
-        disk.store.set_has_copies(disk.upload(), has_copies=True)
+        disk.storage.set_has_copies(disk.upload(), has_copies=True)
     disk.receive(ANNA)
-    assert file_warnings(disk.store.usage()) == []
+    assert file_warnings(disk.storage.usage()) == []
     with pytest.raises(RefusedError, match="cannot evict"):
-        disk.store.new_draft(SLOTS // 2 * MIN_CHARGE)
+        disk.storage.new_draft(SLOTS // 2 * MIN_CHARGE)
 
-    while not file_warnings(disk.store.usage()):
+    while not file_warnings(disk.storage.usage()):
         disk.receive(ANNA)
     disk.restart()
 
     assert not disk.evicted
-    (warning,) = file_warnings(disk.store.usage())
+    (warning,) = file_warnings(disk.storage.usage())
     assert "last copy" in warning.detail
 
 
@@ -220,9 +220,9 @@ def test_file_that_cannot_fit_in_the_quota_evicts_no_other_files(disk: Disk) -> 
         disk.receive(ANNA, SpacePurpose.DOWNLOAD)
 
     with pytest.raises(RefusedError, match="cannot evict"):
-        disk.store.new_draft(SLOTS // 2 * MIN_CHARGE + 1)
+        disk.storage.new_draft(SLOTS // 2 * MIN_CHARGE + 1)
     with pytest.raises(RefusedError, match=r"stores at most 1\.2 MiB"):
-        disk.store.new_draft(SLOTS * MIN_CHARGE + 1)
+        disk.storage.new_draft(SLOTS * MIN_CHARGE + 1)
 
     assert not disk.evicted
 
@@ -230,15 +230,15 @@ def test_file_that_cannot_fit_in_the_quota_evicts_no_other_files(disk: Disk) -> 
 @pytest.mark.promise("files")
 def test_files_are_refused_if_free_space_is_below_the_minimum(disk: Disk) -> None:
     file, blocks = encrypted(b"partial")
-    disk.store.open_download(file, LOCK, SpacePurpose.REPLICA)
+    disk.storage.open_download(file, LOCK, SpacePurpose.REPLICA)
     disk.receive(ANNA)
     disk.restart(min_free_bytes=shutil.disk_usage(disk.directory).total)
 
     with pytest.raises(RefusedError, match="kept free for messages"):
         disk.upload()
-    disk.store.open_download(file, LOCK, SpacePurpose.REPLICA)
+    disk.storage.open_download(file, LOCK, SpacePurpose.REPLICA)
     with pytest.raises(StorageError, match="too full"):
-        disk.store.write_blocks(file, blocks)
+        disk.storage.write_blocks(file, blocks)
 
     assert disk.counts() == {ANNA: 2}
 
@@ -246,10 +246,10 @@ def test_files_are_refused_if_free_space_is_below_the_minimum(disk: Disk) -> Non
 def test_unfinished_upload_counts_toward_the_quota_and_is_deleted_after_a_crash(
     disk: Disk,
 ) -> None:
-    draft = disk.store.new_draft(10 * MIN_CHARGE)
+    draft = disk.storage.new_draft(10 * MIN_CHARGE)
     draft.write(bytes(CHUNK_BYTES))
     with pytest.raises(RefusedError):
-        disk.store.new_draft(10 * MIN_CHARGE)
+        disk.storage.new_draft(10 * MIN_CHARGE)
     assert draft.path.exists()
 
     Disk(disk.directory)
@@ -257,7 +257,7 @@ def test_unfinished_upload_counts_toward_the_quota_and_is_deleted_after_a_crash(
     assert not draft.path.exists()
 
 
-def test_files_that_the_store_did_not_write_are_ignored_and_kept(disk: Disk) -> None:
+def test_files_that_storage_did_not_write_are_ignored_and_kept(disk: Disk) -> None:
     file = disk.receive(ANNA)
     (path,) = disk.directory.glob("*/*")
     strays = [path.with_name("notes.txt"), disk.directory / "backup" / path.name]
@@ -267,8 +267,8 @@ def test_files_that_the_store_did_not_write_are_ignored_and_kept(disk: Disk) -> 
 
     disk.restart()
 
-    assert disk.store.get(file) is not None
-    assert disk.store.usage().used_bytes == MIN_CHARGE
+    assert disk.storage.get(file) is not None
+    assert disk.storage.usage().used_bytes == MIN_CHARGE
     assert all(stray.exists() for stray in strays)
 
 
@@ -293,8 +293,8 @@ def test_block_of_an_unknown_or_deleted_file_is_missing(disk: Disk) -> None:
     (path,) = disk.directory.glob("*/*")
     path.unlink()
 
-    assert disk.store.read_block(file, 0) is None
-    assert disk.store.read_block(file._replace(uploader=BERT), 0) is None
+    assert disk.storage.read_block(file, 0) is None
+    assert disk.storage.read_block(file._replace(uploader=BERT), 0) is None
 
 
 def test_unusable_directory_is_reported_with_its_path(disk: Disk) -> None:
@@ -309,11 +309,11 @@ def test_unusable_directory_is_reported_with_its_path(disk: Disk) -> None:
 def test_file_is_closed_before_it_is_renamed(disk: Disk) -> None:
     """Windows cannot rename a file that is open."""
     file, blocks = encrypted(bytes(100))
-    disk.store.open_download(file, LOCK, SpacePurpose.DOWNLOAD)
-    disk.store.write_blocks(file, blocks)
-    assert disk.store.read_block(file, 0)
+    disk.storage.open_download(file, LOCK, SpacePurpose.DOWNLOAD)
+    disk.storage.write_blocks(file, blocks)
+    assert disk.storage.read_block(file, 0)
 
-    disk.store.finish_download(file, is_replica=True)
+    disk.storage.finish_download(file, is_replica=True)
 
     open_paths = [os.path.realpath(link) for link in Path("/proc/self/fd").iterdir()]
     assert not [path for path in open_paths if path.startswith(str(disk.directory))]

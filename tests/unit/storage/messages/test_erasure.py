@@ -61,91 +61,91 @@ def erased_by(deletion: Batch, batch: Batch) -> Batch:
     return batch.erase({lock_of(key): key})
 
 
-def put_unreadable(store: BlockingStorage, *batches: Batch) -> None:
+def put_unreadable(storage: BlockingStorage, *batches: Batch) -> None:
     """Store batches without any messages, like a node that cannot decrypt them."""
     stored = tuple(StoredBatch(batch=batch, messages=()) for batch in batches)
-    store.persist(replace(persist_request(), batches=stored))
+    storage.persist(replace(persist_request(), batches=stored))
 
 
-def stored_batches(store: BlockingStorage, feed: FeedId) -> list[Batch]:
-    return store.read(lambda reader: reader.batches(feed, 1, MAX_SEQ, 1 << 30))
+def stored_batches(storage: BlockingStorage, feed: FeedId) -> list[Batch]:
+    return storage.read(lambda reader: reader.batches(feed, 1, MAX_SEQ, 1 << 30))
 
 
-def is_in_files(store: BlockingStorage) -> bool:
-    files = store.path.parent.glob(f"{store.path.name}*")
+def is_in_files(storage: BlockingStorage) -> bool:
+    files = storage.path.parent.glob(f"{storage.path.name}*")
     return any(
         SENSITIVE.encode() in without_unused_space(file, file.read_bytes())
         for file in files
     )
 
 
-def assert_is_erased_from_files(store: BlockingStorage) -> None:
+def assert_is_erased_from_files(storage: BlockingStorage) -> None:
     """
     Wait for erasing to finish, and check that the text is gone and the log verifies.
     """
-    wait_until(lambda: not store.fetch_value("SELECT count(*) FROM erasure_queue"))
-    wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
-    corrupt = store.read(corrupt_batches)
+    wait_until(lambda: not storage.fetch_value("SELECT count(*) FROM erasure_queue"))
+    wait_until(lambda: not storage.read(lambda r: get_mark(r.database, "unerased")))
+    corrupt = storage.read(corrupt_batches)
     assert not corrupt
-    assert not is_in_files(store)
+    assert not is_in_files(storage)
 
 
 @pytest.mark.full
 def test_deletion_erases_the_name_of_a_file_without_a_caption_from_the_index(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
     file = Attachment(size=1, digest=bytes(32), key=bytes(32), name=SENSITIVE)
     message = ann.send(Say(text="", attachment=file))
-    store.put(message)
-    store.wait_for_index()
-    assert store.search(SENSITIVE) == [""]
+    storage.put(message)
+    storage.wait_for_index()
+    assert storage.search(SENSITIVE) == [""]
 
-    store.put(ann.delete(message))
+    storage.put(ann.delete(message))
 
-    assert_is_erased_from_files(store)
+    assert_is_erased_from_files(storage)
 
 
 def test_deletion_erases_text_edits_and_search_terms_from_every_file(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
     long_text = f"**{SENSITIVE}** 密码 " * 900
     message = ann.send("before", long_text)
-    store.put(message)
+    storage.put(message)
     restarted = Sender(make_author(epoch=8), wall_ms=ann.wall_ms)
-    store.put(restarted.send(Edit(target=last_of(message), text=SENSITIVE), "after"))
-    store.wait_for_index()
-    assert is_in_files(store)
+    storage.put(restarted.send(Edit(target=last_of(message), text=SENSITIVE), "after"))
+    storage.wait_for_index()
+    assert is_in_files(storage)
 
-    store.put(restarted.delete(message))
+    storage.put(restarted.delete(message))
 
-    deleted = store.message(last_of(message).id)
+    deleted = storage.message(last_of(message).id)
     assert (deleted.redacted, deleted.text) == (True, "")
-    assert_is_erased_from_files(store)
-    assert store.search(SENSITIVE) == []
-    assert store.search("before") + store.search("after") == ["before", "after"]
+    assert_is_erased_from_files(storage)
+    assert storage.search(SENSITIVE) == []
+    assert storage.search("before") + storage.search("after") == ["before", "after"]
 
 
 def test_node_that_cannot_decrypt_erases_the_message_and_its_edits(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
     put_unreadable(
-        store, message, ann.send(Edit(target=last_of(message), text=SENSITIVE))
+        storage, message, ann.send(Edit(target=last_of(message), text=SENSITIVE))
     )
 
-    put_unreadable(store, ann.delete(message))
+    put_unreadable(storage, ann.delete(message))
 
-    assert_is_erased_from_files(store)
-    assert store.messages() == []
+    assert_is_erased_from_files(storage)
+    assert storage.messages() == []
 
 
 @pytest.mark.promise("erasure")
 @pytest.mark.parametrize("is_same_write", [False, True])
 def test_body_that_arrives_after_its_deletion_is_never_written(
-    store: BlockingStorage, is_same_write: bool
+    storage: BlockingStorage, is_same_write: bool
 ) -> None:
     ann = Sender()
     earlier = ann.send("earlier")
@@ -153,87 +153,87 @@ def test_body_that_arrives_after_its_deletion_is_never_written(
     edit = ann.send(Edit(target=last_of(message), text=SENSITIVE))
     deletion = ann.delete(message)
     reports: list[BatchesErased] = []
-    store.raw.scrubber.on_erased = reports.append
+    storage.raw.scrubber.on_erased = reports.append
 
     if is_same_write:
-        result = store.put(earlier, message, edit, deletion)
+        result = storage.put(earlier, message, edit, deletion)
     else:
-        store.put(deletion)
-        result = store.put(earlier, message, edit)
-    store.flush()
+        storage.put(deletion)
+        result = storage.put(earlier, message, edit)
+    storage.flush()
 
-    assert not is_in_files(store)
+    assert not is_in_files(storage)
     assert result.erased == {result.first_n + 2, result.first_n + 3}
     assert reports == [BatchesErased((message.encoded, edit.encoded))]
-    assert store.message(last_of(message).id).redacted
-    assert "kept" in store.texts()
+    assert storage.message(last_of(message).id).redacted
+    assert "kept" in storage.texts()
 
 
 def test_deletion_is_remembered_after_it_expires_and_the_database_is_rebuilt(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     message = Sender().send(SENSITIVE)
     long_ago = Sender(make_author(epoch=8), wall_ms=WALL - 10**9)
-    store.put_earlier(long_ago.delete(message))
-    assert store.trim(max_age=60)
-    assert store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
+    storage.put_earlier(long_ago.delete(message))
+    assert storage.trim(max_age=60)
+    assert storage.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
 
-    store.put(message)
+    storage.put(message)
 
-    assert not is_in_files(store)
-    assert store.message(last_of(message).id).redacted
+    assert not is_in_files(storage)
+    assert storage.message(last_of(message).id).redacted
 
 
 def test_held_reply_is_shown_as_soon_as_its_deleted_parent_has_a_placeholder(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """Backfill goes newest first, so this is the usual order of these three entries."""
     ann, bob = Sender(), Sender(make_author(BOB), wall_ms=WALL + 1000)
     question = ann.send("question")
-    store.put(bob.send(Say(text="answer", reply_to=last_of(question))))
+    storage.put(bob.send(Say(text="answer", reply_to=last_of(question))))
     deletion = ann.delete(question)
-    store.put(deletion)
+    storage.put(deletion)
     erased = StoredBatch(batch=erased_by(deletion, question), messages=())
 
-    done = store.persist(replace(persist_request(), batches=(erased,)))
+    done = storage.persist(replace(persist_request(), batches=(erased,)))
 
     assert done.has_due_replies
-    (reply,) = store.reveal(WALL).messages
+    (reply,) = storage.reveal(WALL).messages
     assert (reply.text, reply.gap) == ("answer", False)
 
 
 def test_deleting_a_held_reply_erases_it_and_releases_the_replies_to_it(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann, bob = Sender(), Sender(make_author(BOB), wall_ms=WALL + 1000)
     reply = bob.send(Say(text=SENSITIVE, reply_to=last_of(ann.send("missing"))))
-    store.put(reply, bob.send(Say(text="answer", reply_to=last_of(reply))))
+    storage.put(reply, bob.send(Say(text="answer", reply_to=last_of(reply))))
 
-    store.put(bob.delete(reply))
+    storage.put(bob.delete(reply))
 
-    revealed = store.reveal(WALL)
+    revealed = storage.reveal(WALL)
     assert [message.text for message in revealed.messages] == ["answer"]
     assert not revealed.has_held_replies
-    assert_is_erased_from_files(store)
+    assert_is_erased_from_files(storage)
 
 
 def test_node_that_missed_a_deletion_learns_of_it_from_an_erased_edit(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
     edit = ann.send(Edit(target=last_of(message), text="new"))
-    store.put(message)
+    storage.put(message)
 
-    put_unreadable(store, erased_by(ann.delete(message), edit))
+    put_unreadable(storage, erased_by(ann.delete(message), edit))
 
-    assert store.message(last_of(message).id).redacted
-    assert_is_erased_from_files(store)
+    assert storage.message(last_of(message).id).redacted
+    assert_is_erased_from_files(storage)
 
 
 @pytest.mark.parametrize("is_redaction_first", [False, True])
 def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
-    store: BlockingStorage, is_redaction_first: bool
+    storage: BlockingStorage, is_redaction_first: bool
 ) -> None:
     ann = Sender()
     message = ann.send(Emote(text=SENSITIVE))
@@ -242,106 +242,110 @@ def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
     withdrawal = ann.delete(reaction, MessageKind.REACT)
 
     if is_redaction_first:
-        store.put(deletion, withdrawal)
-    put_unreadable(store, erased_by(deletion, message), erased_by(withdrawal, reaction))
+        storage.put(deletion, withdrawal)
+    put_unreadable(
+        storage, erased_by(deletion, message), erased_by(withdrawal, reaction)
+    )
     if not is_redaction_first:
-        store.put(deletion, withdrawal)
+        storage.put(deletion, withdrawal)
 
-    placeholder = store.message(last_of(message).id)
+    placeholder = storage.message(last_of(message).id)
     assert (placeholder.redacted, placeholder.body) == (True, Emote(text=""))
     assert (placeholder.conversation, placeholder.sender) == (LOBBY, ANN_ID)
     assert placeholder.order_key == last_of(message).order_key
-    assert read_message(store.reader, last_of(reaction).id) is None
+    assert read_message(storage.reader, last_of(reaction).id) is None
 
 
-def test_withheld_message_is_erased_before_it_is_shown(store: BlockingStorage) -> None:
+def test_withheld_message_is_erased_before_it_is_shown(
+    storage: BlockingStorage,
+) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
-    store.persist(persist_request_with(message, is_withheld=True))
+    storage.persist(persist_request_with(message, is_withheld=True))
 
-    store.put(ann.delete(message))
+    storage.put(ann.delete(message))
 
-    assert_is_erased_from_files(store)
-    assert store.reveal(DUE).messages == ()
+    assert_is_erased_from_files(storage)
+    assert storage.reveal(DUE).messages == ()
 
 
 def test_deleted_body_is_erased_from_a_batch_that_has_moved_to_a_branch(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
-    store.put(ann.send("trunk"))
+    storage.put(ann.send("trunk"))
     batch = ann.send(SENSITIVE)
-    store.put(batch)
+    storage.put(batch)
     branch = branch_of(batch.feed, 2, batch.tip)
     moved = Segment.of(batch)
-    store.raw.rename(Rename(old=batch.feed, new=branch, part=moved))
-    store.flush()
-    assert len(stored_batches(store, branch)) == 1
+    storage.raw.rename(Rename(old=batch.feed, new=branch, part=moved))
+    storage.flush()
+    assert len(stored_batches(storage, branch)) == 1
 
-    store.put(Sender(make_author(epoch=8), wall_ms=DUE).delete(batch))
+    storage.put(Sender(make_author(epoch=8), wall_ms=DUE).delete(batch))
 
-    assert_is_erased_from_files(store)
-    assert store.message(branch.entry(2)).redacted
+    assert_is_erased_from_files(storage)
+    assert storage.message(branch.entry(2)).redacted
 
 
 def test_repaired_batch_does_not_bring_a_deleted_body_back(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
-    store.put(message)
-    store.restart("UPDATE batches SET encoded = CAST(x'00' || encoded AS BLOB)")
+    storage.put(message)
+    storage.restart("UPDATE batches SET encoded = CAST(x'00' || encoded AS BLOB)")
     reports: list[CorruptionFound] = []
-    store.reader.on_corruption = reports.append
-    store.put(ann.delete(message))
+    storage.reader.on_corruption = reports.append
+    storage.put(ann.delete(message))
     wait_until(lambda: reports)
 
-    assert store.put(message).already_stored == (0,)
+    assert storage.put(message).already_stored == (0,)
 
-    assert_is_erased_from_files(store)
+    assert_is_erased_from_files(storage)
 
 
 @pytest.mark.promise("erasure")
 def test_erasing_many_batches_continues_in_the_background_after_a_restart(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
     edit = Edit(target=last_of(message), text=SENSITIVE)
-    store.put(message, *(ann.send(edit) for _ in range(4 * MAX_BATCHES_PER_STEP)))
+    storage.put(message, *(ann.send(edit) for _ in range(4 * MAX_BATCHES_PER_STEP)))
 
-    store.put(ann.delete(message))
-    store.restart()
+    storage.put(ann.delete(message))
+    storage.restart()
 
-    assert_is_erased_from_files(store)
-    assert store.fetch_value("SELECT count(*) FROM edits") == 0
+    assert_is_erased_from_files(storage)
+    assert storage.fetch_value("SELECT count(*) FROM edits") == 0
 
 
-def test_only_the_author_can_erase_a_message(store: BlockingStorage) -> None:
+def test_only_the_author_can_erase_a_message(storage: BlockingStorage) -> None:
     message = Sender().send(SENSITIVE)
     target = last_of(message)
     bob = make_author(BOB)
     guess = derive_deletion_key(bob.deletion_secret(), target.id, target.order_key or 0)
     redaction = make_entry(body=Redaction(target=target), wall_ms=DUE)
-    store.put(message)
+    storage.put(message)
 
-    store.write(replace(redaction, target=target.id, deletes=guess), by=bob)
+    storage.write(replace(redaction, target=target.id, deletes=guess), by=bob)
 
-    assert store.message(target.id).text == SENSITIVE
-    assert stored_batches(store, message.feed) == [message]
+    assert storage.message(target.id).text == SENSITIVE
+    assert stored_batches(storage, message.feed) == [message]
 
 
 def test_deletion_does_not_erase_a_message_with_the_same_id_in_another_branch(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     original = Sender()
     twin = Sender(wall_ms=WALL + 7).send("the clone's message")
     message = original.send(SENSITIVE)
-    store.put(twin)
+    storage.put(twin)
 
-    store.put(Sender(make_author(epoch=8), wall_ms=DUE).delete(message))
+    storage.put(Sender(make_author(epoch=8), wall_ms=DUE).delete(message))
 
-    assert stored_batches(store, twin.feed) == [twin]
+    assert stored_batches(storage, twin.feed) == [twin]
 
 
 def test_topic_change_in_an_erasable_entry_has_no_effect() -> None:
@@ -355,24 +359,24 @@ def test_topic_change_in_an_erasable_entry_has_no_effect() -> None:
 
 
 def test_corrupt_batch_that_awaits_erasure_is_reported_again_after_a_restart(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """Nothing else would read the batch, so its deleted message would stay."""
     sender = Sender()
     message = sender.send(SENSITIVE)
-    store.put(message)
-    store.restart("UPDATE batches SET encoded = x'00'")
-    store.put(sender.delete(message))
+    storage.put(message)
+    storage.restart("UPDATE batches SET encoded = x'00'")
+    storage.put(sender.delete(message))
 
-    store.restart()
+    storage.restart()
     reports: list[CorruptionFound] = []
-    store.reader.on_corruption = reports.append
-    store.trim()
+    storage.reader.on_corruption = reports.append
+    storage.trim()
     wait_until(lambda: reports)
-    store.put(message)
+    storage.put(message)
 
     assert reports[0].segment.tip == message.tip
-    assert_is_erased_from_files(store)
+    assert_is_erased_from_files(storage)
 
 
 def test_step_of_erasing_ends_when_it_has_read_enough_bytes() -> None:

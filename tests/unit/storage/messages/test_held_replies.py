@@ -1,4 +1,4 @@
-"""Test that the store makes a reply visible only after the message that it answers."""
+"""Test that storage makes a reply visible only after the message that it answers."""
 
 from itertools import permutations
 
@@ -36,82 +36,82 @@ def thread(length: int) -> list[Batch]:
     return batches
 
 
-def reveal_all(store: BlockingStorage, *, ends_reply_wait: bool = False) -> None:
+def reveal_all(storage: BlockingStorage, *, ends_reply_wait: bool = False) -> None:
     request = Reveal(wall_ms=DUE, ends_reply_wait=ends_reply_wait)
     while True:
-        revealed: Revealed = store.execute(request)
+        revealed: Revealed = storage.execute(request)
         is_waiting = ends_reply_wait and revealed.has_held_replies
         if not revealed.has_due_messages and not is_waiting:
             return
 
 
-def shown(store: BlockingStorage) -> str:
+def shown(storage: BlockingStorage) -> str:
     """Return the texts in order of arrival, with ``*`` for the ``gap`` flag."""
-    return " ".join(message.text + "*" * message.gap for message in store.messages())
+    return " ".join(message.text + "*" * message.gap for message in storage.messages())
 
 
 @pytest.mark.parametrize("is_one_write", [False, True])
 @pytest.mark.parametrize("order", list(permutations(range(3))), ids=str)
 def test_thread_is_shown_in_order_however_it_arrives(
-    store: BlockingStorage, order: tuple[int, ...], is_one_write: bool
+    storage: BlockingStorage, order: tuple[int, ...], is_one_write: bool
 ) -> None:
     batches = thread(3)
     if is_one_write:
-        store.put(*(batches[index] for index in order))
+        storage.put(*(batches[index] for index in order))
     else:
         for index in order:
-            store.put(batches[index])
+            storage.put(batches[index])
 
-    reveal_all(store)
+    reveal_all(storage)
 
-    assert shown(store) == "0 1 2"
+    assert shown(storage) == "0 1 2"
 
 
-def test_held_reply_survives_a_restart(store: BlockingStorage) -> None:
+def test_held_reply_survives_a_restart(storage: BlockingStorage) -> None:
     question, answer = thread(2)
-    assert store.put(answer).held == {1}
+    assert storage.put(answer).held == {1}
 
-    assert store.restart().has_held_replies
-    assert shown(store) == ""
-    assert store.put(question).has_due_replies
-    reveal_all(store)
+    assert storage.restart().has_held_replies
+    assert shown(storage) == ""
+    assert storage.put(question).has_due_replies
+    reveal_all(storage)
 
-    assert shown(store) == "0 1"
-    assert not store.restart().has_held_replies
+    assert shown(storage) == "0 1"
+    assert not storage.restart().has_held_replies
 
 
 def test_only_the_first_of_a_chain_of_held_replies_gets_the_gap_flag_on_timeout(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The replies arrive newest first, and are too many to release in one step."""
     length = MAX_ENTRIES_PER_STEP + 10
-    store.put(*reversed(thread(length)[1:]))
+    storage.put(*reversed(thread(length)[1:]))
 
-    reveal_all(store, ends_reply_wait=True)
+    reveal_all(storage, ends_reply_wait=True)
 
-    assert shown(store).split() == ["1*", *map(str, range(2, length))]
+    assert shown(storage).split() == ["1*", *map(str, range(2, length))]
 
 
 def test_reply_waits_for_a_parent_that_is_stored_but_not_yet_visible(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     question, answer = thread(2)
-    store.persist(persist_request_with(question, is_withheld=True))
-    store.put(answer)
-    assert shown(store) == ""
+    storage.persist(persist_request_with(question, is_withheld=True))
+    storage.put(answer)
+    assert shown(storage) == ""
 
-    reveal_all(store)
+    reveal_all(storage)
 
-    assert shown(store) == "0 1"
+    assert shown(storage) == "0 1"
 
 
 def test_reply_treats_a_parent_in_another_conversation_as_missing(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """Otherwise the flag would reveal that an unreadable message exists."""
-    question = store.write("question")
-    store.put(reply_to(question, "answer", make_author(BOB), room="#other"))
+    question = storage.write("question")
+    storage.put(reply_to(question, "answer", make_author(BOB), room="#other"))
 
-    reveal_all(store, ends_reply_wait=True)
+    reveal_all(storage, ends_reply_wait=True)
 
-    assert shown(store) == "question answer*"
+    assert shown(storage) == "question answer*"

@@ -79,20 +79,20 @@ FIRST_ID = EntryId(*make_author().feed, 1)
     ids=lambda body: body.kind,
 )
 def test_stored_message_round_trips_with_all_of_its_fields(
-    store: BlockingStorage, body: SendableBody
+    storage: BlockingStorage, body: SendableBody
 ) -> None:
     entry = make_entry(body=body, room=DIRECT.id, account="ab", token="t")
     batch = make_author(epoch=2**64 - 1).compose([entry])
     fields: dict[str, Any] = {"gap": True}
 
-    store.persist(persist_request_with(batch, **fields))
+    storage.persist(persist_request_with(batch, **fields))
 
     (sent,) = stored_batch(batch).messages
     # An action gets its arrival number and time when it has been judged.
     arrival = (2, WALL) if is_action(sent) else (1, WALL + 5)
     news_number = 0 if is_action(sent) else 1
     expected = replace(sent, news_number=news_number, **fields).with_arrival(*arrival)
-    assert store.messages() == [store.message(sent.id)] == [expected]
+    assert storage.messages() == [storage.message(sent.id)] == [expected]
 
 
 @pytest.mark.parametrize(
@@ -105,17 +105,17 @@ def test_stored_message_round_trips_with_all_of_its_fields(
     ],
 )
 def test_corrupt_row_is_reported_as_corruption(
-    store: BlockingStorage, damage: str
+    storage: BlockingStorage, damage: str
 ) -> None:
-    store.write("hello")
-    store.restart(damage)
+    storage.write("hello")
+    storage.restart(damage)
 
     with pytest.raises(StorageError, match="is corrupt"):
-        store.read(lambda reader: read_messages(reader, None, since=0, limit=1))
+        storage.read(lambda reader: read_messages(reader, None, since=0, limit=1))
 
 
 def test_queries_for_one_person_exclude_other_peoples_conversations(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """
     The excluded messages do not count toward the page's limit, and their IDs cannot be
@@ -124,28 +124,29 @@ def test_queries_for_one_person_exclude_other_peoples_conversations(
     ours = PrivateRoom(RoomName("&ours"))
     notes = DirectConversation.between(BOB_ID, BOB_ID)
     for room in (LOBBY.id, ours.id, DIRECT.id, "&theirs", notes.id):
-        store.write(make_entry(room=room))
+        storage.write(make_entry(room=room))
     scope = Readable(person=ANN_ID, private_rooms=frozenset([ours]))
-    everything = store.messages()
+    everything = storage.messages()
 
-    assert read_messages(store.reader, scope, since=None, limit=3) == everything[:3]
+    assert read_messages(storage.reader, scope, since=None, limit=3) == everything[:3]
     listed = [
-        summary.conversation for summary in summarize_conversations(store.reader, scope)
+        summary.conversation
+        for summary in summarize_conversations(storage.reader, scope)
     ]
     assert listed == [LOBBY, ours, DIRECT]
-    found = [read_message(store.reader, message.id, scope) for message in everything]
+    found = [read_message(storage.reader, message.id, scope) for message in everything]
     assert found == [*everything[:3], None, None]
     with pytest.raises(UsageError, match="not found"):
-        read_history(store.reader, LOBBY, None, everything[-1].id, 5, False, None)
+        read_history(storage.reader, LOBBY, None, everything[-1].id, 5, False, None)
 
 
 def test_message_is_late_if_it_sorts_before_a_shown_one_whatever_its_time(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(make_entry("shown", order_key=50))
-    store.restart()
+    storage.write(make_entry("shown", order_key=50))
+    storage.restart()
 
-    store.write(
+    storage.write(
         make_entry("late", order_key=40, wall_ms=WALL + 5),
         make_entry("other room", order_key=41, room="#other"),
         make_entry("slow clock", order_key=70, wall_ms=1000),
@@ -153,28 +154,28 @@ def test_message_is_late_if_it_sorts_before_a_shown_one_whatever_its_time(
         by=make_author(epoch=2),
     )
 
-    late = [message.text for message in store.messages() if message.late]
+    late = [message.text for message in storage.messages() if message.late]
     assert late == ["late", "late in the same write"]
 
 
 @pytest.mark.parametrize("wrong_ms", [-(10**9), 5, 25, 35, 55, 10**9])
 @pytest.mark.parametrize("position", [1, 2, 4, 5])
 def test_date_divides_the_history_in_one_place_despite_a_wrong_clock_and_key_jumps(
-    store: BlockingStorage, wrong_ms: int, position: int
+    storage: BlockingStorage, wrong_ms: int, position: int
 ) -> None:
     offsets = [0, 10, 20, 40, 50, 60]
     texts = list(map(str, offsets))
     offsets.insert(position, wrong_ms)
     texts.insert(position, "wrong")
-    store.write(
+    storage.write(
         *(
             make_entry(text, wall_ms=WALL + offset, order_key=1000**index)
             for index, (text, offset) in enumerate(zip(texts, offsets, strict=True))
         )
     )
 
-    before = read_history(store.reader, LOBBY, None, WALL + 30, 9, False, None)
-    after = read_history(store.reader, LOBBY, WALL + 30, None, 9, True, None)
+    before = read_history(storage.reader, LOBBY, None, WALL + 30, 9, False, None)
+    after = read_history(storage.reader, LOBBY, WALL + 30, None, 9, True, None)
 
     earlier = [message.text for message in before]
     later = [message.text for message in after]
@@ -186,20 +187,20 @@ def test_date_divides_the_history_in_one_place_despite_a_wrong_clock_and_key_jum
 
 
 def test_history_can_be_queried_between_two_message_ids_or_timestamps(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """Both bounds are exclusive, and the limit applies from either end."""
     times = [WALL + 10 * number for number in range(6)]
-    store.put(
+    storage.put(
         make_author().compose([make_entry(str(at - WALL), wall_ms=at) for at in times])
     )
-    messages = read_messages(store.reader, LOBBY, None, 9)
+    messages = read_messages(storage.reader, LOBBY, None, 9)
 
     def texts_between(
         after: Bound, before: Bound, limit: int = 9, oldest: bool = True
     ) -> str:
         found = read_history(
-            store.reader, LOBBY, after, before, limit, oldest, [MessageKind.SAY]
+            storage.reader, LOBBY, after, before, limit, oldest, [MessageKind.SAY]
         )
         return " ".join(message.text for message in found)
 
@@ -211,7 +212,7 @@ def test_history_can_be_queried_between_two_message_ids_or_timestamps(
 
 @pytest.fixture(params=range(3))
 def all_messages(
-    store: BlockingStorage, request: pytest.FixtureRequest
+    storage: BlockingStorage, request: pytest.FixtureRequest
 ) -> list[ChatMessage]:
     """Store a few hundred messages across authors, epochs and rooms, with many ties."""
     pick = Random(request.param).choice
@@ -223,19 +224,19 @@ def all_messages(
         room = pick([LOBBY.id, LOBBY.id, GARDEN.id])
         kind = pick([*HISTORY_KINDS, "react"])
         times = [pick([2**63, pick(range(2**60)) << 4]) for _ in range(pick([1, 4]))]
-        store.write(
+        storage.write(
             *(make_entry(f"{t}", room=room, kind=kind, order_key=t) for t in times),
             by=pick(authors),
         )
         count += len(times)
-    messages = store.messages()
+    messages = storage.messages()
     assert len(messages) == count
     return messages
 
 
 @pytest.mark.full
 def test_pages_by_arrival_number_are_slices_of_all_messages(
-    store: BlockingStorage, all_messages: list[ChatMessage]
+    storage: BlockingStorage, all_messages: list[ChatMessage]
 ) -> None:
     """
     A page starts after ``since``, or holds the latest messages if ``since`` is None.
@@ -251,14 +252,14 @@ def test_pages_by_arrival_number_are_slices_of_all_messages(
             expected = [message for message in messages if message.n > since][
                 : max(limit, 0)
             ]
-            assert read_messages(store.reader, room, since, limit) == expected
+            assert read_messages(storage.reader, room, since, limit) == expected
         for limit in (1, 9, 10_000):
-            assert read_messages(store.reader, room, None, limit) == messages[-limit:]
+            assert read_messages(storage.reader, room, None, limit) == messages[-limit:]
 
 
 @pytest.mark.full
 def test_history_pages_are_slices_of_the_display_order(
-    store: BlockingStorage, all_messages: list[ChatMessage]
+    storage: BlockingStorage, all_messages: list[ChatMessage]
 ) -> None:
     """Pages neither overlap nor skip messages, even if many have the same time."""
     messages = [message for message in all_messages if message.conversation == LOBBY]
@@ -269,7 +270,7 @@ def test_history_pages_are_slices_of_the_display_order(
             message for message in messages if not kinds or message.kind in kinds
         ]
         page = partial(
-            read_history, store.reader, LOBBY, limit=7, from_oldest=False, kinds=kinds
+            read_history, storage.reader, LOBBY, limit=7, from_oldest=False, kinds=kinds
         )
         assert page(None, None) == expected[-7:]
         for at, message in enumerate(expected):
@@ -278,66 +279,70 @@ def test_history_pages_are_slices_of_the_display_order(
 
 
 def test_history_cursor_works_even_if_its_message_is_not_stored(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """Retention can delete the message that a client uses as its paging cursor."""
-    batches = [store.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 4)]
-    store.put(batches[0], batches[2])
-    first, last = store.messages()
+    batches = [storage.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 4)]
+    storage.put(batches[0], batches[2])
+    first, last = storage.messages()
     missing = SortPosition(order_key=2, id=FIRST_ID._replace(seq=2))
     gaps = [Gap(FIRST_ID.feed, 2, 2)]
     page = partial(
-        read_history, store.reader, LOBBY, limit=5, from_oldest=False, kinds=None
+        read_history, storage.reader, LOBBY, limit=5, from_oldest=False, kinds=None
     )
 
     assert SortPosition.parse(str(missing)) == missing
     assert page(None, missing) == [first]
     assert page(missing, None) == [last]
-    assert gaps_in(store.reader, [first], missing, 5, gaps) == gaps
+    assert gaps_in(storage.reader, [first], missing, 5, gaps) == gaps
 
 
 def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    batches = [store.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 8)]
-    store.put(batches[0], *batches[2:5], batches[6])
+    batches = [storage.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 8)]
+    storage.put(batches[0], *batches[2:5], batches[6])
     gaps = [Gap(FIRST_ID.feed, *ends) for ends in ((2, 2), (6, 6), (8, 2**63 - 1))]
-    messages = store.messages()
-    assert gaps_in(store.reader, messages[-2:], None, 2, gaps) == gaps[1:]
-    assert gaps_in(store.reader, messages[:2], messages[2].id, 9, gaps) == gaps[:1]
+    messages = storage.messages()
+    assert gaps_in(storage.reader, messages[-2:], None, 2, gaps) == gaps[1:]
+    assert gaps_in(storage.reader, messages[:2], messages[2].id, 9, gaps) == gaps[:1]
     assert (
-        gaps_in(store.reader, messages[3:4], None, 1, gaps, after=messages[2].id)
+        gaps_in(storage.reader, messages[3:4], None, 1, gaps, after=messages[2].id)
         == gaps[1:2]
     )
 
     unfetched = FIRST_ID.feed._replace(epoch=99)
     ended_earlier = Gap(unfetched, 1, 9, max_order_key=messages[-2].order_key - 1)
-    assert gaps_in(store.reader, messages[-2:], None, 2, [ended_earlier]) == []
-    assert gaps_in(store.reader, messages, None, 5, [ended_earlier]) == [ended_earlier]
+    assert gaps_in(storage.reader, messages[-2:], None, 2, [ended_earlier]) == []
+    assert gaps_in(storage.reader, messages, None, 5, [ended_earlier]) == [
+        ended_earlier
+    ]
 
 
-def test_failing_query_reports_its_error_to_the_caller(store: BlockingStorage) -> None:
+def test_failing_query_reports_its_error_to_the_caller(
+    storage: BlockingStorage,
+) -> None:
     with pytest.raises(UsageError, match="not found"):
-        store.read(
+        storage.read(
             lambda reader: read_history(reader, LOBBY, None, FIRST_ID, 5, False, None)
         )
     with pytest.raises(StorageError, match="division"):
-        store.read(lambda reader: 1 // 0)
+        storage.read(lambda reader: 1 // 0)
     with pytest.raises(StorageError, match="is not writable"):
-        store.fetch_value("DELETE FROM entries")
+        storage.fetch_value("DELETE FROM entries")
 
 
 def test_non_message_entry_uses_up_an_arrival_number_but_has_no_database_row(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(Entry(1, 1, "open", b"\x80"), "hi")
+    storage.write(Entry(1, 1, "open", b"\x80"), "hi")
 
-    assert [(message.n, message.text) for message in store.messages()] == [(2, "hi")]
-    assert read_message(store.reader, FIRST_ID) is None
+    assert [(message.n, message.text) for message in storage.messages()] == [(2, "hi")]
+    assert read_message(storage.reader, FIRST_ID) is None
 
 
 def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     for room, kind, text, wall_ms in [
         (LOBBY.id, "topic", "new", 9),
@@ -348,10 +353,10 @@ def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
         (GARDEN.id, "say", "hi", 4),
         (DIRECT.id, "react", "?", 3),
     ]:
-        store.write(make_entry(text, room=room, kind=kind, wall_ms=wall_ms))
+        storage.write(make_entry(text, room=room, kind=kind, wall_ms=wall_ms))
 
     # A topic gets a second arrival number once it has been judged.
-    assert summarize_conversations(store.reader, scope=None) == [
+    assert summarize_conversations(storage.reader, scope=None) == [
         ConversationSummary(conversation=LOBBY, topic="new", newest=5, last_ms=9),
         ConversationSummary(conversation=GARDEN, newest=10, last_ms=4),
         ConversationSummary(conversation=DIRECT),
@@ -359,40 +364,42 @@ def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
 
 
 def test_batch_of_maximum_length_is_found_by_its_last_entry(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    _, batch, _ = (store.write(*["hi"] * length) for length in (4, 256, 2))
-    assert store.reader.batches(batch.feed, 260, 260, 10**9) == [batch]
+    _, batch, _ = (storage.write(*["hi"] * length) for length in (4, 256, 2))
+    assert storage.reader.batches(batch.feed, 260, 260, 10**9) == [batch]
 
 
 def test_idempotency_token_finds_the_first_local_message_that_used_it(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """
     The lookup covers all of this node's epochs, but ignores other people's tokens.
 
     It includes this node's batches that were restored from a peer.
     """
-    store.restart(local_author=FIRST_ID.author)
-    store.write(make_entry(token="t1"), by=make_author(BOB))
-    store.write(make_entry(token="t1"))
-    batch = store.write(
+    storage.restart(local_author=FIRST_ID.author)
+    storage.write(make_entry(token="t1"), by=make_author(BOB))
+    storage.write(make_entry(token="t1"))
+    batch = storage.write(
         make_entry(token="t1"),
         make_entry(token="t2"),
         by=make_author(ANN, 2),
         is_local=True,
     )
-    found = [store.reader.find_by_token(ANN_ID, token) for token in ("t1", "t2", "t3")]
+    found = [
+        storage.reader.find_by_token(ANN_ID, token) for token in ("t1", "t2", "t3")
+    ]
     assert found == [FIRST_ID, EntryId(*batch.feed, 2), None]
-    assert store.reader.find_by_token(BOB_ID, "t1") is None
+    assert storage.reader.find_by_token(BOB_ID, "t1") is None
     other_account = person_id(FIRST_ID.author, AccountId("ab"))
-    assert store.reader.find_by_token(other_account, "t1") is None
+    assert storage.reader.find_by_token(other_account, "t1") is None
 
 
-def test_disk_usage_includes_the_wal(store: BlockingStorage) -> None:
-    store.put(make_author().compose([make_entry("x" * 8000)] * 16))
+def test_disk_usage_includes_the_wal(storage: BlockingStorage) -> None:
+    storage.put(make_author().compose([make_entry("x" * 8000)] * 16))
 
-    assert store.reader.bytes_on_disk() > store.path.stat().st_size + 16 * 8000
+    assert storage.reader.bytes_on_disk() > storage.path.stat().st_size + 16 * 8000
 
 
 # --- Edits, redactions and reactions
@@ -410,51 +417,53 @@ def amendment(kind: str, text: str, delay_ms: int, account: str = "") -> Entry:
 
 @pytest.mark.parametrize("order", list(permutations(range(3))))
 def test_latest_edit_wins_regardless_of_arrival_order(
-    store: BlockingStorage, order: list[int]
+    storage: BlockingStorage, order: list[int]
 ) -> None:
     entries = (
         make_entry("one"),
         amendment("edit", "three", 9),
         amendment("edit", "two", 5),
     )
-    batches = [store.ann.compose([entry]) for entry in entries]
-    store.put(*(batches[at] for at in order))
-    message = store.message(FIRST_ID)
+    batches = [storage.ann.compose([entry]) for entry in entries]
+    storage.put(*(batches[at] for at in order))
+    message = storage.message(FIRST_ID)
     assert (message.text, message.edited) == ("three", True)
 
 
-def test_edit_replaces_the_formatting_and_mentions_too(store: BlockingStorage) -> None:
+def test_edit_replaces_the_formatting_and_mentions_too(
+    storage: BlockingStorage,
+) -> None:
     mention = bodies.Say(text="@bob **look**", mentions={"bob": BOB_ID})
-    store.write(make_entry(body=mention), amendment("edit", "never mind", 1))
+    storage.write(make_entry(body=mention), amendment("edit", "never mind", 1))
 
-    message = store.message(FIRST_ID)
+    message = storage.message(FIRST_ID)
 
     assert message.body == bodies.Say(text="never mind")
     assert message.formatting is None
 
 
 def test_edits_and_deletions_from_another_account_node_or_room_are_ignored(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write("mine")
-    before = store.message(FIRST_ID)
-    store.write(
+    storage.write("mine")
+    before = storage.message(FIRST_ID)
+    storage.write(
         amendment("edit", "x", 1, account="ab"),
         amendment("redact", "", 1, account="ab"),
         make_entry(kind="edit", room="#ops", target=FIRST_ID),
     )
-    store.write(
+    storage.write(
         amendment("edit", "bob's", 1), amendment("redact", "", 2), by=make_author(BOB)
     )
-    assert store.message(FIRST_ID) == before
+    assert storage.message(FIRST_ID) == before
 
 
-def test_outsider_cannot_react_to_a_direct_message(store: BlockingStorage) -> None:
+def test_outsider_cannot_react_to_a_direct_message(storage: BlockingStorage) -> None:
     """The outsider can send a reaction only within a conversation of their own."""
     outsider = person_id(make_author(BOB).feed.author, AccountId("ab"))
     elsewhere = DirectConversation.between(ANN_ID, outsider)
-    store.write(make_entry(room=DIRECT.id))
-    store.write(
+    storage.write(make_entry(room=DIRECT.id))
+    storage.write(
         make_entry("yes", kind="react", room=DIRECT.id, target=FIRST_ID),
         make_entry(
             "no", kind="react", room=elsewhere.id, target=FIRST_ID, account="ab"
@@ -462,12 +471,12 @@ def test_outsider_cannot_react_to_a_direct_message(store: BlockingStorage) -> No
         by=make_author(BOB),
     )
 
-    assert store.message(FIRST_ID).reactions == (("yes", (BOB_ID,)),)
+    assert storage.message(FIRST_ID).reactions == (("yes", (BOB_ID,)),)
 
 
 @pytest.mark.parametrize("removal_kind", ["redact", "hide"])
 def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
-    store: BlockingStorage, removal_kind: str
+    storage: BlockingStorage, removal_kind: str
 ) -> None:
     """
     Old text stays hidden even if the original message is not on the page.
@@ -476,9 +485,9 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
     """
 
     def displayed() -> list[tuple[str, bool, bool]]:
-        messages = read_history(store.reader, LOBBY, None, None, 9, False, None)
+        messages = read_history(storage.reader, LOBBY, None, None, 9, False, None)
         assert messages[1:] == in_display_order(
-            read_messages(store.reader, LOBBY, 1, 9)
+            read_messages(storage.reader, LOBBY, 1, 9)
         )
         return [
             (message.text, message.edited, message.redacted)
@@ -486,46 +495,46 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
             if message.kind != removal_kind
         ]
 
-    store.write("11", amendment("edit", "22", 1), amendment("edit", "no", 2))
+    storage.write("11", amendment("edit", "22", 1), amendment("edit", "no", 2))
     assert displayed() == [
         ("no", True, False),
         ("no", True, False),
         ("no", False, False),
     ]
-    store.write(amendment(removal_kind, "", 3), amendment("edit", "33", 4))
-    store.write(amendment("edit", "it was 11", 5), by=make_author(BOB))
+    storage.write(amendment(removal_kind, "", 3), amendment("edit", "33", 4))
+    storage.write(amendment("edit", "it was 11", 5), by=make_author(BOB))
     # Another device's edit is void.
     assert displayed() == [("", False, True)] * 4 + [("", False, False)]
 
 
 def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write("hello", amendment("react", "+", 1))
-    store.write(
+    storage.write("hello", amendment("react", "+", 1))
+    storage.write(
         amendment("react", "+", 2),
         amendment("react", "+", 3),
         by=make_author(BOB),
     )
-    assert store.message(FIRST_ID).reactions == (("+", (ANN_ID, BOB_ID)),)
-    store.write(make_entry("", kind="redact", target=FIRST_ID._replace(seq=2)))
-    assert store.message(FIRST_ID).reactions == (("+", (BOB_ID,)),)
+    assert storage.message(FIRST_ID).reactions == (("+", (ANN_ID, BOB_ID)),)
+    storage.write(make_entry("", kind="redact", target=FIRST_ID._replace(seq=2)))
+    assert storage.message(FIRST_ID).reactions == (("+", (BOB_ID,)),)
 
 
 @pytest.mark.full
 def test_number_of_edits_and_reactions_loaded_per_message_is_limited(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """Without a limit, a malicious member could make a page take seconds to load."""
     ann = make_author(ANN)
     bob = make_author(BOB)
-    store.write(make_entry("mine"), by=ann)
+    storage.write(make_entry("mine"), by=ann)
     for start in range(0, MAX_LOADED_REACTIONS + 200, 200):
         numbers = range(start, start + 200)
         emoji = [f"{n if n > MAX_LOADED_REACTIONS else n % 7}" for n in numbers]
-        store.put(bob.compose([amendment("react", item, 1) for item in emoji]))
-        store.put(ann.compose([amendment("edit", f"{n}", n) for n in numbers]))
-    found = store.message(FIRST_ID)
+        storage.put(bob.compose([amendment("react", item, 1) for item in emoji]))
+        storage.put(ann.compose([amendment("edit", f"{n}", n) for n in numbers]))
+    found = storage.message(FIRST_ID)
     assert len(found.reactions) == 7, "later reactions must be ignored"
     assert found.text == f"{numbers[-1]}"
 
@@ -552,78 +561,82 @@ SEARCH_CASES = [  # The text, queries that match it, and queries that do not.
 
 
 def test_search_gives_the_same_results_before_and_after_indexing(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The cases cover several scripts, and terms that look like FTS5 operators."""
-    store.write(*(text for text, _, _ in SEARCH_CASES))
+    storage.write(*(text for text, _, _ in SEARCH_CASES))
     for _ in range(2):
         for text, words, non_matches in SEARCH_CASES:
-            assert all(store.search(word) == [text] for word in words.split("|")), text
-            assert not any(map(store.search, non_matches.split("|"))), text
-        store.wait_for_index()
+            assert all(storage.search(word) == [text] for word in words.split("|")), (
+                text
+            )
+            assert not any(map(storage.search, non_matches.split("|"))), text
+        storage.wait_for_index()
 
 
 def test_search_of_unindexed_messages_forgets_those_of_earlier_searches(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """They go through a temporary table, which must not grow with every search."""
-    store.write("apple")
-    assert store.search("apple") == ["apple"]
-    store.wait_for_index()
-    store.write("pear")
+    storage.write("apple")
+    assert storage.search("apple") == ["apple"]
+    storage.wait_for_index()
+    storage.write("pear")
 
-    assert store.search("pear") == ["pear"]
+    assert storage.search("pear") == ["pear"]
 
     query = "SELECT rowid FROM temp.unindexed('apple')"
-    assert not store.read(lambda reader: reader.database.execute(query).fetchall())
+    assert not storage.read(lambda reader: reader.database.execute(query).fetchall())
 
 
 def test_search_finds_a_file_by_name_even_after_its_caption_is_edited(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     file = Attachment(size=1, digest=bytes(32), key=bytes(32), name="Q3_büdget.xlsx")
-    store.write(make_entry(body=bodies.Say(text="draft", attachment=file)))
-    assert store.search("budget draft") == store.search("q3_büdget.xlsx") == ["draft"]
+    storage.write(make_entry(body=bodies.Say(text="draft", attachment=file)))
+    assert (
+        storage.search("budget draft") == storage.search("q3_büdget.xlsx") == ["draft"]
+    )
 
-    store.write(make_entry("final", kind="edit", target=FIRST_ID))
+    storage.write(make_entry("final", kind="edit", target=FIRST_ID))
 
-    assert store.search("budget") == store.search("final") == ["final"]
-    assert store.search("draft") == []
+    assert storage.search("budget") == storage.search("final") == ["final"]
+    assert storage.search("draft") == []
 
 
 @pytest.mark.full
 def test_search_returns_the_newest_matches_in_chronological_order(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     for start in range(0, 3 * INDEX_STEP, 250):
-        store.write(
+        storage.write(
             *(
                 make_entry(f"a {n}", order_key=9999 - n)
                 for n in range(start, start + 250)
             )
         )
-    store.write(make_entry("a", room=GARDEN.id))
+    storage.write(make_entry("a", room=GARDEN.id))
     for _ in range(2):
-        assert store.search("a", LOBBY, 2) == ["a 1", "a 0"]
-        assert store.search(f"a {2 * INDEX_STEP + 7}") == [f"a {2 * INDEX_STEP + 7}"]
-        store.wait_for_index()
+        assert storage.search("a", LOBBY, 2) == ["a 1", "a 0"]
+        assert storage.search(f"a {2 * INDEX_STEP + 7}") == [f"a {2 * INDEX_STEP + 7}"]
+        storage.wait_for_index()
 
 
 @pytest.mark.full
 def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The newest messages arrive first, and one old shard has a recent message too."""
     bob = make_author(BOB)
     for times in [(70, 80, 90), (10, 20, 85), (40, 50, 60), (1, 2, 3)]:
-        store.write(
+        storage.write(
             *(
                 make_entry(f"word {order_key}", order_key=order_key)
                 for order_key in times
             )
         )
-        store.start_next_shard()
-    store.write(make_entry("word 5", order_key=5, room=GARDEN.id), by=bob)
+        storage.start_next_shard()
+    storage.write(make_entry("word 5", order_key=5, room=GARDEN.id), by=bob)
     everything = [
         f"word {order_key}"
         for order_key in (1, 2, 3, 5, 10, 20, 40, 50, 60, 70, 80, 85, 90)
@@ -631,77 +644,77 @@ def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
 
     for _ in range(2):
         for limit in range(1, len(everything) + 1):
-            assert store.search("word", limit=limit) == everything[-limit:]
-        assert store.search("word", GARDEN) == ["word 5"]
-        from_bob = store.read(lambda reader: search(reader, (), None, 9, BOB_ID))
+            assert storage.search("word", limit=limit) == everything[-limit:]
+        assert storage.search("word", GARDEN) == ["word 5"]
+        from_bob = storage.read(lambda reader: search(reader, (), None, 9, BOB_ID))
         assert [message.text for message in from_bob] == ["word 5"]
-        assert store.search("in1") + store.search("from") == []
-        store.wait_for_index()
+        assert storage.search("in1") + storage.search("from") == []
+        storage.wait_for_index()
 
 
 def test_search_looks_past_matches_that_have_been_edited(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(*(make_entry(f"old {seq}", order_key=seq) for seq in range(1, 11)))
+    storage.write(*(make_entry(f"old {seq}", order_key=seq) for seq in range(1, 11)))
     for seq in range(3, 11):
-        store.write(make_entry("new", kind="edit", target=FIRST_ID._replace(seq=seq)))
+        storage.write(make_entry("new", kind="edit", target=FIRST_ID._replace(seq=seq)))
 
-    assert store.search("old", limit=1) == ["old 2"]
+    assert storage.search("old", limit=1) == ["old 2"]
 
 
 @pytest.mark.full
 def test_search_is_refused_instead_of_cut_short_after_too_many_edited_matches(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     editor = make_author(epoch=8)
-    store.write(make_entry("old and unedited", order_key=1))
+    storage.write(make_entry("old and unedited", order_key=1))
     for group in batched(range(2, MAX_CANDIDATES + 2), 250):
-        store.write(*(make_entry("old", order_key=seq) for seq in group))
+        storage.write(*(make_entry("old", order_key=seq) for seq in group))
         targets = (FIRST_ID._replace(seq=seq) for seq in group)
-        store.write(
+        storage.write(
             *(make_entry("new", kind="edit", target=target) for target in targets),
             by=editor,
         )
 
     with pytest.raises(UsageError, match="add another word"):
-        store.search("old")
-    assert store.search("old unedited") == ["old and unedited"]
+        storage.search("old")
+    assert storage.search("old unedited") == ["old and unedited"]
 
 
 def test_search_matches_the_current_text_of_edited_and_redacted_messages(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     redact = make_entry("", kind="redact", target=FIRST_ID._replace(seq=2))
-    store.write("old apple", "old pear", amendment("edit", "new apple", 1), redact)
+    storage.write("old apple", "old pear", amendment("edit", "new apple", 1), redact)
     for _ in range(2):
-        assert (store.search("old"), store.search("new")) == ([], ["new apple"])
-        store.wait_for_index()
+        assert (storage.search("old"), storage.search("new")) == ([], ["new apple"])
+        storage.wait_for_index()
 
 
 @pytest.mark.parametrize("words", ["", "  ", "!?", '"', "w " * 33])
 def test_search_with_no_words_or_too_many_is_rejected(
-    store: BlockingStorage, words: str
+    storage: BlockingStorage, words: str
 ) -> None:
     with pytest.raises(UsageError):
-        store.search(words)
+        storage.search(words)
 
 
 @pytest.mark.full
 def test_text_of_messages_beyond_the_size_limit_of_a_page_is_omitted(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     text = "word 🙂" + "x" * 8000
     author = make_author()
     for _ in range(15):
         batch = author.compose([make_entry(text) for _ in range(10)])
-        store.persist(persist_request_with(batch))
+        storage.persist(persist_request_with(batch))
 
     pages = [
-        read_messages(store.reader, LOBBY, since=None, limit=1000),
+        read_messages(storage.reader, LOBBY, since=None, limit=1000),
         read_history(
-            store.reader, LOBBY, None, None, 1000, from_oldest=False, kinds=None
+            storage.reader, LOBBY, None, None, 1000, from_oldest=False, kinds=None
         ),
-        store.read(
+        storage.read(
             lambda reader: search(reader, parse_query("word").terms, LOBBY, 1000)
         ),
     ]
@@ -711,34 +724,34 @@ def test_text_of_messages_beyond_the_size_limit_of_a_page_is_omitted(
         assert sum(message.content_size for message in page) < 1.1 * MAX_PAGE_BYTES
         assert page[0].is_elided
         assert page[-1].text == text
-    assert read_messages(store.reader, None, since=0, limit=1)[0].text == text
+    assert read_messages(storage.reader, None, since=0, limit=1)[0].text == text
 
 
-def test_long_topic_is_truncated_in_the_list_of_rooms(store: BlockingStorage) -> None:
+def test_long_topic_is_truncated_in_the_list_of_rooms(storage: BlockingStorage) -> None:
     batch = make_author().compose([make_entry("x" * 8000, kind="topic")])
-    store.persist(persist_request_with(batch))
+    storage.persist(persist_request_with(batch))
 
-    (summary,) = summarize_conversations(store.reader, LOBBY)
+    (summary,) = summarize_conversations(storage.reader, LOBBY)
 
     assert summary.topic == "x" * MAX_LISTED_TOPIC_CHARACTERS
 
 
 def test_pinned_messages_are_limited_to_those_pinned_last(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(*(make_entry(str(seq), order_key=seq) for seq in (1, 2, 3)))
+    storage.write(*(make_entry(str(seq), order_key=seq) for seq in (1, 2, 3)))
     for order_key, seq in enumerate((2, 3, 1), start=10):
-        target = Reference(store.ann.feed.entry(seq), order_key=seq)
+        target = Reference(storage.ann.feed.entry(seq), order_key=seq)
         pin = bodies.Pin(target=target, is_pinned=True)
-        store.write(make_entry(body=pin, order_key=order_key))
+        storage.write(make_entry(body=pin, order_key=order_key))
 
-    pinned = read_pinned(store.reader, LOBBY, limit=2)
+    pinned = read_pinned(storage.reader, LOBBY, limit=2)
 
     assert [message.text for message in pinned] == ["1", "3"]
 
 
-def test_search_with_a_limit_of_zero_finds_nothing(store: BlockingStorage) -> None:
-    store.write("word")
-    store.wait_for_index()
+def test_search_with_a_limit_of_zero_finds_nothing(storage: BlockingStorage) -> None:
+    storage.write("word")
+    storage.wait_for_index()
 
-    assert store.search("word", limit=0) == []
+    assert storage.search("word", limit=0) == []

@@ -1,4 +1,4 @@
-"""Read and count messages in a store, in the way that a node does for Bob."""
+"""Read and count messages in a database, in the way that a node does for Bob."""
 
 from functools import partial
 
@@ -23,20 +23,20 @@ def key_of(query: UnreadQuery) -> BookmarkKey:
     return BookmarkKey(query.person, query.conversation.id)
 
 
-def query_of(store: BlockingStorage, query: UnreadQuery) -> UnreadQuery:
-    return with_bookmark(store.reader, query, key_of(query))
+def query_of(storage: BlockingStorage, query: UnreadQuery) -> UnreadQuery:
+    return with_bookmark(storage.reader, query, key_of(query))
 
 
-def count(store: BlockingStorage, query: UnreadQuery = IN_LOBBY) -> Unread:
-    newest = last_arrival(store.reader, query.conversation)
-    unread = count_unread(store.reader, query_of(store, query), newest)
+def count(storage: BlockingStorage, query: UnreadQuery = IN_LOBBY) -> Unread:
+    newest = last_arrival(storage.reader, query.conversation)
+    unread = count_unread(storage.reader, query_of(storage, query), newest)
     bookmark = unread.query.bookmark
     save = partial(read_sets.save_skippable, key=key_of(query), bookmark=bookmark)
-    call_and_wait(store.raw.write, save)
+    call_and_wait(storage.raw.write, save)
     return unread
 
 
-def mark_read(store: BlockingStorage, arrivals: Ranges) -> None:
-    ranges = ranges_covering(store.reader, query_of(store, ANYWHERE), arrivals)
+def mark_read(storage: BlockingStorage, arrivals: Ranges) -> None:
+    ranges = ranges_covering(storage.reader, query_of(storage, ANYWHERE), arrivals)
     add = partial(read_sets.add_ranges, key=key_of(ANYWHERE), ranges=ranges)
-    call_and_wait(store.raw.write, add)
+    call_and_wait(storage.raw.write, add)

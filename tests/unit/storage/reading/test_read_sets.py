@@ -67,9 +67,9 @@ class Devices:
 
 
 @pytest.fixture
-def devices(store: BlockingStorage, tmp_path: Path) -> Iterator[Devices]:
+def devices(storage: BlockingStorage, tmp_path: Path) -> Iterator[Devices]:
     with open_storage(tmp_path / "phone.db") as phone:
-        yield Devices(store, phone)
+        yield Devices(storage, phone)
 
 
 def test_backfilled_messages_are_unread_until_they_are_read(devices: Devices) -> None:
@@ -149,13 +149,13 @@ def test_devices_agree_on_any_set_of_messages_and_filling_the_gaps_joins_the_ran
         assert devices.unread_on_phone() == {each.text for each in unread}
 
     assert devices.read_on_laptop() == []
-    for store in (devices.laptop, devices.phone):
-        assert store.fetch_value("SELECT count(*) FROM read_ranges") == len(writers)
+    for storage in (devices.laptop, devices.phone):
+        assert storage.fetch_value("SELECT count(*) FROM read_ranges") == len(writers)
 
 
 @pytest.mark.full
 def test_counting_does_no_more_work_after_many_messages_and_threads_have_been_read(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """
     Bob follows every thread, and has left an early message and an early reply unread.
@@ -170,18 +170,18 @@ def test_counting_does_no_more_work_after_many_messages_and_threads_have_been_re
             key = next(keys)
             first = Reference(bob.feed.entry(bob.next_seq), key)
             reply = make_entry(body=Say(text="a", thread=first), order_key=next(keys))
-            store.put(
+            storage.put(
                 bob.compose([make_entry(order_key=key)]),
-                store.ann.compose([reply, make_entry(order_key=next(keys))]),
+                storage.ann.compose([reply, make_entry(order_key=next(keys))]),
             )
-        mark_read(store, EVERYTHING.minus(unread))
-        count(store)
+        mark_read(storage, EVERYTHING.minus(unread))
+        count(storage)
         steps.clear()
-        result = count(store)
+        result = count(storage)
         assert (len(result.messages), list(result.threads.values())) == (1, [1])
         return len(steps)
 
-    store.reader.database.set_progress_handler(lambda: steps.append(None), 10)
+    storage.reader.database.set_progress_handler(lambda: steps.append(None), 10)
 
     assert work_after(20, span(2, 3)) >= 0.8 * work_after(200, span(2, 3))
 

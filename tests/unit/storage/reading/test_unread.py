@@ -41,9 +41,9 @@ MENTION = Say(text="@bob look", mentions={"bob": BOB_ID})
 
 
 def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(
+    storage.write(
         make_entry(body=MENTION),
         make_entry("counts"),
         make_entry("@here counts"),
@@ -53,79 +53,79 @@ def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted
         make_entry("+", kind="react"),
         make_entry("@here", kind="topic"),
     )
-    store.write("@here from myself", by=make_author(BOB))
+    storage.write("@here from myself", by=make_author(BOB))
 
-    mark_read(store, span(1, 1))
+    mark_read(storage, span(1, 1))
 
-    unread = count(store, QUERY)
+    unread = count(storage, QUERY)
 
     assert unread.messages == (4, 3, 2)
     assert unread.mentions == (3,)
 
 
 def test_every_unread_direct_message_counts_as_a_mention(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     direct = DirectConversation.between(ANN_ID, BOB_ID)
-    store.write(make_entry(room=direct.id))
+    storage.write(make_entry(room=direct.id))
 
-    assert count(store, replace(QUERY, conversation=direct)).mentions == (1,)
+    assert count(storage, replace(QUERY, conversation=direct)).mentions == (1,)
 
 
-def write_two_threads(store: BlockingStorage) -> list[Reference]:
+def write_two_threads(storage: BlockingStorage) -> list[Reference]:
     """Let Ann reply in a thread of Bob's and in her own, and return the replies."""
-    firsts = [store.write("first", by=make_author(BOB)), store.write("first")]
+    firsts = [storage.write("first", by=make_author(BOB)), storage.write("first")]
     replies = []
     for text, first in zip(("followed", "not followed"), firsts, strict=True):
         body = Say(text=text, thread=last_of(first))
-        replies.append(last_of(store.write(make_entry(body=body, wall_ms=WALL + 1))))
+        replies.append(last_of(storage.write(make_entry(body=body, wall_ms=WALL + 1))))
     return replies
 
 
 def test_unread_replies_are_only_those_in_threads_that_the_person_follows(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    write_two_threads(store)
-    query = query_of(store, replace(QUERY, within=Level.REPLIES))
+    write_two_threads(storage)
+    query = query_of(storage, replace(QUERY, within=Level.REPLIES))
 
-    unread = first_unread(store.reader, query, None, MAX_COUNT)
+    unread = first_unread(storage.reader, query, None, MAX_COUNT)
 
     assert [message.text for message in unread] == ["followed"]
 
 
 def test_reply_that_is_marked_as_unread_counts_only_in_its_own_thread(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    replies = write_two_threads(store)
-    reply = store.message(replies[0].id)
-    mark_read(store, span(1, 4))
-    thread = thread_of(store.reader, reply, LOBBY)
+    replies = write_two_threads(storage)
+    reply = storage.message(replies[0].id)
+    mark_read(storage, span(1, 4))
+    thread = thread_of(storage.reader, reply, LOBBY)
 
-    unread = count(store, replace(QUERY, within=thread, marked=tuple(replies)))
+    unread = count(storage, replace(QUERY, within=thread, marked=tuple(replies)))
 
     assert unread.messages == (reply.n,)
 
 
 def test_unread_mention_is_counted_however_many_messages_follow_it(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(make_entry(body=MENTION), *["chatter"] * (2 * MAX_COUNT))
+    storage.write(make_entry(body=MENTION), *["chatter"] * (2 * MAX_COUNT))
 
-    unread = count(store, QUERY)
+    unread = count(storage, QUERY)
 
     assert len(unread.messages) == MAX_COUNT
     assert unread.mentions == (1,)
 
 
 def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidden(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(*["hello"] * (MAX_COUNT + 1))
-    count(store, QUERY)
-    target = Reference(store.ann.feed.entry(MAX_COUNT), WALL << 16)
-    store.write(make_entry(kind="hide", target=target))
+    storage.write(*["hello"] * (MAX_COUNT + 1))
+    count(storage, QUERY)
+    target = Reference(storage.ann.feed.entry(MAX_COUNT), WALL << 16)
+    storage.write(make_entry(kind="hide", target=target))
 
-    unread = count(store, QUERY)
+    unread = count(storage, QUERY)
 
     assert len(unread.messages) == MAX_COUNT
     assert unread.messages[-1] == 1
@@ -133,33 +133,33 @@ def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidde
 
 @pytest.mark.full
 def test_incremental_unread_count_does_not_examine_muted_messages_again(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The work is measured in instructions of SQLite's virtual machine."""
-    store.write("unread")
+    storage.write("unread")
     for _ in range(10):
-        store.write(*[make_entry(account=BOT_ACCOUNT)] * 250)
-    count(store, QUERY)
-    store.write("also unread")
+        storage.write(*[make_entry(account=BOT_ACCOUNT)] * 250)
+    count(storage, QUERY)
+    storage.write("also unread")
     steps: list[None] = []
-    store.reader.database.set_progress_handler(lambda: steps.append(None), 100)
+    storage.reader.database.set_progress_handler(lambda: steps.append(None), 100)
 
-    resumed = count(store, QUERY)
+    resumed = count(storage, QUERY)
     resumed_steps = len(steps)
 
     assert len(resumed.messages) == 2
     unmuted = replace(QUERY, muted_people=frozenset())
-    assert len(count(store, unmuted).messages) == MAX_COUNT
+    assert len(count(storage, unmuted).messages) == MAX_COUNT
     steps.clear()
-    count(store, replace(QUERY, person=ANN_ID))
+    count(storage, replace(QUERY, person=ANN_ID))
     assert 10 * resumed_steps < len(steps)
 
 
-def random_entry(rng: Random, store: BlockingStorage) -> Entry:
+def random_entry(rng: Random, storage: BlockingStorage) -> Entry:
     """Build a message, or an amendment of one of the entries written so far."""
-    seq = store.ann.next_seq
+    seq = storage.ann.next_seq
     earlier = rng.randint(1, seq)
-    target = Reference(store.ann.feed.entry(earlier), order_key=earlier)
+    target = Reference(storage.ann.feed.entry(earlier), order_key=earlier)
     account = rng.choice(["", "", "", BOT_ACCOUNT])
     body = rng.choice(
         [
@@ -179,26 +179,26 @@ def random_entry(rng: Random, store: BlockingStorage) -> Entry:
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(3))
 def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
-    store: BlockingStorage, seed: int
+    storage: BlockingStorage, seed: int
 ) -> None:
     """An edit or a removal can arrive before the message that it applies to."""
     rng = Random(seed)
-    batches = [store.ann.compose([random_entry(rng, store)]) for _ in range(60)]
+    batches = [storage.ann.compose([random_entry(rng, storage)]) for _ in range(60)]
     rng.shuffle(batches)
     read = NO_RANGES
 
     for position, batch in enumerate(batches):
-        store.put(batch)
+        storage.put(batch)
         if rng.random() < 0.4:
             seen = rng.randint(1, position + 1)
             read = read.union(span(seen, seen))
-            mark_read(store, span(seen, seen))
-        unread = count(store, QUERY)
-        query = query_of(store, QUERY)
+            mark_read(storage, span(seen, seen))
+        unread = count(storage, QUERY)
+        query = query_of(storage, QUERY)
 
         expected = [
             message
-            for message in reversed(store.messages())
+            for message in reversed(storage.messages())
             if isinstance(message.body, Written)
             and not read.covers(message.n)
             and not message.redacted
@@ -212,63 +212,63 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
         assert unread.messages == tuple(message.n for message in expected)
         assert unread.mentions == tuple(message.n for message in mentions)
         for limit in (1, 5, MAX_COUNT):
-            first = first_unread(store.reader, query, None, limit)
+            first = first_unread(storage.reader, query, None, limit)
             assert first == in_display_order(expected)[:limit]
 
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(4))
 def test_updated_unread_count_equals_a_full_count(
-    store: BlockingStorage, seed: int
+    storage: BlockingStorage, seed: int
 ) -> None:
     rng = Random(seed)
-    store.write(*[make_entry(order_key=1)] * [1, MAX_COUNT - 5][seed % 2])
-    mark_read(store, span(1, 1))
-    batches = [store.ann.compose([random_entry(rng, store)]) for _ in range(60)]
+    storage.write(*[make_entry(order_key=1)] * [1, MAX_COUNT - 5][seed % 2])
+    mark_read(storage, span(1, 1))
+    batches = [storage.ann.compose([random_entry(rng, storage)]) for _ in range(60)]
     batches.sort(key=lambda batch: batch.first + rng.choice([0, 0, 0, 10]))
-    updated = count(store, QUERY)
+    updated = count(storage, QUERY)
 
     for batch in batches:
-        store.put(batch)
-        query = query_of(store, QUERY)
-        expected = count(store, QUERY)
-        updated = update_unread(store.reader, query, expected.newest, updated)
+        storage.put(batch)
+        query = query_of(storage, QUERY)
+        expected = count(storage, QUERY)
+        updated = update_unread(storage.reader, query, expected.newest, updated)
         assert updated == expected
 
 
 def test_updating_an_unread_count_examines_only_the_new_messages(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
-    store.write(*["earlier"] * MAX_COUNT)
-    previous = count(store, QUERY)
-    store.write("new")
+    storage.write(*["earlier"] * MAX_COUNT)
+    previous = count(storage, QUERY)
+    storage.write("new")
     steps: list[None] = []
-    store.reader.database.set_progress_handler(lambda: steps.append(None), 100)
+    storage.reader.database.set_progress_handler(lambda: steps.append(None), 100)
 
-    updated = update_unread(store.reader, previous.query, MAX_COUNT + 1, previous)
+    updated = update_unread(storage.reader, previous.query, MAX_COUNT + 1, previous)
     update_steps = len(steps)
 
-    assert updated.messages == count(store, QUERY).messages
+    assert updated.messages == count(storage, QUERY).messages
     assert 10 * update_steps < len(steps)
 
 
 @pytest.mark.full
 def test_finding_the_first_unread_message_does_not_examine_the_others(
-    store: BlockingStorage,
+    storage: BlockingStorage,
 ) -> None:
     """The work is measured in instructions of SQLite's virtual machine."""
     steps: list[None] = []
 
     def work() -> int:
         steps.clear()
-        (first,) = first_unread(store.reader, QUERY, None, 1)
+        (first,) = first_unread(storage.reader, QUERY, None, 1)
         assert first.text == "first"
         return len(steps)
 
-    store.write("first", *["more"] * 9)
-    store.reader.database.set_progress_handler(lambda: steps.append(None), 10)
+    storage.write("first", *["more"] * 9)
+    storage.reader.database.set_progress_handler(lambda: steps.append(None), 10)
     with_ten = work()
     for _ in range(10):
-        store.write(*["more"] * 250)
+        storage.write(*["more"] * 250)
 
     assert work() <= 1.2 * with_ten

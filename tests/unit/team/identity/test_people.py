@@ -80,7 +80,7 @@ class Node:
             self.disk |= {record.id: record for record in write.records}
             for person in (*write.forgotten, *(each.id for each in write.unloaded)):
                 self.disk.pop(person, None)
-        # The store returns records in no particular order.
+        # Storage returns records in no particular order.
         self.people = People(device(0), [self.disk[id] for id in sorted(self.disk)])
 
 
