@@ -57,6 +57,7 @@ class DiscoveryTests(IntegrationTestCase):
             keyring=self.keyring,
             bound=ALICE.address,
             advertise=None,
+            has_peers=lambda: bool(self.live_keys),
             live_keys=lambda: list(self.live_keys),
             join=self.joined.append,
         )

@@ -139,6 +139,8 @@ class Discovery(Struct):
     """The node's listen address. Beacons use the interfaces that lead to it."""
     advertise: Address | None
     """The address to put in beacons, or None to use the address of each interface."""
+    has_peers: Callable[[], bool]
+    """Returns whether any other member is live."""
     live_keys: Callable[[], list[AuthorKey | None]]
     """Returns the keys of the other live members, with None for each Serf agent."""
     join: Callable[[Address], object]
@@ -162,7 +164,7 @@ class Discovery(Struct):
                 interfaces = await self._list_interfaces()
                 self._set_interfaces(interfaces[:MAX_INTERFACES])
                 now = self.net.reactor.seconds()
-                if self.live_keys():
+                if self.has_peers():
                     self._interval = 0.0
                     self._send_beacons(self._quiet_interfaces(now))
                 elif now >= last_sent_at + self._interval:
@@ -314,6 +316,7 @@ async def search_for_inviter(
         keyring=invite_keyring(inviter),
         bound=ANY_ADDRESS,
         advertise=None,
+        has_peers=lambda: False,
         live_keys=list,
         join=handle_address,
     )

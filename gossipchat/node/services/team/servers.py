@@ -22,6 +22,7 @@ from gossipchat.base.wording import shorten
 from gossipchat.gossip.membership.events import Member, TagsRequest
 from gossipchat.gossip.membership.identity import IPV6_TAG, STORAGE_TAG
 from gossipchat.member.bootstrap import key_suffix
+from gossipchat.member.changes import LIVE_STATUSES
 from gossipchat.member.config.options import HostPort, parse_web_url
 from gossipchat.member.net.addresses import (
     ANY_ADDRESS,
@@ -88,11 +89,10 @@ class Servers:
             return []
         profiles = self._people.table.server_profiles()
         names = self.names()
-        live = {self._member.key, *self._member.peer.membership.live_keys()}
         servers = []
         for key, id in team.roster.servers.items():
             profile = profiles.get(id, ServerProfile())
-            member = self._member_with_key(key) if key in live else None
+            member = self._live_member(key)
             reports = list(map(escape_invisible, profile.warnings))
             if member is not None and STORAGE_TAG in member.tags:
                 reports.insert(0, STORAGE_WARNING)
@@ -100,7 +100,7 @@ class Servers:
                 id=id,
                 key=key,
                 name=names.get(key, id),
-                is_online=key in live,
+                is_online=member is not None,
                 address=escape_invisible(profile.address),
                 web_url=_valid_url(profile.web_url),
                 warnings=tuple(reports),
@@ -230,9 +230,9 @@ class Servers:
         host = source_address_for(DOCUMENTATION_ADDRESSES[6])
         return None if host is None else str(Address(host, bound.port))
 
-    def _member_with_key(self, key: AuthorKey) -> Member | None:
-        name = self._member.peer.name_of(key)
-        return None if name is None else self._member.member_named(name)
+    def _live_member(self, key: AuthorKey) -> Member | None:
+        member = self._member.member_with_key(key)
+        return member if member is not None and member.status in LIVE_STATUSES else None
 
 
 def _describe_for_admins(warning: StatusWarning) -> str:

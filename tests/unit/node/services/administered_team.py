@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from itertools import permutations
 from typing import Any, TypeVar
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.base.system.data_files import TEAM_DIRECTORY
 from gossipchat.base.types import AuthorKey
 from gossipchat.gossip.effects import Moment, Notify, RequestCompleted
+from gossipchat.gossip.membership.events import Status
 from gossipchat.node.services.team.hosting import Hosting
 from gossipchat.node.services.team.team_admin import TeamAdmin
 from gossipchat.storage.startup import StoredState
@@ -33,6 +36,21 @@ class AdministeredTeam(InlineTeam):
         node = self.nodes[name] = _Node(self, name, nick)
         (node.member.settings.data / TEAM_DIRECTORY).mkdir()
         return node
+
+    def connect(self, *names: str) -> None:
+        for local, remote in permutations(names, 2):
+            self._list(remote, Status.ALIVE, on=local)
+        super().connect(*names)
+
+    def disconnect(self, name: str) -> None:
+        for other in self.nodes.keys() - {name}:
+            self._list(name, Status.DEAD, on=other)
+            self._list(other, Status.DEAD, on=name)
+        super().disconnect(name)
+
+    def _list(self, name: str, status: Status, *, on: str) -> None:
+        member = replace(self[on].make_member(name, status), key=self[name].key)
+        self[on].member.by_name[name] = member
 
     def admin(self, name: str) -> TeamAdmin:
         admin = self[name].team_admin
