@@ -26,7 +26,6 @@ OF_EVERY_NODE = {
 OF_CHAT = {
     "ChatNode._record_use_of_sessions",
     "FileService.start",
-    "Interruptions._keep_listing_alert_hosts",
     "OutageLog.start",
     "PushSubscriptions.start",
     "Revocations.run",

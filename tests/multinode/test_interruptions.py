@@ -21,7 +21,10 @@ from gossipchat.base.warnings import (
 )
 from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.membership.identity import RUN_TAG
-from gossipchat.member.monitoring.warning_list import CHECK_INTERVAL
+from gossipchat.member.monitoring.warning_list import (
+    CHECK_INTERVAL,
+    IDLE_CHECK_INTERVAL,
+)
 from gossipchat.member.running import RunningMember
 from gossipchat.node.services.webhooks import AddWebhook, Destination
 from gossipchat.team.identity.statements import MAX_WEBHOOKS_PER_BOT, ServerProfile
@@ -451,7 +454,7 @@ def test_delivery_to_servers_and_computers_with_webhooks_is_checked_in_every_rou
     anna.host_requests.ask(anna.key, request)
     team.run()
     for node in (anna, bert):
-        node.member.resources.start_jobs()
+        node.clock.advance(IDLE_CHECK_INTERVAL)
         health = node.member.peer.replication.health
         assert health.servers == {hub.key, monitor.key}
         assert health.alert_hosts == {anna.key, monitor.key}
