@@ -115,7 +115,9 @@ def test_heal_of_a_busy_cluster_takes_one_frame_per_link_and_few_connections(
     redials = REDIALING_MEMBERS * log2(size) if activity == "messages" else 0
     assert sum(cpu.work[Work.HANDSHAKE] for cpu in cpus) / 2 <= size / 4 + redials
     cluster.run(4)
-    assert sent[PushPull] <= size / 5
+    # About ten pings cross in each second, and any that the heal has not overtaken
+    # starts a comparison. Five is typical.
+    assert sent[PushPull] <= size / 4
     refutations = sum(node.counters["refuted"] for node in cluster.running_nodes)
     assert refutations <= (size / 4 if seconds == 3 else 0)
 

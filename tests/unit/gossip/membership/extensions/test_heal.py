@@ -10,6 +10,7 @@ from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.members import LocalNode
 from gossipchat.gossip.membership.events import Status, StreamResponseReceived
 from gossipchat.gossip.membership.extensions.heal import (
+    EXTRA_PING_DURATION,
     LINK_PING_DELAYS,
     RETRY_INTERVAL,
 )
@@ -78,9 +79,10 @@ def test_live_members_share_the_work_of_pinging_a_dead_member(
 ) -> None:
     """
     A lone node pings once per period. With 15 live members, each sends 1.25 / 15 pings
-    per period, or about 50 in 600 seconds.
+    per period, or about 50 in 600 seconds, once the extra pings have ended.
     """
     node = node_with_bob_dead(*b.numbered_names(other_members))
+    node.advance(EXTRA_PING_DURATION)
 
     pings = node.advance(600).sent(Ping, to=BOB)
 
