@@ -9,8 +9,9 @@ import gc
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-STARTUP_THRESHOLD = 100_000
-"""Number of new objects between two collections while a node starts."""
+STARTUP_THRESHOLD = 500_000
+"""Number of new objects between two collections while a node starts. A normal start
+creates fewer, so it needs no collection."""
 
 _USUAL_THRESHOLDS = gc.get_threshold()
 
