@@ -41,7 +41,7 @@ from gossipchat.chat.model.conversation import Conversation, PublicRoom, parse_r
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
-from gossipchat.gossip.effects import BatchesArrived, MemberIdentified, Publish
+from gossipchat.gossip.effects import BatchesArrived, Publish
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
@@ -57,7 +57,7 @@ from gossipchat.gossip.routing.events import Route, RouteKind
 from gossipchat.gossip.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.gossip.wire.keyring import KeyRing, format_key
 from gossipchat.member.async_utils import Unsubscribe
-from gossipchat.member.changes import LIVE_STATUSES, UserEvent
+from gossipchat.member.changes import UserEvent
 from gossipchat.node.services.messaging.person_view import PersonView
 from gossipchat.node.services.team.enrollment import Enrollment
 from gossipchat.node.services.team.invites import InviteManager
@@ -138,12 +138,12 @@ class FakeMember(InlineMember):
 
     def live_peers(self) -> Iterator[Member]:
         for each in self.members():
-            if each.status in LIVE_STATUSES and each.key not in (None, self.key):
+            if each.is_live and each.key not in (None, self.key):
                 yield each
 
     def member_with_key(self, key: AuthorKey) -> Member | None:
         named = [each for each in self.members() if each.key == key]
-        return max(named, key=lambda each: each.status in LIVE_STATUSES, default=None)
+        return max(named, key=lambda each: each.is_live, default=None)
 
     def knows_other_members(self) -> bool:
         return any(name != self.name for name in self.by_name)
@@ -407,11 +407,11 @@ class FakeNode(InlineNode):
         self.member.warnings.add_source(self._problems.copy)
 
     def _make_peer(self, stored: StoredState) -> Any:
-        chat = self._make_chat(stored, self._log, self.name)
+        chat = self._make_chat(stored, self._log)
         return ChatOnlyPeer(chat, self._log, self._now_ms, self._transmit)
 
-    def _make_chat(self, stored: StoredState, log: Any, host_name: str) -> Chat:
-        chat = super()._make_chat(stored, log, host_name)
+    def _make_chat(self, stored: StoredState, log: Any) -> Chat:
+        chat = super()._make_chat(stored, log)
         if self._nick is not None:
             chat.people.local.name_owner(self._nick)
         return chat
@@ -449,14 +449,7 @@ class FakeNode(InlineNode):
                     receiver.receive_batch(batch)
 
     def _identify(self, member: Member) -> None:
-        identified = MemberIdentified(
-            name=member.name,
-            key=key_of(member.name),
-            address=member.address,
-            reachable=member.status in (Status.ALIVE, Status.SUSPECT),
-            left=member.status is Status.LEFT,
-        )
-        self.driver.feed(identified)
+        self.list_member(replace(member, key=key_of(member.name)))
 
     # --- Helpers for tests ------------------------------------------------------------
 

@@ -18,12 +18,11 @@ from typing import Any
 from msgspec import msgpack
 
 from gossipchat.base.errors import DecodeError
-from gossipchat.base.types import Address, AuthorKey
+from gossipchat.base.types import AuthorKey
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.client.connection import JsonObject
-from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author
@@ -41,6 +40,7 @@ from gossipchat.node.services.team.host import DeviceOffer, OfferDevice
 from gossipchat.storage.startup import StoredState
 from gossipchat.team.person import OWNER, person_id
 from testbed.inline import LogPeer
+from testbed.member_list import ManualMemberList, listed
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient
@@ -110,6 +110,10 @@ class TeamNode(FakeNode):
         self.driver.add_handlers({SendDatagram: self._send_datagram})
         super()._start()
 
+    @property
+    def _host_name(self) -> str:
+        return f"{self.name}-host"
+
     def _next_epoch(self) -> int:
         return next(self._inline_team.epochs)
 
@@ -123,11 +127,12 @@ class TeamNode(FakeNode):
             Random(self.name),
             stored.feeds,
             self.author,
+            members=ManualMemberList(self.key).view,  # It must not dial anyone.
             roster=self.roster,
             received=stored.received,
             learned_floors=stored.learned_floors,
         )
-        chat = self._make_chat(stored, replication, f"{self.name}-host")
+        chat = self._make_chat(stored, replication)
         if self._nick is None:
             chat.people.local.name_owner("default", is_default=True)
         return LogPeer(replication, chat, self._now_ms)
@@ -193,12 +198,7 @@ class InlineTeam:
             self._links[link] = pair
             for local, remote in (pair, pair[::-1]):
                 key = self.builder.device(remote)
-                member = effects.MemberIdentified(
-                    name=f"{remote}-host",  # type: ignore[arg-type]
-                    key=key,
-                    address=Address("127.0.0.1", 7946),
-                )
-                self[local].driver.feed(member)
+                self[local].list_member(listed(f"{remote}-host", key))
                 self[local].driver.feed(LinkOpened(link, key, dialed=local < remote))
         self.run()
 

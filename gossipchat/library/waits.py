@@ -17,7 +17,6 @@ from gossipchat.gossip.membership.events import Member, Status
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, KIND_TAG
 from gossipchat.gossip.replication.events import CompareLogs
 from gossipchat.member.async_utils import POLL_INTERVAL
-from gossipchat.member.changes import LIVE_STATUSES
 from gossipchat.member.running import RunningMember
 from gossipchat.node.services.durable_log.chat_storage import ChatStorage
 from gossipchat.storage.messages.broadcasts import (
@@ -191,7 +190,7 @@ class Wait:
         others = self._others_with_chat()
         if not others:
             return "no other member stores broadcasts"
-        live = [each.name for each in others if each.status in LIVE_STATUSES]
+        live = [each.name for each in others if each.is_live]
         if live:
             return f"this member has no link to {_abbreviate(live)}"
         dead = _abbreviate([each.name for each in others])

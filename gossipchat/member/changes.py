@@ -13,8 +13,6 @@ from gossipchat.base.stability import Stable, stable_enum
 from gossipchat.base.types import AuthorKey, NodeName
 from gossipchat.gossip.membership.events import Member, Status
 
-LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
-
 
 class UserEvent(Struct, frozen=True):
     """A Serf user event from any member, including this one."""
@@ -105,7 +103,7 @@ class ChangeTracker:
             return
         member = last_change.member
         self._count_name(member, -1)
-        if member.status in LIVE_STATUSES:
+        if member.is_live:
             # A live member is forgotten when it gives up its fallback name.
             departed = replace(member, status=Status.LEFT)
             self._report(Change(kind=ChangeKind.LEFT, member=departed))
@@ -113,13 +111,13 @@ class ChangeTracker:
 
     def _has_vanished(self, member: Member, *, successor: Member) -> bool:
         """Return whether a live member has lost its name, and has no other."""
-        if member.status not in LIVE_STATUSES or member.key == successor.key:
+        if not member.is_live or member.key == successor.key:
             return False
         # The loser of a name conflict goes on under its fallback name.
         return member.key is None or self._live_names[member.key] == 1
 
     def _count_name(self, member: Member, change: int) -> None:
-        if member.key is None or member.status not in LIVE_STATUSES:
+        if member.key is None or not member.is_live:
             return
         self._live_names[member.key] += change
         if not self._live_names[member.key]:
@@ -137,10 +135,10 @@ def _classify(member: Member, last: Change | None) -> ChangeKind | None:
     Returns:
         The kind of change, or None if there is nothing new to report.
     """
-    if member.status not in LIVE_STATUSES:
+    if not member.is_live:
         kind = ChangeKind.LEFT if member.status is Status.LEFT else ChangeKind.FAILED
         return kind if last is not None and last.kind is not kind else None
-    if last is None or last.member.status not in LIVE_STATUSES:
+    if last is None or not last.member.is_live:
         return ChangeKind.JOINED
     if member.key != last.member.key:
         return ChangeKind.JOINED

@@ -12,9 +12,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, get_args
 
 from gossipchat.base.memory import MemoryUsage
-from gossipchat.base.types import NodeName
 from gossipchat.gossip import effects
-from gossipchat.gossip.effects import MemberIdentified, Moment, Notify
+from gossipchat.gossip.effects import Moment, Notify
 from gossipchat.gossip.membership.events import SendPacket
 from gossipchat.gossip.membership.machine import Membership
 from gossipchat.gossip.replication.events import FrameReceived
@@ -107,10 +106,6 @@ class TeamPeer(Peer):
                 EvidenceOffer()
             ):
                 return self._deliver(effect, moment, ADMISSION)
-            case Notify(effects.MemberForgotten(name)):
-                stopped = self._stop_dialing(name, moment)
-                notify, *others = super()._route(source, effect, moment)
-                return [notify, *stopped, *others]
         return super()._route(source, effect, moment)
 
     def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
@@ -127,17 +122,3 @@ class TeamPeer(Peer):
             return [Notify(effects.InviteFrameReceived(peer=peer, frame=frame))]
         for_team = team_events.TeamFrameReceived(peer=peer, frame=frame)
         return self._deliver(for_team, moment, TEAM)
-
-    def _stop_dialing(self, name: NodeName, moment: Moment) -> list[Effect]:
-        """
-        Tell replication to stop dialing a device that was dropped from the member list.
-
-        A device that is removed from the team is never declared dead, so replication
-        would not find out otherwise.
-        """
-        key = self._keys_by_name.get(name)
-        if key is None or len(self._members_by_key[key]) > 1:
-            return []
-        address = self._members_by_key[key][name].address
-        gone = MemberIdentified(name, key, address, reachable=False, left=True)
-        return self._deliver(gone, moment, REPLICATION)

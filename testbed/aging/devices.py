@@ -24,9 +24,9 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.base.types import Address, AuthorKey
+from gossipchat.base.types import AuthorKey
 from gossipchat.chat.files import events as files
-from gossipchat.gossip.effects import MemberIdentified, Moment
+from gossipchat.gossip.effects import Moment
 from gossipchat.gossip.log.batch import claimed_author
 from gossipchat.gossip.membership.events import Member
 from gossipchat.gossip.replication.events import FrameReceived, LinkEnded, LinkOpened
@@ -40,6 +40,7 @@ from gossipchat.team.person import PersonId
 from gossipchat.team.roster.evaluation import TeamRoster
 from gossipchat.team.roster.statements import public_key_of
 from testbed.inline import InlineMember, InlineNode, InlineReactor, LogPeer
+from testbed.member_list import ManualMemberList, listed
 
 T = TypeVar("T")
 Node = TypeVar("Node", bound="RunningDevice")
@@ -180,12 +181,13 @@ class RunningDevice(InlineNode):
             self._rng,
             feeds=stored.feeds,
             author=self.author,
+            members=ManualMemberList(self.key).view,  # It must not dial anyone.
             roster=self.roster,
             received=stored.received,
             history=stored.history,
             learned_floors=stored.learned_floors,
         )
-        chat = self._make_chat(stored, replication, self.name)
+        chat = self._make_chat(stored, replication)
         chat.people.local.name_owner(self.device.nick, is_default=True)
         return _PeerWithoutTransfers(replication, chat, lambda: self.wall_ms)
 
@@ -232,8 +234,7 @@ class Network:
         link = next(self._link_numbers)
         self._links[link] = (dialer, listener)
         for local, remote in ((dialer, listener), (listener, dialer)):
-            address = Address("127.0.0.1", 7946)
-            local.driver.feed(MemberIdentified(remote.name, remote.key, address))
+            local.list_member(listed(remote.name, remote.key))
             local.driver.feed(LinkOpened(link, remote.key, dialed=local is dialer))
 
     def transmit(

@@ -69,6 +69,7 @@ from gossipchat.gossip.membership.identity import (
     with_route,
 )
 from gossipchat.gossip.membership.machine import Membership
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import SeedNotReached
@@ -204,6 +205,7 @@ class SimulatedCluster:
         nodes: All nodes by hostname, including those that are not running.
         sites: The private networks by name. All other hosts have public addresses.
         notifications: The time, node name and event of every ``Notify`` effect so far.
+            The changes in a ``MembersChanged`` are listed one by one.
         membership_only: If set, nodes start with only membership. This
             is used for comparisons with other membership protocols.
         kv_config: If set, nodes outside a team start with a key-value store.
@@ -893,15 +895,16 @@ class SimulatedNode(Process):
             has_log=self.has_log,
             roster=roster,
         )
-        create_membership = partial(
-            self._create_membership, rng, routing.address, routing.route_tag, roster
+        machine = self._create_membership(
+            rng, routing.address, routing.route_tag, roster
         )
+        members = machine.view
         combine = Peer if team is None else partial(TeamPeer, team)
         if not self.has_log:
             replicator = components.replication(
-                self.key, config, rng, {}, has_log=False, roster=roster
+                self.key, config, rng, {}, has_log=False, members=members, roster=roster
             )
-            return combine(create_membership(), replicator, None, routing)
+            return combine(machine, replicator, None, routing)
 
         epoch = rng.getrandbits(64)
         author = components.author(self.signing_key, epoch, resume=self.disk.local_end)
@@ -913,12 +916,13 @@ class SimulatedNode(Process):
             rng,
             feeds,
             author,
+            members=members,
             roster=roster,
             history=self.disk.news.history_ends(),
             learned_floors=self.disk.news.learned_floors(),
         )
         return combine(
-            create_membership(),
+            machine,
             replicator,
             self._create_chat(author, replicator, rng, team, silent=silent),
             routing,
@@ -988,6 +992,7 @@ class SimulatedNode(Process):
             stored,
             rng.randbytes,
             log=log,
+            members=log.state.members,
             encryption_key=encryption_key_for(self.signing_key),
             roster=team.roster if team else None,
             person=team.person if team else None,
@@ -1145,9 +1150,10 @@ class SimulatedNode(Process):
             self.joins.join_finished(event)
             self.store.seed_tried(event.address)
         cluster = self.cluster
-        cluster.notifications.append((cluster.scheduler.now, self.name, event))
-        if cluster.observer is not None:
-            cluster.observer.notified(self, event)
+        for each in event.changes if isinstance(event, MembersChanged) else [event]:
+            cluster.notifications.append((cluster.scheduler.now, self.name, each))
+            if cluster.observer is not None:
+                cluster.observer.notified(self, each)
 
     def _deliver(self, effect: chat.Deliver) -> None:
         if self.cluster.observer is not None:
@@ -1507,15 +1513,17 @@ def _announce_members(nodes: Sequence[SimulatedNode]) -> None:
     """Add all other members to each node's disk, and notify its state machines."""
     records = [node.running_peer.membership.state.local for node in nodes]
     members = [record.as_member() for record in records]
+    changes = [membership.MemberChanged(member, previous=None) for member in members]
     writes = [
         membership.PersistMember(member.name, member.address, member.key)
         for member in members
     ]
     for node in nodes:
         peer = node.running_peer
-        for member, write in zip(members, writes, strict=True):
-            if member.name == node.name:
-                continue
-            node.disk.remember(write)
-            if not isinstance(peer, MembershipOnlyPeer):
-                node.perform(peer.report_member(member, node.moment))
+        for write in writes:
+            if write.name != node.name:
+                node.disk.remember(write)
+        if not isinstance(peer, MembershipOnlyPeer):
+            others = [each for each in changes if each.member.name != node.name]
+            report = peer.membership.view.report(others)
+            node.perform(peer.report_members(report, node.moment))

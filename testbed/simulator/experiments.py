@@ -20,7 +20,8 @@ from random import Random
 from typing import NamedTuple, TypeVar
 
 from gossipchat.gossip.effects import Notify
-from gossipchat.gossip.membership.events import MemberChanged, Status
+from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.member.peer import Effect
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from testbed.simulator.host import Host, Traffic
@@ -257,18 +258,23 @@ class Harness:
         )
 
     def _record_status_change(self, node: SimulatedNode, effect: Effect) -> None:
-        match effect:
-            case Notify(MemberChanged(member, old)) if old is not member.status:
-                observation = Observation(
-                    at=self.scheduler.now,
-                    observer=node.name,
-                    subject=member.name,
-                    status=member.status,
-                    incarnation=member.incarnation,
-                    subject_faulty=self._is_faulty(member.name),
-                    observer_faulty=self._is_faulty(node.name),
-                )
-                self.observations.append(observation)
+        if not isinstance(effect, Notify) or not isinstance(
+            effect.event, MembersChanged
+        ):
+            return
+        self.observations += [
+            Observation(
+                at=self.scheduler.now,
+                observer=node.name,
+                subject=change.member.name,
+                status=change.member.status,
+                incarnation=change.member.incarnation,
+                subject_faulty=self._is_faulty(change.member.name),
+                observer_faulty=self._is_faulty(node.name),
+            )
+            for change in effect.event.updates
+            if change.is_new_status
+        ]
 
     def _running(self) -> list[str]:
         return [name for name, host in self.hosts.items() if host.process is not None]

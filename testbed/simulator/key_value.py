@@ -13,6 +13,7 @@ from gossipchat.gossip.kv.cluster_view import MemberListView
 from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.loading import LoadState
 from gossipchat.gossip.kv.machine import KeyValue
+from gossipchat.gossip.membership.identity import run_of
 from gossipchat.gossip.wire.frames import Row
 from gossipchat.member.peer import Event, Peer
 
@@ -137,7 +138,7 @@ class SimulatedStore:
         saved = events.SavedRows(
             rows=tuple(self.disk.rows.values()), marks=self.disk.marks
         )
-        run = peer.membership.live_run(peer.membership.name)
+        run = run_of(members.local.tags)
         assert run is not None
         self.machine = KeyValue(config, run, saved, cluster)
         peer.kv = self.machine

@@ -23,6 +23,7 @@ from gossipchat.gossip.membership.events import (
     SendPacket,
     Status,
 )
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.routing.events import SendIfRoom
 from gossipchat.gossip.wire.memberlist import decode
@@ -106,13 +107,9 @@ class Trace:
             case SendIfRoom(link, frame):
                 target = self.cluster.links.remote_hostname(link)
                 self._record(FRAME, node.name, target, _type_names([frame]))
-            case Notify(MemberChanged(member, previous, reason)):
-                detail = f"{member.status.value} ({reason})"
-                if previous is not None:
-                    detail = f"{previous.value} -> {detail}"
-                self._record(
-                    MEMBER_STATUS, node.name, member.name, detail, member.status
-                )
+            case Notify(MembersChanged(updates=updates)):
+                for change in updates:
+                    self._record_change(node, change)
             case Deliver(messages):
                 for delivered in messages:
                     sender = node.running_peer.chat.people.get(delivered.sender)
@@ -122,6 +119,13 @@ class Trace:
     def _name_at(self, address: Address, sender: SimulatedNode) -> str:
         node = self.cluster.node_at(address, sender.site)
         return str(address) if node is None else node.name
+
+    def _record_change(self, node: SimulatedNode, change: MemberChanged) -> None:
+        member = change.member
+        detail = f"{member.status.value} ({change.reason})"
+        if change.previous is not None:
+            detail = f"{change.previous.status.value} -> {detail}"
+        self._record(MEMBER_STATUS, node.name, member.name, detail, member.status)
 
     def _record(
         self,

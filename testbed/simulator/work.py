@@ -17,6 +17,7 @@ from msgspec.structs import astuple
 from gossipchat.chat.core import events as chat
 from gossipchat.gossip.effects import Notify
 from gossipchat.gossip.membership import events as membership
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.routing.events import SendIfRoom
 from gossipchat.member.peer import Effect, Event
@@ -96,8 +97,8 @@ def work_for_effect(effect: Effect) -> Amounts:
             yield Work.LINK_WRITE, 1
         case membership.OpenStream():
             yield Work.STREAM, 1
-        case Notify(membership.MemberChanged()):
-            yield Work.MEMBER_CHANGE, 1
+        case Notify(MembersChanged(updates=updates)):
+            yield Work.MEMBER_CHANGE, len(updates)
         case chat.Persist(batches=batches):
             yield Work.DATABASE_WRITE, 1
             yield Work.BATCH, len(batches)

@@ -13,12 +13,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from gossipchat.base.types import Address, EntryId
+from gossipchat.base.types import EntryId
 from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.effects import MemberIdentified, Publish
+from gossipchat.gossip.effects import Publish
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import MAX_SEQ, Entry
 from gossipchat.gossip.log.feed import REGISTERS
@@ -27,6 +27,7 @@ from gossipchat.gossip.wire.datagrams import SendDatagram
 from gossipchat.storage.messages.pages import read_history
 from testbed.deferreds import result_of
 from testbed.inline import CompleteLog
+from testbed.member_list import listed
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 
@@ -120,13 +121,8 @@ class Device(FakeNode):
     def see(self, other: Device, *, is_reachable: bool = True) -> None:
         """Report ``other`` as alive, and deliver its latest presence to this node."""
         other.settle()
-        member = MemberIdentified(
-            name=other.name,
-            key=other.key,
-            address=Address("127.0.0.1", 7946),
-            reachable=is_reachable,
-        )
-        self.driver.feed(member)
+        status = Status.ALIVE if is_reachable else Status.DEAD
+        self.list_member(listed(other.name, other.key, status))
         for register in other._registers.values():
             self.receive_batch(register)
 

@@ -38,6 +38,7 @@ from gossipchat.gossip import effects
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author, is_permanent
+from gossipchat.gossip.membership.events import Member, MemberForgotten
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import Load, Loaded, Salvaged
 from gossipchat.gossip.replication.machine import Replication
@@ -53,6 +54,7 @@ from gossipchat.team.person import AccountId, PersonId
 from gossipchat.team.roster.events import RosterChanged
 from gossipchat.team.roster.statements import TeamRank
 from testbed.databases import memory_database
+from testbed.member_list import ManualMemberList
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.room_statements import entry_of, sign_under
@@ -153,6 +155,7 @@ class Node:
         state = replace(startup.read_state(self.database, WALL, 0), **stored)
         resume = state.local_end if continues_feed else None
         self.author = Author(self.signing_key, next(TICKS), resume=resume)
+        self.member_list = ManualMemberList(self.key, self.handle)
         self.log = Replication(
             self.key,
             ReplicationConfig(push_interval=0),
@@ -160,6 +163,7 @@ class Node:
             state.feeds,
             self.author,
             roster=self.roster,
+            members=self.member_list.view,
         )
         introduction = AuthorIntroduction(name=self.handle)
         self.chat = Chat(
@@ -172,6 +176,7 @@ class Node:
             encryption_key=encryption_key_for(self.signing_key),
             roster=self.roster,
             person=self._person,
+            members=self.member_list.view,
         )
         self.feed(effects.Started())
         if self.roster is not None:
@@ -212,6 +217,8 @@ class Node:
             self.effects.append(item)
             if type(item) in self.failing_requests:
                 waiting.append(events.failure_of(item))
+            elif isinstance(item, Member | MemberForgotten):
+                waiting += self._carry_out(self.member_list.apply(item))
             else:
                 waiting += self._carry_out(item)
         return self._chat_effects

@@ -13,14 +13,15 @@ from twisted.logger import capturedLogs
 
 from gossipchat.base.errors import GossipChatError, HandleTakenError, RefusedError
 from gossipchat.base.system.data_files import CREDENTIALS_FILE
-from gossipchat.base.types import Address, EntryId, NodeName, RoomName
+from gossipchat.base.types import EntryId, RoomName
 from gossipchat.chat.core import events
 from gossipchat.chat.devices import handovers
 from gossipchat.chat.devices.erasing import RETRY_DELAY
 from gossipchat.chat.model.bodies import Restrict, Say
 from gossipchat.chat.model.conversation import DirectConversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.gossip.effects import MemberIdentified, Notify, RequestRejected
+from gossipchat.gossip.effects import Notify, RequestRejected
+from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
     ReceiptQueryDatagram,
@@ -40,6 +41,7 @@ from gossipchat.team.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from testbed.member_list import listed
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.multinode.room_nodes import Node
@@ -100,10 +102,7 @@ def works(team: InlineTeam, token: str) -> bool:
 def stop_and_count_recipients(team: InlineTeam, name: str) -> int:
     """Have a node leave, and return how many receipts Anna's next message needs."""
     anna = team["anna"]
-    address = Address("127.0.0.1", 7946)
-    anna.driver.feed(
-        MemberIdentified(NodeName(f"{name}-host"), team[name].key, address, left=True)
-    )
+    anna.list_member(listed(f"{name}-host", team[name].key, Status.LEFT))
     client = anna.api
     client.request(1, "receipts")
     anna.say("are you there?")

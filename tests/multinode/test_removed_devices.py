@@ -41,6 +41,7 @@ from gossipchat.storage.messages.discarding import (
 from gossipchat.team.identity.statements import NameStatement
 from gossipchat.team.roster.edits import RosterEdit, RosterEditor
 from testbed.inline import InlineStorage
+from testbed.member_list import ManualMemberList
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
@@ -154,7 +155,12 @@ def test_removed_devices_with_only_valid_entries_cause_no_work_after_a_restart(
     feeds = log.state.inventory.feeds
     stored = {key: feed for key, feed in feeds.items() if key.epoch not in REGISTERS}
     started = Replication(
-        bert.key, team.replication_config, Random(0), stored, roster=bert.roster
+        bert.key,
+        team.replication_config,
+        Random(0),
+        stored,
+        roster=bert.roster,
+        members=ManualMemberList(bert.key).view,
     )
 
     (feed,) = log.feeds_by(team["carl"].key)

@@ -18,6 +18,7 @@ from gossipchat.gossip.log.chains import CutoffTip, cutoff_tips
 from gossipchat.gossip.log.clock import OrderClock
 from gossipchat.gossip.log.feed import Author, Feed, Segment
 from gossipchat.gossip.log.ranges import Ranges
+from gossipchat.gossip.membership.member_list import MemberList
 from gossipchat.team.encryption_keys import SignedEncryptionKey
 from gossipchat.team.identity.people import People
 from gossipchat.team.person import OWNER, PersonId
@@ -110,6 +111,7 @@ class ChatState:
         config: The chat settings.
         stored: The state that was loaded from disk.
         log: The view of the replicated log.
+        members: The member list.
         cipher: The cipher of this node's own device.
         roster: The team's roster, or None outside a team.
         person: In a team, the person whom this device belongs to.
@@ -124,6 +126,7 @@ class ChatState:
         stored: StoredChat,
         log: LogView,
         *,
+        members: MemberList,
         cipher: NodeCipher,
         roster: TeamRoster | None = None,
         person: PersonId | None = None,
@@ -133,8 +136,8 @@ class ChatState:
         self.introduction = introduction
         self.config = config
         self.log = log
+        self.members = members
         self.local_key = author.feed.author
-        self.name = NodeName(introduction.name)
         self.now = 0.0
         """The monotonic time of the event that is being handled."""
         self.wall_ms = 0
@@ -154,6 +157,13 @@ class ChatState:
             person=self.people.owner, account=OWNER, author=author, cipher=cipher
         )
         self.devices = LocalDevices(own, self.people)
+
+    def node_name(self, key: AuthorKey) -> NodeName | None:
+        """Return the name of this node or another member, or None if it has none."""
+        if key == self.local_key:
+            return self.members.local.name
+        member = self.members.with_key(key)
+        return None if member is None else member.name
 
     def is_trimmed(self, id: EntryId) -> bool:
         """Return whether this node has lost an entry, usually to retention."""

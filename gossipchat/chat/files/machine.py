@@ -35,7 +35,8 @@ from gossipchat.chat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.chat.files.replicas import MAX_ACCEPTED_RANK, ReplicaPlanner
 from gossipchat.chat.files.serving import BlockServer
 from gossipchat.chat.files.transfer_window import PauseEnded
-from gossipchat.gossip.effects import Count, MemberIdentified, StartTimer, TimerFired
+from gossipchat.gossip.effects import Count, StartTimer, TimerFired
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.wire.datagrams import DatagramMessage, TransferCall
 from gossipchat.team.roster.events import RosterChanged
 
@@ -46,7 +47,7 @@ MAX_KEEP_QUERIES_PER_TICK = 32
 """Maximum number of requests to store a replica that are considered from one member in
 one tick."""
 
-Input = events.Event | TimerFired | DatagramMessage | MemberIdentified | RosterChanged
+Input = events.Event | TimerFired | DatagramMessage | MembersChanged | RosterChanged
 
 
 class _Tick(NamedTuple):
@@ -123,7 +124,9 @@ class FileTransfers:
                 self._effects += self._channels.sender.end_pause(now)
             case DatagramMessage(sender, TransferCall(hop)):
                 self._channels.handle_call(sender, hop, now)
-            case MemberIdentified(reachable=True):
+            case MembersChanged(nodes=nodes) if any(
+                each.has_appeared for each in nodes
+            ):
                 self._downloads.retry_soon(now)
                 self._replicas.retry_soon(now)
             case RosterChanged():

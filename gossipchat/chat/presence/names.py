@@ -71,9 +71,11 @@ class Names:
         """
         if self._people.owner not in self._people:
             self._people.local.name_owner(
-                suggest_handle(self._state.name), is_default=True
+                suggest_handle(self._state.members.local.name), is_default=True
             )
-        self._people.devices.set_name(self._state.local_key, self._state.name)
+        self._people.devices.set_name(
+            self._state.local_key, self._state.members.local.name
+        )
         return self._republish_missing()
 
     def flush(self) -> list[Effect]:

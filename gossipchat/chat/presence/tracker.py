@@ -37,19 +37,17 @@ from gossipchat.chat.presence.profiles import (
     profiles_in,
     validate_state,
 )
-from gossipchat.gossip.effects import MemberIdentified, Notify
+from gossipchat.gossip.effects import Notify
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import clamp_wall_ms
+from gossipchat.gossip.membership.events import NameChanged, Status
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.team.person import AccountId, PersonId
 
 
 class _Node(Struct):
     """The presence state of one node."""
 
-    name: NodeName
-    expires_at: float = inf
-    """The time at which the node's people go offline, or infinity while the node is
-    reachable."""
     registers: dict[int, dict[AccountId, Profile]] = field(default_factory=dict)
     """The profiles that a remote node last published, by epoch."""
     profiles: dict[AccountId, Profile] = field(default_factory=dict)
@@ -65,10 +63,9 @@ class PresenceTable:
     def __init__(self, state: ChatState) -> None:
         self._state = state
         self._people = state.people
-        self._local = _Node(state.name)
+        self._local = _Node()
         self._nodes = {state.local_key: self._local}
-        self._keys_by_name: dict[NodeName, AuthorKey] = {}
-        """The key of each remote node."""
+        """This node, and the members that have published a register."""
         self._listed: dict[PersonId, Presence] = {}
         self._by_device: dict[PersonId, dict[AuthorKey, Presence]] = {}
         """The presence of each listed person on each of their devices."""
@@ -100,43 +97,28 @@ class PresenceTable:
 
     def node_name(self, device: AuthorKey) -> NodeName:
         """Return a member's name, or the start of its key if it is not a member."""
-        node = self._nodes.get(device)
-        return node.name if node else NodeName(device.hex()[:8])
+        return self._state.node_name(device) or NodeName(device.hex()[:8])
 
     # --- Other nodes ------------------------------------------------------------------
 
-    def handle_member(self, member: MemberIdentified) -> list[Effect]:
-        """Update the table after a member joins, leaves or changes."""
-        state = self._state
+    def handle_members(self, report: MembersChanged) -> list[Effect]:
+        """Update the table after members have joined, left or changed."""
         effects: list[Effect] = []
-        if self._keys_by_name.get(member.name, member.key) != member.key:
-            effects += self.forget(member.name)  # The name's previous holder is gone.
+        if any(isinstance(change, NameChanged) for change in report.changes):
+            effects += self._refresh_node(self._state.local_key)
+        for node in report.nodes:
+            if node.member is None or not node.member.has_log:
+                effects += self._forget(node.key)
+            elif node.key in self._nodes:
+                effects += self._refresh_node(node.key)
+            elif not node.is_status_only:
+                for batch in self._state.log.registers_of(node.key):
+                    effects += self.handle_register(batch.feed, batch)
+        return effects
 
-        is_new = member.key not in self._nodes
-        # A member that is already dead when we learn of it may have been dead for days,
-        # so it gets no grace period.
-        node = self._nodes.setdefault(member.key, _Node(member.name, expires_at=-inf))
-        if node is not self._local:
-            self._keys_by_name.pop(node.name, None)
-            self._keys_by_name[member.name] = member.key
-        node.name = member.name
-        if member.reachable:
-            node.expires_at = inf
-        else:
-            grace = 0.0 if member.left else state.config.user_grace
-            node.expires_at = min(node.expires_at, state.now + grace)
-
-        if is_new:
-            for batch in state.log.registers_of(member.key):
-                effects += self.handle_register(batch.feed, batch)
-        return effects + self._refresh_node(member.key)
-
-    def forget(self, name: NodeName) -> list[Effect]:
-        """
-        Mark a member's people as offline, because it was dropped from the member list.
-        """
-        key = self._keys_by_name.pop(name, None)
-        if key is None:
+    def _forget(self, key: AuthorKey) -> list[Effect]:
+        """Mark a node's people as offline, because it is no longer a member."""
+        if key not in self._nodes:
             return []
         offline = [Profile(account=account) for account in self._nodes[key].profiles]
         effects = self._set_profiles(key, offline)
@@ -147,12 +129,13 @@ class PresenceTable:
         """
         Apply an update to a node's presence register. A ``batch`` of None removes it.
         """
-        node = self._nodes.get(feed.author)
-        if node is None:
-            return []  # The register is read once its author becomes a member.
-        if node is self._local:
+        if feed.author == self._state.local_key:
             return self._registers.handle_own_batch(feed.epoch, batch) if batch else []
+        member = self._state.members.with_key(feed.author)
+        if member is None or not member.has_log:
+            return []  # The register is read once its author becomes a member.
 
+        node = self._nodes.setdefault(feed.author, _Node())
         previous = node.registers.pop(feed.epoch, {})
         updated = {account: Profile(account=account) for account in previous}
         if batch is not None:
@@ -164,27 +147,40 @@ class PresenceTable:
             for account in profiles.keys() & updated.keys():
                 if profiles[account].state:
                     updated[account] = profiles[account]
-        return self._set_profiles(feed.author, updated.values())
+        effects = self._set_profiles(feed.author, updated.values())
+        return effects + self._await_expiry(feed.author)
 
     def _online_from_now(self, profile: Profile) -> Profile:
         return replace(profile, since_ms=clamp_wall_ms(self._state.wall_ms))
 
     def _refresh_node(self, key: AuthorKey) -> list[Effect]:
-        """
-        Report any change in the presence of a node's people.
-
-        If the node is unreachable, this runs again when its grace period ends.
-        """
+        """Report any change in the presence of a node's people."""
         node = self._nodes.get(key)
-        if node is None:
+        if node is None or not node.profiles:
             return []
-        effects: list[Effect] = []
-        remaining = node.expires_at - self._state.now
-        if remaining > 0:
-            effects += self._state.call_later(remaining, self._refresh_node, key)
+        effects = self._await_expiry(key)
         for profile in node.profiles.values():
             effects += self._report(key, profile)
         return effects
+
+    def _await_expiry(self, key: AuthorKey) -> list[Effect]:
+        """Refresh an unreachable node's people when its grace period ends."""
+        remaining = self._expires_at(key) - self._state.now
+        if remaining <= 0 or not self._nodes[key].profiles:
+            return []
+        return self._state.call_later(remaining, self._refresh_node, key)
+
+    def _expires_at(self, key: AuthorKey) -> float:
+        """Return when a node's people go offline, or infinity if it is reachable."""
+        if key == self._state.local_key:
+            return inf
+        member = self._state.members.with_key(key)
+        # A restored member may have been dead for days, so it gets no grace period.
+        if member is None or member.is_restored or member.status is Status.LEFT:
+            return -inf
+        if member.is_live:
+            return inf
+        return member.changed_at + self._state.config.user_grace
 
     # --- Local people -----------------------------------------------------------------
 
@@ -315,7 +311,7 @@ class PresenceTable:
         listed_as = node.people.pop(profile.account, person)
         if listed_as != person:
             effects += self._set_presence(listed_as, key, None)
-        on_device = self._describe(person, node, profile)
+        on_device = self._describe(person, key, profile)
         if on_device is not None:
             node.people[profile.account] = person
         return effects + self._set_presence(person, key, on_device)
@@ -343,17 +339,18 @@ class PresenceTable:
         return [Notify(current)]
 
     def _describe(
-        self, person: PersonId, node: _Node, profile: Profile
+        self, person: PersonId, key: AuthorKey, profile: Profile
     ) -> Presence | None:
         state = profile.state
-        if state is None or self._state.now >= node.expires_at:
+        expires_at = self._expires_at(key)
+        if state is None or self._state.now >= expires_at:
             return None
         if self._people.devices.is_server(person):
             return None
         return Presence(
             person=person,
-            node=node.name,
+            node=self.node_name(key),
             away=state.away,
             since_ms=profile.since_ms,
-            reachable=node.expires_at == inf,
+            reachable=expires_at == inf,
         )

@@ -29,7 +29,7 @@ class MemberListView:
         is_seed: Callable[[Address], bool],
         has_joined: Callable[[], bool],
     ) -> None:
-        self._membership = membership
+        self.members = membership.view
         self._overlay = replication.overlay
         self.local_key = replication.local_key
         self._is_trying_seeds = is_trying_seeds
@@ -60,20 +60,18 @@ class MemberListView:
     def is_alone(self) -> bool:
         """Whether this member has joined, and knows no other that has not left."""
         return self._has_joined() and not any(
-            self._is_other(member.key) and member.status is not Status.LEFT
-            for member in self._membership.state.members.others()
+            member.key not in (None, self.local_key)
+            and member.status is not Status.LEFT
+            for member in self.members
         )
 
     def live_members(self) -> list[AuthorKey]:
         """Return the other members that are alive or suspect."""
-        keys = self._membership.live_keys()
-        return [key for key in keys if key is not None and self._is_other(key)]
+        return list(filter(self.members.is_live, self.members.keys()))
 
     def live_seeds(self) -> list[AuthorKey]:
         """Return those of them that have the address of one of this member's seeds."""
-        members = self._overlay.members
-        return [key for key, each in members.items() if self._is_seed(each.address)]
-
-    def _is_other(self, key: AuthorKey | None) -> bool:
-        # A node that was renamed is also listed under its old name.
-        return key is not None and key != self.local_key
+        overlay = self._overlay
+        return [
+            key for key in overlay.whole_ring if self._is_seed(overlay.address_of(key))
+        ]

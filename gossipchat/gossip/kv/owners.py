@@ -9,14 +9,23 @@ its *lease*, which the owner keeps extending. An extension keeps the row's versi
 it never beats a later write.
 """
 
-from collections import Counter
-
 from msgspec.structs import replace
 
-from gossipchat.base.types import NodeName
 from gossipchat.gossip.kv.indexes import Deadlines
 from gossipchat.gossip.kv.rows import LEASE_MS, merge
 from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.membership.events import (
+    LeaveIntentChanged,
+    Member,
+    MemberChanged,
+    MemberForgotten,
+)
+from gossipchat.gossip.membership.identity import RUN_TAG, run_of
+from gossipchat.gossip.membership.member_list import (
+    ListedMember,
+    MemberList,
+    MembersChanged,
+)
 from gossipchat.gossip.wire.frames import FOREVER, Row
 
 EXTENSION_LEAD_MS = LEASE_MS // 2
@@ -24,27 +33,34 @@ EXTENSION_LEAD_MS = LEASE_MS // 2
 minutes ahead, and leaves as long again for the extension to arrive."""
 
 
-class LiveRuns:
-    """Keep a table informed of the runs that are in the member list."""
+def follow_runs(table: Table, members: MemberList, report: MembersChanged) -> None:
+    """Show or hide the values of the runs that a change of members has affected."""
+    for change in report.changes:
+        match change:
+            case MemberChanged(member, previous):
+                _follow_run(table, members, member)
+                if previous is not None and previous.tags != member.tags:
+                    _follow_run(table, members, previous)
+            case MemberForgotten(previous=Member() as previous):
+                _follow_run(table, members, previous)
+            case LeaveIntentChanged(name) if listed := members.named(name):
+                _follow_run(table, members, listed)
 
-    def __init__(self, table: Table) -> None:
-        self._table = table
-        self._runs: dict[NodeName, int] = {}
-        self._name_counts: Counter[int] = Counter()
-        """A member that changes its name is listed under both for a moment."""
 
-    def update(self, name: NodeName, run: int | None) -> None:
-        """Note which live run has a name now, if any."""
-        previous = self._runs.pop(name, None)
-        if run is not None:
-            self._runs[name] = run
-            self._name_counts[run] += 1
-            self._table.add_run(run)
-        if previous is not None:
-            self._name_counts[previous] -= 1
-            if not self._name_counts[previous]:
-                del self._name_counts[previous]
-                self._table.remove_run(previous)
+def _follow_run(
+    table: Table, members: MemberList, member: Member | ListedMember
+) -> None:
+    run = run_of(member.tags)
+    if run is None:
+        return
+    # A member that changes its name is listed under both for a moment.
+    records = [members.local, *members.all_with_key(member.key)] if member.key else []
+    for record in records:
+        is_running = record.is_live and not record.is_leaving
+        if is_running and record.tags.get(RUN_TAG) == member.tags[RUN_TAG]:
+            table.add_run(run)
+            return
+    table.remove_run(run)
 
 
 class Leases:

@@ -60,6 +60,11 @@ class Member(Struct, frozen=True):
     """The lowest, highest and current version of memberlist's protocol that the member
     supports, followed by the same for Serf's."""
 
+    @property
+    def is_live(self) -> bool:
+        """Whether the member is alive or suspect."""
+        return self.status is Status.ALIVE or self.status is Status.SUSPECT
+
 
 # --- Events ---------------------------------------------------------------------------
 
@@ -430,17 +435,62 @@ class Reachability(Struct, frozen=True):
     unresponsive: Stable[tuple[NodeName, ...]]
 
 
-# --- Notifications, wrapped in Notify -------------------------------------------------
+# --- Changes to the member list, reported together in MembersChanged ------------------
 
 
 class MemberChanged(Struct, frozen=True):
     """A member was added, or its status, address, identity key or tags changed."""
 
     member: Member
-    previous_status: Status | None
-    """The status before the change, or None if the member is new."""
+    previous: Member | None
+    """The member that had the name before the change, or None if the name is new."""
     reason: str = ""
     """An optional human-readable explanation, such as ``declared by bob``."""
+
+    @property
+    def previous_status(self) -> Status | None:
+        """The status before the change, or None if the member is new."""
+        return None if self.previous is None else self.previous.status
+
+    @property
+    def is_new_status(self) -> bool:
+        """Whether the member is new, or had another status before."""
+        return self.previous is None or self.previous.status is not self.member.status
+
+
+class MemberForgotten(Struct, frozen=True):
+    """A member has been removed from the member list."""
+
+    name: NodeName
+    previous: Member | None = None
+    """The member that was removed, or None if the name was not listed."""
+
+
+class LeaveIntentChanged(Struct, frozen=True):
+    """A live member has announced that it is leaving, or that it is staying."""
+
+    name: NodeName
+
+
+class NameChanged(Struct, frozen=True):
+    """This node took its fallback name after a name conflict, or got its name back."""
+
+    name: NodeName
+    previous_name: NodeName
+    preferred_name: NodeName | None
+    """The name that this node is waiting to reclaim, or None if it just did so."""
+
+
+class DeclaredDead(Struct, frozen=True):
+    """This node learned that others had declared it dead, and has refuted that."""
+
+
+ListChange = (
+    MemberChanged | MemberForgotten | LeaveIntentChanged | NameChanged | DeclaredDead
+)
+
+
+# --- Notifications, wrapped in Notify -------------------------------------------------
 
 
 class Joined(Struct, frozen=True):
@@ -457,25 +507,6 @@ class JoinFailed(Struct, frozen=True):
     address: Address
     reason: str
     """A human-readable description of the problem."""
-
-
-class NameChanged(Struct, frozen=True):
-    """This node took its fallback name after a name conflict, or got its name back."""
-
-    name: NodeName
-    previous_name: NodeName
-    preferred_name: NodeName | None
-    """The name that this node is waiting to reclaim, or None if it just did so."""
-
-
-class DeclaredDead(Struct, frozen=True):
-    """This node learned that others had declared it dead, and has refuted that."""
-
-
-class LeaveIntentChanged(Struct, frozen=True):
-    """A live member has announced that it is leaving, or that it is staying."""
-
-    name: NodeName
 
 
 class LeaveDone(Struct, frozen=True):
@@ -633,4 +664,5 @@ Effect = (
     | ReportEffect
     | effects.StartTimer
     | FollowUp
+    | ListChange
 )

@@ -38,13 +38,12 @@ def _try_one(state: RoutingState, moved_at: float, now: float) -> list[Effect]:
         for member in state.members
         if member.status is Status.LEFT
         and not member.address.is_relayed
-        and state.members.changed_at(member.key) <= moved_at
+        and member.record.changed_at <= moved_at
     ]
     if not departed:
         return []
     effects: list[Effect] = [after(RETRY_INTERVAL, _try_one, moved_at)]
-    has_live_node = any(member.is_live for member in state.members)
-    if state.is_relayed or has_live_node or state.members.live_agents:
+    if state.is_relayed or state.members.has_live_member():
         return effects
     member = state.rng.choice(departed)
     request = JoinClusterRequest(member.address, expected=member.name)

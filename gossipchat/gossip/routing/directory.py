@@ -1,5 +1,5 @@
 """
-The member list as routing sees it, and the tag in which a member publishes its route.
+Routing's indexes of the member list, and the tag in which a member publishes its route.
 
 A relayed member has a Serf tag named ``gc-route``, with three fields that are separated
 by spaces: its relays, its address on its own LAN, and its site. For example::
@@ -10,8 +10,7 @@ The tag is not signed, so its contents are only hints about where to send packet
 """
 
 import ipaddress
-from bisect import insort
-from collections.abc import Hashable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import sha256
 from typing import Self
 from zlib import crc32
@@ -20,8 +19,14 @@ from msgspec import Struct
 
 from gossipchat.base.errors import UsageError
 from gossipchat.base.types import Address, AuthorKey, NodeName, split_host_port
-from gossipchat.gossip.membership.events import Member, Status
-from gossipchat.gossip.membership.identity import KIND_TAG, ROUTE_TAG
+from gossipchat.gossip.membership.events import MemberChanged, MemberForgotten, Status
+from gossipchat.gossip.membership.identity import ROUTE_TAG
+from gossipchat.gossip.membership.member_list import (
+    ListedMember,
+    MemberList,
+    MembersChanged,
+    preferred,
+)
 
 RELAY_COUNT = 2
 """Number of relays that a member uses. Packets travel through both of them."""
@@ -32,10 +37,6 @@ RELAY_ID_BYTES = 8
 UNKNOWN_SITE = 0
 
 _EMPTY_FIELD = "-"
-
-_PRECEDENCE = {Status.ALIVE: 2, Status.SUSPECT: 1}
-
-_LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
 
 
 class RouteTag(Struct, frozen=True):
@@ -70,19 +71,24 @@ class RouteTag(Struct, frozen=True):
 
 
 class KnownNode(Struct, frozen=True):
-    """What routing knows about one gossipchat node."""
+    """A gossipchat node's record in the member list, and its parsed route."""
 
     key: AuthorKey
     name: NodeName
     address: Address
-    status: Status
     has_log: bool
     route: RouteTag
+    record: ListedMember
+
+    @property
+    def status(self) -> Status:
+        """The member's current status."""
+        return self.record.status
 
     @property
     def is_live(self) -> bool:
         """Whether the member is alive or suspect."""
-        return self.status in _LIVE_STATUSES
+        return self.record.is_live
 
     @property
     def uses_relays(self) -> bool:
@@ -99,50 +105,21 @@ class KnownNode(Struct, frozen=True):
         return not self.address.is_relayed and self.status is not Status.LEFT
 
 
-class _MemberIndex:
-    """
-    Members by an attribute that several of them can share, such as the address.
-
-    An alive member takes precedence over a suspect, and a suspect over any other
-    member. Among equals, the latest update wins.
-    """
-
-    def __init__(self) -> None:
-        self._members: dict[Hashable, list[Member]] = {}
-
-    def get(self, value: Hashable) -> Member | None:
-        members = self._members.get(value)
-        return members[-1] if members else None
-
-    def add(self, value: Hashable, member: Member) -> None:
-        insort(self._members.setdefault(value, []), member, key=_precedence)
-
-    def discard(self, value: Hashable, member: Member) -> None:
-        others = [
-            other for other in self._members.pop(value, ()) if other is not member
-        ]
-        if others:
-            self._members[value] = others
-
-
 class RouteDirectory:
     """
-    The other members, indexed by key and by address.
+    The other members, indexed by key, by relay ID and by address.
 
-    A key can have several names, and an address can be reused. ``_MemberIndex`` decides
-    which member a lookup returns in those cases.
+    The indexes refer to membership's records, so a change of status leaves them alone.
 
     Attributes:
         relayed: The members that use relays, including dead ones.
-        live_agents: The addresses of the Serf agents that are alive or suspect.
     """
+
+    _members: MemberList
 
     def __init__(self) -> None:
         self.relayed: dict[AuthorKey, KnownNode] = {}
-        self.live_agents: dict[NodeName, Address] = {}
-        self._by_name: dict[NodeName, Member] = {}
-        self._by_address = _MemberIndex()
-        self._names_by_key = _MemberIndex()
+        self._names_by_address: dict[Address, list[NodeName]] = {}
         self._by_key: dict[AuthorKey, KnownNode] = {}
         self._by_relay_id: dict[bytes, KnownNode] = {}
 
@@ -154,24 +131,33 @@ class RouteDirectory:
         """Return the gossipchat node with a key, or None if it is not a member."""
         return self._by_key.get(key)
 
-    def changed_at(self, key: AuthorKey) -> float:
-        """Return when the status of a node last changed, or 0 if it is unknown."""
-        member = self._names_by_key.get(key)
-        return member.changed_at if member else 0.0
+    @property
+    def has_live_agents(self) -> bool:
+        """Whether any Serf agent is alive or suspect."""
+        return bool(self._members.agents)
+
+    def has_live_member(self) -> bool:
+        """Return whether any other node or Serf agent is alive or suspect."""
+        return self.has_live_agents or any(node.is_live for node in self)
+
+    def agent_addresses(self) -> list[Address]:
+        """Return the addresses of the Serf agents that are alive or suspect."""
+        addresses = (agent.address for agent in self._members.agents)
+        return [address for address in addresses if not address.is_relayed]
 
     def key_of(self, name: NodeName) -> AuthorKey | None:
         """Return the key of the named member, if it is a gossipchat node."""
-        member = self._by_name.get(name)
+        member = self._members.named(name)
         return member.key if member else None
 
     def key_at(self, address: Address) -> AuthorKey | None:
         """Return the key of the gossipchat node that advertises an address, if any."""
-        member = self._by_address.get(address)
+        member = self._member_at(address)
         return member.key if member else None
 
     def is_serf_agent(self, address: Address) -> bool:
         """Return whether an address belongs to a member without an identity key."""
-        member = self._by_address.get(address)
+        member = self._member_at(address)
         return member is not None and member.key is None
 
     def relays_in(self, route: RouteTag) -> list[KnownNode]:
@@ -185,49 +171,67 @@ class RouteDirectory:
         """
         return tuple(self._by_key[key].name for key in keys if key in self._by_key)
 
-    def update(self, member: Member) -> None:
-        """Add a member, or replace what is known about it."""
-        self.forget(member.name)
-        self._by_name[member.name] = member
-        self._by_address.add(member.address, member)
-        if member.key is not None:
-            self._names_by_key.add(member.key, member)
-            self._reindex(member.key)
-        elif member.status in _LIVE_STATUSES and not member.address.is_relayed:
-            self.live_agents[member.name] = member.address
+    def follow(self, members: MemberList) -> None:
+        """Set the list to index. Membership is created later than routing."""
+        self._members = members
 
-    def forget(self, name: NodeName) -> None:
-        """Remove a member. Unknown names are ignored."""
-        member = self._by_name.pop(name, None)
-        if member is None:
-            return
-        self._by_address.discard(member.address, member)
-        self.live_agents.pop(name, None)
-        if member.key is not None:
-            self._names_by_key.discard(member.key, member)
-            self._reindex(member.key)
+    def index_all(self) -> None:
+        """Index the members that were restored from disk, which no report lists."""
+        for member in self._members:
+            self._add_address(member.name, member.address)
+        for key in self._members.keys():  # noqa: SIM118
+            self._index_node(key, self._members.with_key(key))
 
-    def _reindex(self, key: AuthorKey) -> None:
-        member = self._names_by_key.get(key)
+    def update(self, report: MembersChanged) -> None:
+        """Index the members that have a new identity, and drop the forgotten ones."""
+        for change in report.changes:
+            if isinstance(change, MemberForgotten) and change.previous is not None:
+                self._remove_address(change.name, change.previous.address)
+            elif isinstance(change, MemberChanged):
+                member = change.member
+                if change.previous and change.previous.address != member.address:
+                    self._remove_address(member.name, change.previous.address)
+                self._add_address(member.name, member.address)
+        for node in report.nodes:
+            if not node.is_status_only:
+                self._index_node(node.key, node.member)
+
+    def _member_at(self, address: Address) -> ListedMember | None:
+        local_key = self._members.local.key
+        members = map(self._members.named, self._names_by_address.get(address, ()))
+        others = [each for each in members if each and each.key != local_key]
+        # Our own name may have passed to a member elsewhere, after a name conflict.
+        return preferred([each for each in others if each.address == address])
+
+    def _add_address(self, name: NodeName, address: Address) -> None:
+        names = self._names_by_address.setdefault(address, [])
+        if name not in names:
+            names.append(name)
+
+    def _remove_address(self, name: NodeName, address: Address) -> None:
+        names = self._names_by_address.pop(address, ())
+        others = [other for other in names if other != name]
+        if others:
+            self._names_by_address[address] = others
+
+    def _index_node(self, key: AuthorKey, member: ListedMember | None) -> None:
+        self.relayed.pop(key, None)
         if member is None:
-            del self._by_key[key]
+            self._by_key.pop(key, None)
             self._by_relay_id.pop(relay_id(key), None)
-            self.relayed.pop(key, None)
             return
-        entry = KnownNode(
+        node = KnownNode(
             key=key,
             name=member.name,
             address=member.address,
-            status=member.status,
-            has_log=KIND_TAG not in member.tags,
+            has_log=member.has_log,
             route=RouteTag.parse(member.tags.get(ROUTE_TAG, "")),
+            record=member,
         )
-        self._by_key[key] = entry
-        self._by_relay_id[relay_id(key)] = entry
-        if entry.uses_relays:
-            self.relayed[key] = entry
-        else:
-            self.relayed.pop(key, None)
+        self._by_key[key] = node
+        self._by_relay_id[relay_id(key)] = node
+        if node.uses_relays:
+            self.relayed[key] = node
 
 
 def relay_id(key: AuthorKey) -> bytes:
@@ -244,10 +248,6 @@ def site_of(public_host: str) -> int:
     """Hash a public IP address to a site ID, which is never ``UNKNOWN_SITE``."""
     digest = sha256(public_host.encode(errors="replace")).digest()
     return int.from_bytes(digest[:4]) or 1
-
-
-def _precedence(member: Member) -> int:
-    return _PRECEDENCE.get(member.status, 0)
 
 
 def _parse_relays(text: str) -> tuple[bytes, ...]:

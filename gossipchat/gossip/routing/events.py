@@ -8,6 +8,7 @@ from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.gossip import effects as shared
 from gossipchat.gossip.effects import DevicesChanged
 from gossipchat.gossip.membership import events as membership
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.wire.datagrams import DatagramMessage, SendIndirectly
 from gossipchat.gossip.wire.frames import RoutingFrame
@@ -110,9 +111,8 @@ Incoming = (
 """Events for the other state machines that pass through routing on their way in."""
 
 Observed = (
-    membership.MemberChanged
+    MembersChanged
     | membership.UserEventReceived
-    | shared.MemberForgotten
     | shared.LinkMade
     | shared.WarningRaised
     | shared.Started

@@ -29,6 +29,11 @@ from gossipchat.gossip import effects as shared
 from gossipchat.gossip.effects import DeviceRoster, DevicesChanged
 from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.gossip.membership.member_list import (
+    MemberList,
+    MembersChanged,
+    NodeChange,
+)
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.routing import (
     departed,
@@ -108,7 +113,10 @@ class Routing:
         """The complete state. Code outside this package must treat it as read-only."""
         self.state.announce()
         self._push_pull_request: PushPull | None = None
-        self._live_members: set[NodeName] = set()
+
+    def follow(self, members: MemberList) -> None:
+        """Read the members from membership's list. Call this before any event."""
+        self.state.members.follow(members)
 
     # --- Queries ----------------------------------------------------------------------
 
@@ -396,23 +404,17 @@ class Routing:
     def _observe(self, event: events.Observed, now: float) -> list[Effect]:
         state = self.state
         match event:
-            case membership.MemberChanged(member) if member.key != state.key:
-                return self._member_changed(member, now)
+            case MembersChanged():
+                return self._members_changed(event, now)
             case membership.UserEventReceived():
                 return serf.bridge_event(state, event)
-            case shared.MemberForgotten(name):
-                state.members.forget(name)
-                self._live_members.discard(name)
-                return relays.schedule_review(state, now)
             case shared.LinkMade() if state.opening is not None:
                 relays.record_link(state, state.opening, now)
                 return paths.repeat_checks(state, state.opening.peer, now)
             case shared.WarningRaised(member=name, kind=warnings.UDP_BLOCKED):
                 return self._udp_failed(name, now)
-            case shared.Started() if state.is_relayed:
-                state.had_relay_at = now
-                effects = relays.schedule_review(state, now)
-                return effects + reachability.suspect_move(state, now)
+            case shared.Started():
+                return self._start(now)
             case shared.Stalled(gap):
                 return self._stalled(gap, now)
             case shared.LeaveRequest():
@@ -422,28 +424,43 @@ class Routing:
                 return effects + relays.handle_roster_changed(state, event, now)
         return []
 
-    def _member_changed(self, member: Member, now: float) -> list[Effect]:
+    def _start(self, now: float) -> list[Effect]:
         state = self.state
-        previous = state.members.get(member.key) if member.key else None
-        state.members.update(member)
-        effects = relays.schedule_review(state, now)
-        if member.status in (Status.ALIVE, Status.SUSPECT):
-            self._live_members.add(member.name)
-            state.has_made_contact = True
-        elif member.name in self._live_members:
-            self._live_members.remove(member.name)
-            # The host may have moved to a network that uses the same addresses.
-            if not self._live_members and member.status is Status.DEAD:
-                effects += reachability.suspect_move(state, now)
+        state.members.index_all()
+        if not state.is_relayed:
+            return []
+        state.had_relay_at = now
+        return relays.schedule_review(state, now) + reachability.suspect_move(
+            state, now
+        )
 
-        entry = state.members.get(member.key) if member.key else None
-        if entry is None:
-            return effects
-        if entry.is_live and previous is not None and not previous.is_live:
-            state.dial_history.pop(entry.key, None)
-        if previous is not None and previous.address != entry.address:
-            state.seed_addresses.pop(entry.key, None)
-        return effects + reachability.consider_tester(state, entry, now)
+    def _members_changed(self, report: MembersChanged, now: float) -> list[Effect]:
+        state = self.state
+        updates = [each for each in report.updates if each.member.key != state.key]
+        for node in report.nodes:
+            if node.is_live and not node.was_live:
+                state.dial_history.pop(node.key, None)
+            if node.key in state.seed_addresses and self._has_moved(node):
+                del state.seed_addresses[node.key]
+        state.members.update(report)
+
+        effects = relays.schedule_review(state, now) if updates or report.nodes else []
+        if any(change.member.is_live for change in updates):
+            state.has_made_contact = True
+        if any(map(_is_death, updates)) and not state.members.has_live_member():
+            # The host may have moved to a network that uses the same addresses.
+            effects += reachability.suspect_move(state, now)
+        for node in report.nodes:
+            if member := state.members.get(node.key):
+                effects += reachability.consider_tester(state, member, now)
+        return effects
+
+    def _has_moved(self, node: NodeChange) -> bool:
+        """Return whether a node has left the address under which it is indexed."""
+        indexed = self.state.members.get(node.key)
+        if indexed is None or node.member is None:
+            return False
+        return indexed.address != node.member.address
 
     def _udp_failed(self, name: NodeName, now: float) -> list[Effect]:
         """Handle a member that responds over TCP but not over UDP."""
@@ -467,6 +484,11 @@ class Routing:
             *relays.schedule_review(state, now),
             *reachability.suspect_move(state, now),
         ]
+
+
+def _is_death(change: membership.MemberChanged) -> bool:
+    was_live = change.previous is not None and change.previous.is_live
+    return was_live and change.member.status is Status.DEAD
 
 
 def _check_address_first(effect: Effect) -> Effect:

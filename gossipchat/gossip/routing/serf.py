@@ -101,7 +101,7 @@ def bridge_event(state: RoutingState, event: UserEventReceived) -> list[Effect]:
     part = event.forwardable
     if part is None or state.is_relayed:
         return []
-    if not state.members.live_agents or not state.members.relayed:
+    if not state.members.has_live_agents or not state.members.relayed:
         return []
     queue = state.events_to_bridge
     if sum(map(len, queue)) + len(part) > MAX_BRIDGED_BYTES:
@@ -121,7 +121,7 @@ def _send_bridged_events(state: RoutingState, now: float) -> list[Effect]:
     effects: list[Effect] = []
     for address in _choose_recipients(state, relayed):
         effects += paths.send_packet(state, SendPacket(to=address, parts=parts), now)
-    for address in _choose_recipients(state, list(state.members.live_agents.values())):
+    for address in _choose_recipients(state, state.members.agent_addresses()):
         for group in paths.split_into_packets(parts):
             effects.append(SendPacket(to=address, parts=group))
     return effects

@@ -57,9 +57,10 @@ class TransferRoutes:
         """
         Return the seconds since a member was last live, or infinity for a non-member.
         """
-        if not self.is_member(key):
+        member = self._state.members.get(key)
+        if member is None or not self.is_member(key):
             return inf
-        return 0.0 if self.is_live(key) else now - self._state.members.changed_at(key)
+        return 0.0 if member.is_live else now - member.record.changed_at
 
     def storing_members(self) -> Iterator[AuthorKey]:
         """Iterate over the other live members that can store files."""

@@ -32,14 +32,16 @@ from gossipchat.base.system.platforms import IS_WINDOWS
 from gossipchat.base.types import LOG_LEVELS, Address, AuthorKey, NodeName
 from gossipchat.base.warnings import WarningSeverity
 from gossipchat.base.wording import without_repeated_address
-from gossipchat.gossip.effects import ExpiryNoticed, LinkLost, LinkMade, MemberForgotten
+from gossipchat.gossip.effects import ExpiryNoticed, LinkLost, LinkMade
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
     Joined,
     JoinFailed,
     MemberChanged,
+    MemberForgotten,
     Status,
 )
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication.events import ForkSeen
 from gossipchat.gossip.routing.events import ReachabilityChanged
 from gossipchat.member.async_utils import Unsubscribe, Watchers
@@ -122,10 +124,8 @@ class EventLog:
     def write(self, event: object) -> None:
         """Log an event if an operator would want to know about it."""
         match event:
-            case MemberChanged() if event.member.status is not event.previous_status:
-                self._log_status_change(event)
-            case MemberForgotten(name):
-                self._collect_forgotten(name)
+            case MembersChanged():
+                self._log_members(event)
             case Joined(address):
                 self._log_join(address)
             case JoinFailed(address, reason):
@@ -175,6 +175,13 @@ class EventLog:
 
     def _label(self, key: AuthorKey) -> str:
         return str(self._name_of(key) or key.hex()[:8])
+
+    def _log_members(self, report: MembersChanged) -> None:
+        for change in report.changes:
+            if isinstance(change, MemberForgotten):
+                self._collect_forgotten(change.name)
+            elif isinstance(change, MemberChanged) and change.is_new_status:
+                self._log_status_change(change)
 
     def _log_status_change(self, change: MemberChanged) -> None:
         member = change.member
@@ -314,8 +321,10 @@ def log_details(event: object, name_of: Callable[[AuthorKey], str | None]) -> No
             text = f"received event {name!r} ({len(payload)} bytes)"
         case events.QueryReceived(name=name, payload=payload, source=source):
             text = f"received query {name!r} from {source!r} ({len(payload)} bytes)"
-        case MemberChanged(member, previous_status) if member.status is previous_status:
-            text = f"member {member.name!r} at {member.address} was updated"
+        case MembersChanged(updates=updates):
+            for member in (each.member for each in updates if not each.is_new_status):
+                _log_debug(f"member {member.name!r} at {member.address} was updated")
+            return
         case LinkMade(peer):
             text = f"link to {name_of(peer) or peer.hex()[:8]!r} opened"
         case LinkLost(peer, reason):
@@ -323,6 +332,10 @@ def log_details(event: object, name_of: Callable[[AuthorKey], str | None]) -> No
             text = f"link to {peer_name!r} closed: {reason or 'connection lost'}"
         case _:
             return
+    _log_debug(text)
+
+
+def _log_debug(text: str) -> None:
     log.debug("{text}", text=escape_unprintable(text))
 
 

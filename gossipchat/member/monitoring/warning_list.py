@@ -13,8 +13,14 @@ from gossipchat.base.status import StatusWarning
 from gossipchat.base.types import AuthorKey, NodeName, escape_invisible
 from gossipchat.base.warnings import KINDS, Audience, Problem, WarningKind
 from gossipchat.base.wording import list_names
-from gossipchat.gossip.effects import MemberForgotten, WarningCleared, WarningRaised
-from gossipchat.gossip.membership.events import MemberChanged, Status
+from gossipchat.gossip.effects import WarningCleared, WarningRaised
+from gossipchat.gossip.membership.events import (
+    ListChange,
+    MemberChanged,
+    MemberForgotten,
+    Status,
+)
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication.events import ForkSeen
 from gossipchat.gossip.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.member.async_utils import CoalescedCall, Watchers
@@ -198,10 +204,8 @@ class WarningList:
                 self.add(kind.problem(message, member=name, subject=subject))
             case WarningCleared(name, kind, subject):
                 self.remove(kind, member=name, subject=subject)
-            case MemberChanged(member) if member.status is Status.LEFT:
-                self._remove_member(member.name)
-            case MemberForgotten(name):
-                self._remove_member(name)
+            case MembersChanged(changes):
+                self._remove_departed(changes)
             case UdpChanged(is_blocked=True):
                 self.add(warnings.UDP_BLOCKED.problem(UDP_BLOCKED_DETAIL))
             case UdpChanged() | ReachabilityChanged():
@@ -385,6 +389,14 @@ class WarningList:
     def _has_settled(self, problem: Problem) -> bool:
         is_known = problem.key in self._added or problem.key in self._reported
         return is_known or self._age(problem) >= SETTLING_TIME
+
+    def _remove_departed(self, changes: Iterable[ListChange]) -> None:
+        for change in changes:
+            match change:
+                case MemberChanged(member) if member.status is Status.LEFT:
+                    self._remove_member(member.name)
+                case MemberForgotten(name):
+                    self._remove_member(name)
 
     def _remove_member(self, name: NodeName) -> None:
         self._added = {

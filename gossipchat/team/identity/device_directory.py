@@ -192,9 +192,11 @@ class DeviceDirectory:
         """
         Remember a team device's name in the member list, to show while it is offline.
         """
+        if self.team is None:
+            return
         id = self.person_on(device)
         record = self._records.get(id)
-        if self.team is None or record is None or not self.team.has_pair(id, device):
+        if record is None or not self.team.has_pair(id, device):
             return
         if record.device_names.get(device) == name:
             return

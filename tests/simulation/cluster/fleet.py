@@ -9,10 +9,11 @@ from msgspec.structs import replace
 
 from gossipchat import owner_of
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import LeaveRequest, MemberForgotten, Notify
+from gossipchat.gossip.effects import LeaveRequest, Notify
 from gossipchat.gossip.membership import events
-from gossipchat.gossip.membership.events import Member, Status
+from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
 from gossipchat.gossip.membership.identity import EPHEMERAL_KIND, KIND_TAG, MEMBER_KIND
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication.events import SendFrames
 from gossipchat.gossip.wire.frames import Claims
 from gossipchat.gossip.wire.memberlist import (
@@ -24,7 +25,6 @@ from gossipchat.gossip.wire.memberlist import (
     decode,
 )
 from gossipchat.member.changes import (
-    LIVE_STATUSES,
     Change,
     ChangeKind,
     ChangeTracker,
@@ -45,7 +45,12 @@ class Program:
         self._tracker = ChangeTracker(self._record)
 
     def handle(self, event: object) -> None:
-        match event:
+        if isinstance(event, MembersChanged):
+            for change in event.changes:
+                self._track(change)
+
+    def _track(self, change: events.ListChange) -> None:
+        match change:
             case events.MemberChanged(member):
                 self._tracker.member_updated(self._as_seen(member))
             case events.LeaveIntentChanged(name) if listed := self.node.member(name):
@@ -56,7 +61,7 @@ class Program:
     def view(self) -> View:
         membership = self.node.running_peer.membership
         members = map(self._as_seen, membership.members())
-        live = [member for member in members if member.status in LIVE_STATUSES]
+        live = [member for member in members if member.is_live]
         joined: dict[str, str] = {}
         workers = set()
         for change in self.changes:
@@ -64,7 +69,7 @@ class Program:
             workers.discard(member.name)
             if change.kind is ChangeKind.JOINED:
                 joined[member.name] = _run_of(member).key
-            if member.status not in LIVE_STATUSES:
+            if not member.is_live:
                 joined.pop(member.name, None)
             elif WORKER.items() <= member.tags.items():
                 workers.add(member.name)

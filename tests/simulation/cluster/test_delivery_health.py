@@ -5,11 +5,11 @@ from itertools import permutations
 
 import pytest
 
-from gossipchat.base.types import NodeName
 from gossipchat.chat.core.events import Receipt, ReceiptRequest
 from gossipchat.gossip.effects import RequestCompleted
 from gossipchat.gossip.membership.events import SendPacket, Status
 from gossipchat.gossip.membership.identity import KIND_TAG, MEMBER_KIND
+from gossipchat.gossip.membership.member_list import MembersChanged, NodeChange
 from gossipchat.gossip.replication.events import AlertHostsChanged, LinkFault
 from gossipchat.gossip.replication.health import Blockage
 from gossipchat.gossip.wire import memberlist
@@ -224,7 +224,14 @@ def test_sites_that_only_a_member_without_chat_joins_name_each_other(size: int) 
 def test_sender_warns_if_the_member_between_forwards_only_pings() -> None:
     """A Serf agent forwards no questions, so the only evidence is silence."""
     cluster = start_two_sites(1, has_chat_between=False)
-    cluster.nodes["seed"].running_peer.routing.state.members.forget(NodeName("west0"))
+    # Like an agent, the member between knows no route to the recipient.
+    routing = cluster.nodes["seed"].running_peer.routing
+    unlisted = NodeChange(
+        cluster.nodes["west0"].key, None, is_live=False, is_status_only=False
+    )
+    routing.state.members.update(
+        MembersChanged(changes=(), updates=(), nodes=[unlisted])
+    )
     cluster.say("east0", "hello")
     cluster.run(60)
     assert warned(cluster) == {"east0": {"west0"}}

@@ -6,14 +6,10 @@ import pytest
 
 from gossipchat.base.types import Address
 from gossipchat.base.warnings import KEY_UNKNOWN
-from gossipchat.gossip.effects import (
-    MemberForgotten,
-    RequestCompleted,
-    WarningCleared,
-    WarningRaised,
-)
+from gossipchat.gossip.effects import RequestCompleted, WarningCleared, WarningRaised
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
+from gossipchat.gossip.membership.events import MemberForgotten
 from gossipchat.gossip.membership.serf.serf import estimate_rtt
 from gossipchat.gossip.wire.keyring import format_key
 from testbed.simulator.cluster import SimulatedCluster, SimulatedNode

@@ -13,6 +13,7 @@ import pytest
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs
 
+from gossipchat.gossip.membership.events import ListChange
 from gossipchat.member.monitoring.log_events import EventLog
 from testbed.simulator.cluster import SimulatedCluster
 from testbed.simulator.experiments import LAB_NETWORK
@@ -57,11 +58,13 @@ class WorkMeter:
         """Replay a node's notifications through the real event log."""
         clock = Clock()
         event_log = EventLog(clock.seconds, clock.callLater)
+        members = self.cluster.nodes[name].running_peer.membership.view
         with capturedLogs() as lines:
             for time, observer, event in self.cluster.notifications:
                 if observer == name:
                     clock.advance(max(0.0, time - clock.seconds()))
-                    event_log.write(event)
+                    is_change = isinstance(event, ListChange)
+                    event_log.write(members.report([event]) if is_change else event)
             clock.advance(60)
         return len(lines)
 

@@ -33,6 +33,7 @@ from gossipchat.gossip.log.feed import Author, FeedEnd, Segment
 from gossipchat.gossip.membership import events as membership
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.machine import Membership
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication import events as replication
 from gossipchat.gossip.replication.health import WARNING_DELAY, Blockage, DeliveryHealth
 from gossipchat.gossip.replication.machine import Replication
@@ -155,9 +156,10 @@ class DeclaresSuspectsDead(Membership):
         effects = super().handle(event, now)
         for effect in list(effects):
             match effect:
-                case Notify(membership.MemberChanged(member)):
-                    if member.status is membership.Status.SUSPECT:
-                        effects += self._inject_dead_message(member, now)
+                case Notify(MembersChanged(updates=updates)):
+                    for member in (change.member for change in updates):
+                        if member.status is membership.Status.SUSPECT:
+                            effects += self._inject_dead_message(member, now)
         return effects
 
     def _inject_dead_message(

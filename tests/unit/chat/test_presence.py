@@ -23,7 +23,7 @@ from gossipchat.chat.model.presence_types import (
 )
 from gossipchat.chat.presence.profiles import profiles_in
 from gossipchat.chat.presence.tracker import PresenceTable
-from gossipchat.gossip.effects import MemberIdentified, Notify, Publish, StartTimer
+from gossipchat.gossip.effects import Notify, Publish, StartTimer
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import (
@@ -34,7 +34,9 @@ from gossipchat.gossip.log.feed import (
     Segment,
 )
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges
+from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
 from gossipchat.team.person import AccountId, PersonId
+from testbed.member_list import ManualMemberList, listed
 from tests.ciphers import cipher_of
 from tests.fakes import identity_of
 from tests.unit.chat.builders import raw_entry
@@ -107,6 +109,8 @@ class Node:
     def __init__(self, name: str) -> None:
         self.name = NodeName(name)
         self.log = RegisterLog()
+        key = AuthorKey(identity_of(name).public_key().public_bytes_raw())
+        self.members = ManualMemberList(key, name)
         self.state = ChatState(
             Author(identity_of(name), epoch=7),
             AuthorIntroduction(name),
@@ -114,6 +118,7 @@ class Node:
             StoredChat(),
             self.log,
             cipher=cipher_of(identity_of(name)),
+            members=self.members.view,
         )
         self.state.wall_ms = START_MS
         self.key = self.state.local_key
@@ -163,14 +168,18 @@ class Node:
                 self.log.registers[batch.feed] = batch
                 self.perform(self.table.handle_register(batch.feed, batch))
 
-    def meet(self, other: "Node", name: str = "", **status: bool) -> None:
+    def meet(
+        self, other: "Node", name: str = "", status: Status = Status.ALIVE
+    ) -> None:
         """
         Receive another node's presence data, and then learn that the node is a member.
         """
         self.receive(other.published)
-        member_name = NodeName(name or other.name)
-        member = MemberIdentified(member_name, other.key, ADDRESS, **status)
-        self.perform(self.table.handle_member(member))
+        self.apply(listed(name or other.name, other.key, status))
+
+    def apply(self, change: Member | MemberForgotten) -> None:
+        report = self.members.apply(change, now=self.state.now)
+        self.perform(self.table.handle_members(report))
 
     def online(self) -> list[PersonId]:
         return [presence.person for presence in self.table.all()]
@@ -236,7 +245,6 @@ def test_local_presence_changes_apply_immediately_but_are_published_once_a_secon
         # The timer of the first grace period has no effect.
         ("alive dead alive dead dead", [False]),
         ("alive left", []),
-        ("dead", []),  # The node died before we started.
     ],
 )
 def test_people_on_a_dead_node_stay_listed_for_the_grace_period(
@@ -244,12 +252,34 @@ def test_people_on_a_dead_node_stay_listed_for_the_grace_period(
 ) -> None:
     bob.set_sessions(bob.owner, AWAY)
     for step in steps.split():
-        ann.meet(bob, reachable=step == "alive", left=step == "left")
+        ann.meet(bob, status=Status(step))
         ann.advance(10)
 
     assert [presence.reachable for presence in ann.table.all()] == reachable
     if "alive" in steps:
         assert ann.updates[-1].online == bool(reachable)
+
+
+def test_people_on_a_node_that_died_before_our_start_get_no_grace_period(
+    ann: Node, bob: Node
+) -> None:
+    bob.set_sessions(bob.owner, AWAY)
+    ann.members.restore(bob.name, bob.key)
+
+    ann.receive(bob.published)
+    assert ann.online() == []
+
+    ann.meet(bob)
+    assert ann.online() == [bob.owner]
+
+
+def test_death_of_a_node_on_which_nobody_is_online_starts_no_timer(
+    ann: Node, bob: Node
+) -> None:
+    ann.meet(bob)
+    report = ann.members.apply(listed(bob.name, bob.key, Status.DEAD))
+
+    assert ann.table.handle_members(report) == []
 
 
 def test_leaving_node_takes_its_people_offline_and_refuses_new_sessions(
@@ -276,7 +306,7 @@ def test_presence_survives_a_node_rename_but_not_a_key_change(
 
     ann.meet(bob)
     ann.meet(bob, name="laptop")
-    ann.perform(ann.table.forget(bob.name))
+    ann.apply(MemberForgotten(bob.name))
     assert [presence.node for presence in ann.table.all()] == ["laptop"]
 
     ann.meet(successor)

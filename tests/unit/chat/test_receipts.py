@@ -13,23 +13,19 @@ from gossipchat.chat.core.events import (
 )
 from gossipchat.chat.delivery.receipts import MAX_COPY_QUERIES
 from gossipchat.chat.model.bodies import Say
-from gossipchat.gossip.effects import (
-    MemberForgotten,
-    MemberIdentified,
-    Notify,
-    RequestCompleted,
-)
+from gossipchat.gossip.effects import BatchesArrived, Notify, RequestCompleted
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.feed import Author
+from gossipchat.gossip.membership.events import Member, MemberForgotten, Status
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
     ReceiptQueryDatagram,
     SendDatagram,
 )
+from testbed.member_list import listed
 from tests.multinode.room_nodes import WALL, Node, signing_key
 from tests.unit.chat.builders import (
-    ADDRESS,
     chat_node,
     is_idle,
     key_of,
@@ -47,7 +43,7 @@ KEYS = list(map(key_of, SIGNING_KEYS))
 def node_in_cluster(members: int, local: int = 0) -> Node:
     """Start a node in a cluster whose members are named by number."""
     node = chat_node(str(local), say_rate=0)
-    numbers = range(members)
+    numbers = [number for number in range(members) if number != local]
     # The members' order must not matter, so the other nodes learn of them in reverse.
     node.feed(*map(member, reversed(numbers) if local else numbers))
     return node
@@ -57,8 +53,8 @@ def send(text: str) -> SendRequest:
     return say(text, sender=owner_of(SIGNING_KEYS[0]))
 
 
-def member(number: int, **status: bool) -> MemberIdentified:
-    return MemberIdentified(NodeName(str(number)), KEYS[number], ADDRESS, **status)
+def member(number: int, status: Status = Status.ALIVE) -> Member:
+    return listed(str(number), KEYS[number], status)
 
 
 def receipt_from(number: int, batch: Batch) -> DatagramMessage:
@@ -192,7 +188,7 @@ def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
     """
     node = node_in_cluster(4)
     node.feed(send("one"))
-    node.feed(receipt_from(1, node.batches()[-1]), member(3, reachable=False))
+    node.feed(receipt_from(1, node.batches()[-1]), member(3, Status.DEAD))
     node.advance(1.5)
     node.feed(send("two"))
     assert sent_to(node.advance(0.5)) == [2]
@@ -204,7 +200,7 @@ def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
 
 def test_message_that_was_written_alone_is_asked_about_when_a_member_returns() -> None:
     node = node_in_cluster(2)
-    node.feed(member(1, reachable=False), send("one"))
+    node.feed(member(1, Status.DEAD), send("one"))
     assert not sent_to(node.advance(600))
 
     node.feed(member(1))
@@ -231,8 +227,8 @@ def test_receipt_with_a_gap_or_another_hash_is_not_a_copy() -> None:
 
 def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None:
     node = node_in_cluster(3)
-    dead = member(2, reachable=False)
-    left = member(2, left=True)
+    dead = member(2, Status.DEAD)
+    left = member(2, Status.LEFT)
     for change in (dead, left, MemberForgotten(NodeName("1")), member(2)):
         node.feed(change, send("hi"))
     assert receipts(node) == ["0/3", "0/2", "0/2"]
@@ -244,14 +240,14 @@ def test_member_that_goes_offline_still_has_what_it_confirmed_unless_it_denies_i
     node = node_in_cluster(2)
     node.feed(send("confirmed"))
     confirmed = node.batches()[-1]
-    node.feed(receipt_from(1, confirmed), member(1, reachable=False), send("later"))
+    node.feed(receipt_from(1, confirmed), member(1, Status.DEAD), send("later"))
     feed = confirmed.feed
     request = ReceiptRequest("who", feed.entry(confirmed.last))
     nothing = ReceiptDatagram(feed, first=0, end=0, tip=b"")
 
     node.feed(request, ReceiptRequest("who", feed.entry(node.batches()[-1].last)))
     node.feed(member(1), request, DatagramMessage(KEYS[1], nothing))
-    node.feed(member(1, reachable=False), request)
+    node.feed(member(1, Status.DEAD), request)
 
     assert receipts(node)[:4] == ["0 1/2", "0/2", "0/2", "0/2"]
 
@@ -260,12 +256,12 @@ def test_reinstalled_member_is_not_credited_with_what_its_predecessor_had() -> N
     node = node_in_cluster(2)
     node.feed(send("hi"))
     batch = node.batches()[-1]
-    successor = MemberIdentified(NodeName("1"), KEYS[2], ADDRESS, reachable=False)
-    node.feed(receipt_from(1, batch), member(1, reachable=False), successor)
+    successor = listed("1", KEYS[2], Status.DEAD)
+    node.feed(receipt_from(1, batch), member(1, Status.DEAD), successor)
 
     node.feed(ReceiptRequest("who", batch.feed.entry(batch.last)))
 
-    assert receipts(node)[0] == "0/3"
+    assert receipts(node)[0] == "0/2"
 
 
 def test_receipt_request_queries_unresponsive_members_three_times() -> None:
@@ -306,3 +302,17 @@ def test_receipt_tallies_and_pending_requests_are_bounded() -> None:
     assert len(node.chat.receipts.tallies) == 64
     assert len(node.chat.receipts.pending_requests) == 64
     assert "too many receipt requests" in str(last)
+
+
+def test_restored_member_counts_as_a_recipient_only_if_it_is_known_to_chat() -> None:
+    """Otherwise a message sent after a restart would appear delivered to everyone."""
+    node = node_in_cluster(2)
+    other = chat_node("2", say_rate=0)
+    node.feed(BatchesArrived(tuple(other.batches())))
+    node.member_list.restore("2", KEYS[2])
+    node.member_list.restore("without-chat", KEYS[3])
+
+    node.chat.receipts.start()
+    node.feed(send("hi"))
+
+    assert receipts(node) == ["0/3"]

@@ -17,8 +17,12 @@ from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from gossipchat.chat.core.events import MessagesDiscarded, SendRequest
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
-from gossipchat.gossip.effects import BackfillRequest, Gap, MemberForgotten
-from gossipchat.gossip.membership.events import Member, MemberChanged, Status
+from gossipchat.gossip.effects import BackfillRequest, Gap
+from gossipchat.gossip.membership.events import (
+    Member,
+    MemberForgotten,
+    Status,
+)
 from gossipchat.member.changes import Change
 from gossipchat.member.monitoring.status import (
     STATUS_POLL_INTERVAL,
@@ -213,10 +217,8 @@ def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
             key=None,
             tags={"role": "web"} if update == "tagged" else {},
         )
-        if update == "forgotten":
-            node.driver.on_event(MemberForgotten(name))
-        else:
-            node.driver.on_event(MemberChanged(member, previous_status=None))
+        change = MemberForgotten(name) if update == "forgotten" else member
+        node.driver.on_event(node.member_list.apply(change))
 
     changes = [event.kind.value for event in emitted if isinstance(event, Change)]
     assert changes == expected_changes.split()

@@ -133,7 +133,7 @@ def report_own_death(state: MembershipState, claim: Dead, now: float) -> list[Ef
     if is_from_member_list and now - named_at < PREDECESSOR_PERIOD:
         return []
     symptoms.reported_death = claim.incarnation
-    return [Notify(DeclaredDead())]
+    return [DeclaredDead()]
 
 
 def record_own_death(state: MembershipState, now: float) -> list[Effect]:

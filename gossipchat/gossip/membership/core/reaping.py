@@ -1,7 +1,6 @@
 """Persist members for the next start, and forget those that are long gone."""
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import MemberForgotten, Notify
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core import diagnosis
@@ -62,8 +61,9 @@ def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:
 
 def unlist_member(state: MembershipState, name: NodeName) -> list[Effect]:
     """Remove a member from the member list, but not from disk."""
+    member = state.members.get(name)
     state.members.forget(name)
-    return [Notify(MemberForgotten(name))]
+    return [events.MemberForgotten(name, member.as_member() if member else None)]
 
 
 def persist_member(member: MemberRecord, now: float) -> Effect:

@@ -21,7 +21,6 @@ from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.base.warnings import NAME_CONFLICT
 from gossipchat.gossip.effects import (
     Count,
-    MemberForgotten,
     Notify,
     WarningCleared,
     WarningRaised,
@@ -40,6 +39,7 @@ from gossipchat.gossip.membership.events import (
     CheckIdentity,
     Effect,
     IdentityChecked,
+    MemberForgotten,
     NameChanged,
 )
 from gossipchat.gossip.membership.extensions.check_pings import (
@@ -410,7 +410,7 @@ def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
     state.names.preferred_name = None
 
     local = state.local
-    fallback_name = local.name
+    fallback = local.as_member()
     leave_message = state.death_of(local)
     previous_owner = state.members.get(name)
     must_exceed = previous_owner.incarnation if previous_owner else 0
@@ -420,8 +420,8 @@ def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
         # The new name goes first, so that the others list this run without a gap.
         *raise_incarnation(state, above=must_exceed),
         *spread_own_claim(state, leave_message),
-        *broadcast_prune(state, fallback_name),
-        Notify(MemberForgotten(fallback_name)),
+        *broadcast_prune(state, fallback.name),
+        MemberForgotten(fallback.name, fallback),
         Notify(WarningCleared(member=name, kind=NAME_CONFLICT)),
     ]
 
@@ -433,9 +433,11 @@ def _rename(
     change = NameChanged(
         name=name, previous_name=local.name, preferred_name=state.names.preferred_name
     )
+    holder = state.members.get(name)
+    previous = None if holder is None else holder.as_member()
     state.members.rename_local(name)
     if identity_tag:
         local.tags = {**local.tags, IDENTITY_TAG: identity_tag}
         local.set_record(local.address, encode_tags(local.tags), local.vsn)
     state.names.claimed_at = now
-    return [Notify(change), local.notify_changed(None, "renamed")]
+    return [change, local.changed_from(previous, "renamed")]

@@ -45,7 +45,7 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
         return []
 
     effects: list[Effect] = [Spread(claim), Suspected(claim)]
-    previous_status = member.status
+    previous = member.as_member()
     state.members.set_state(member, claim.incarnation, State.SUSPECT, now)
     member.accused_by = claim.by
     member.suspicion = Suspicion(
@@ -54,9 +54,9 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
         started_at=now,
         accusers={claim.by: None},
     )
-    if previous_status is Status.ALIVE:
+    if previous.status is Status.ALIVE:
         reason = f"suspected by {claim.by}"
-        effects.append(member.notify_changed(previous_status, reason))
+        effects.append(member.changed_from(previous, reason))
     return effects + retry_claim_for(state, member, now)
 
 

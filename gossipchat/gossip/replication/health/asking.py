@@ -15,9 +15,9 @@ from itertools import starmap
 
 from msgspec import Struct
 
-from gossipchat.base.types import FeedId
-from gossipchat.gossip.effects import MemberIdentified
+from gossipchat.base.types import AuthorKey, FeedId
 from gossipchat.gossip.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.gossip.membership.member_list import ListedMember
 from gossipchat.gossip.replication.events import LinkFault
 from gossipchat.gossip.replication.health.timing import CHECK_INTERVAL, MAX_SILENCE
 from gossipchat.gossip.replication.inventory import Inventory
@@ -52,10 +52,11 @@ class Asking(Enum):
     bounds the traffic to silent members in a large cluster."""
 
 
-class Standing(Struct, kw_only=True):
+class CheckHistory(Struct, kw_only=True):
     """What this node remembers about a live member between two questions."""
 
-    member: MemberIdentified
+    key: AuthorKey
+    member: ListedMember
     last_turn: int
     """The number of the check that last started a question."""
     session: int | None = None
@@ -94,7 +95,7 @@ class AskingSide:
     """
 
     def __init__(
-        self, inventory: Inventory, standing: Standing, serials: Iterator[int]
+        self, inventory: Inventory, history: CheckHistory, serials: Iterator[int]
     ) -> None:
         """Start without a question. ``serials`` numbers all of our questions."""
         self.state = Asking.IDLE
@@ -102,7 +103,7 @@ class AskingSide:
         self.silent_seconds = 0.0
         self.is_indirect = False
         self._inventory = inventory
-        self._standing = standing
+        self._history = history
         self._subject = _NO_SUBJECT
         self._serials = serials
         self._serial = 0
@@ -116,13 +117,13 @@ class AskingSide:
 
     def has_unconfirmed_entries(self) -> bool:
         """Return whether we have entries that the member may lack."""
-        return any(self._unconfirmed_feeds(self._standing.confirmed))
+        return any(self._unconfirmed_feeds(self._history.confirmed))
 
     def start(self) -> None:
         """Open a question about everything that the member has not confirmed."""
         inventory = self._inventory
         subject = self._list_entries()
-        covered = self._standing.confirmed.union(subject.changes)
+        covered = self._history.confirmed.union(subject.changes)
         # A matching digest would also tell the member that its entries are on our disk.
         if covered.prefix < inventory.last_change and not inventory.cache.pending:
             changes = span(1, inventory.last_change)
@@ -205,9 +206,9 @@ class AskingSide:
             self.answer = None
 
     def _record_confirmed(self, changes: Ranges) -> None:
-        confirmed = list(self._standing.confirmed.union(changes))
+        confirmed = list(self._history.confirmed.union(changes))
         del confirmed[1 : 1 - MAX_CONFIRMED_RANGES]
-        self._standing.confirmed = Ranges(confirmed)
+        self._history.confirmed = Ranges(confirmed)
 
     def _has_deleted_an_offer(self) -> bool:
         """Return whether retention or a removal has taken any of the listed entries."""
@@ -219,7 +220,7 @@ class AskingSide:
     def _list_entries(self, *, after: int = 0) -> _Subject:
         """List the feeds of the latest unconfirmed changes after a given change."""
         inventory = self._inventory
-        skipped = self._standing.confirmed.union(span(1, after))
+        skipped = self._history.confirmed.union(span(1, after))
         offers = {}
         room = MAX_OFFERED_RANGES
         covered_from = 1

@@ -30,6 +30,7 @@ from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.gossip.log.feed import Author
 from gossipchat.gossip.membership.identity import KIND_TAG
+from gossipchat.gossip.membership.member_list import MemberList
 from gossipchat.gossip.replication.allowance import UPTIME_COUNTER, RefusedAuthor
 from gossipchat.gossip.replication.events import FloorRaised
 from gossipchat.gossip.replication.machine import Replication
@@ -142,7 +143,11 @@ class ChatStorage:
         )
 
     def make_machines(
-        self, name: NodeName, rng: Random, routing: Routing, team: TeamMachine | None
+        self,
+        members: MemberList,
+        rng: Random,
+        routing: Routing,
+        team: TeamMachine | None,
     ) -> LogMachines:
         """Create the state machines for replication, chat and file transfers."""
         settings = self._settings
@@ -158,11 +163,13 @@ class ChatStorage:
             rng,
             feeds=stored.feeds,
             author=author,
+            members=members,
             roster=roster,
             received=stored.received,
             history=stored.history,
             learned_floors=stored.learned_floors,
         )
+        name = members.local.name
         introduction = AuthorIntroduction(name=name, program=__version__)
         has_person = self._has_person or team is not None
         chat = Chat(
@@ -172,6 +179,7 @@ class ChatStorage:
             stored,
             random_bytes=os.urandom,
             log=replication,
+            members=members,
             encryption_key=read_encryption_key(settings.data_dir),
             roster=roster,
             person=team.person if team else None,

@@ -22,7 +22,6 @@ from gossipchat.base.wording import shorten
 from gossipchat.gossip.membership.events import Member, TagsRequest
 from gossipchat.gossip.membership.identity import IPV6_TAG, STORAGE_TAG
 from gossipchat.member.bootstrap import key_suffix
-from gossipchat.member.changes import LIVE_STATUSES
 from gossipchat.member.config.options import HostPort, parse_web_url
 from gossipchat.member.net.addresses import (
     ANY_ADDRESS,
@@ -232,7 +231,7 @@ class Servers:
 
     def _live_member(self, key: AuthorKey) -> Member | None:
         member = self._member.member_with_key(key)
-        return member if member is not None and member.status in LIVE_STATUSES else None
+        return member if member is not None and member.is_live else None
 
 
 def _describe_for_admins(warning: StatusWarning) -> str:

@@ -18,6 +18,7 @@ from gossipchat.gossip.kv.config import KvConfig
 from gossipchat.gossip.kv.fetching import LoadReport, summarize
 from gossipchat.gossip.kv.machine import KeyValue
 from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.membership.member_list import MemberList
 from gossipchat.gossip.wire.frames import (
     FOREVER,
     KeyValueFrame,
@@ -26,6 +27,7 @@ from gossipchat.gossip.wire.frames import (
     RowsKind,
     Summary,
 )
+from testbed.member_list import ManualMemberList
 
 T = TypeVar("T")
 
@@ -58,6 +60,7 @@ def row(
 @dataclass
 class FakeCluster:
     local_key: AuthorKey = LOCAL
+    members: MemberList = ManualMemberList(LOCAL).view
     is_trying_seeds: bool = False
     is_linking: bool = False
     has_joined: bool = True

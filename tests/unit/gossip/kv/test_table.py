@@ -11,11 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from gossipchat.base.types import NodeName
-from gossipchat.gossip.kv.owners import LiveRuns
+from gossipchat.base.types import AuthorKey
+from gossipchat.gossip.kv.owners import follow_runs
 from gossipchat.gossip.kv.rows import merge
 from gossipchat.gossip.kv.table import Table
+from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.identity import RUN_TAG, run_tag
 from gossipchat.gossip.wire.frames import FOREVER, Row
+from testbed.member_list import ManualMemberList, listed
 from tests.unit.gossip.kv.builders import START_MS, row
 
 texts = st.text("a/\0\U0010ffff", max_size=3)
@@ -64,14 +67,19 @@ def test_owned_value_stays_while_its_run_is_listed_under_any_name() -> None:
     table = Table()
     owned = replace(row(), is_owned=True)
     table.store(owned)
-    runs = LiveRuns(table)
+    members = ManualMemberList(AuthorKey(bytes(32)))
 
-    runs.update(NodeName("web-91c0"), owned.run)
-    runs.update(NodeName("web"), owned.run)
-    runs.update(NodeName("web-91c0"), None)
+    def apply(name: str, run: int, status: Status = Status.ALIVE) -> None:
+        member = listed(name, AuthorKey(b"w" * 32), status)
+        report = members.apply(replace(member, tags={RUN_TAG: run_tag(run)}))
+        follow_runs(table, members.view, report)
+
+    apply("web-91c0", owned.run)
+    apply("web", owned.run)
+    apply("web-91c0", owned.run, Status.LEFT)
     assert table.read("key", 0) == owned
 
-    runs.update(NodeName("web"), owned.run + 1)
+    apply("web", owned.run + 1)
     assert table.read("key", 0) is None
 
 

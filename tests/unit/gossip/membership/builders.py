@@ -28,6 +28,7 @@ from gossipchat.gossip.membership.core.state import GUARD_SEQ_NO
 from gossipchat.gossip.membership.events import OpenStream, Status
 from gossipchat.gossip.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.gossip.membership.machine import Membership
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.wire import memberlist
 from gossipchat.gossip.wire.frames import ClaimKind, Claims, MembershipFrame, ShortClaim
 from gossipchat.gossip.wire.memberlist import (
@@ -200,7 +201,18 @@ class Effects(list[events.Effect]):
     def notified(self, kind: type[T]) -> list[T]:
         """Return the notifications of the given type."""
         notifications = [effect.event for effect in self.of(Notify)]
-        return [event for event in notifications if isinstance(event, kind)]
+        reported = [
+            each
+            for event in notifications
+            for each in (
+                event.changes if isinstance(event, MembersChanged) else [event]
+            )
+        ]
+        return [event for event in reported if isinstance(event, kind)]
+
+    def forgotten(self) -> list[str]:
+        """Return the names that were removed from the member list."""
+        return [change.name for change in self.notified(events.MemberForgotten)]
 
     def status_changes(self) -> list[tuple[str, Status]]:
         """Return the name and new status from each ``MemberChanged`` notification."""

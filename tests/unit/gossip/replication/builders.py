@@ -7,11 +7,10 @@ from typing import Any, NamedTuple, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.base.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.base.types import Address, AuthorKey, FeedId
 from gossipchat.gossip.effects import (
     BatchesArrived,
     DeviceRoster,
-    MemberIdentified,
     Started,
     StartTimer,
     TimerFired,
@@ -19,6 +18,7 @@ from gossipchat.gossip.effects import (
 from gossipchat.gossip.log.batch import Batch
 from gossipchat.gossip.log.entry import Entry
 from gossipchat.gossip.log.feed import Author, Feed
+from gossipchat.gossip.membership.events import Status
 from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import (
     Drained,
@@ -38,6 +38,7 @@ from gossipchat.gossip.wire.frames import (
     Lack,
     Want,
 )
+from testbed.member_list import ManualMemberList, listed
 
 EffectT = TypeVar("EffectT")
 
@@ -133,12 +134,14 @@ class ReplicationHarness:
     ) -> None:
         """Start a node with the given idle links, stored feeds and settings."""
         self.now = 1000.0
+        self.member_list = ManualMemberList(LOCAL_KEY)
         self.core = Replication(
             local_key=LOCAL_KEY,
             config=ReplicationConfig(**settings),
             rng=Random(1),
             feeds={feed.id: feed for feed in feeds},
             has_log=has_log,
+            members=self.member_list.view,
             roster=roster,
         )
         self.effects: list[Effect] = []
@@ -165,19 +168,19 @@ class ReplicationHarness:
         self.receive(link, Digest(self.core.state.inventory.digest()))
 
     def update_members(
-        self, *members: int | AuthorKey, is_live: bool = True, has_log: bool = True
+        self,
+        *members: int | AuthorKey,
+        is_live: bool = True,
+        has_log: bool = True,
+        address: Address = MEMBER_ADDRESS,
     ) -> list[Effect]:
         """Report members, given as keys or key numbers, as alive or dead."""
         effects: list[Effect] = []
         for member in members:
-            event = MemberIdentified(
-                name=NodeName("n"),
-                key=key(member) if isinstance(member, int) else member,
-                address=MEMBER_ADDRESS,
-                reachable=is_live,
-                has_log=has_log,
-            )
-            effects += self.handle(event)
+            peer = key(member) if isinstance(member, int) else member
+            status = Status.ALIVE if is_live else Status.DEAD
+            record = listed(peer.hex(), peer, status, address=address, has_log=has_log)
+            effects += self.handle(self.member_list.apply(record, now=self.now))
         return effects
 
     def receive(self, link: int, frame: Frame) -> list[Effect]:

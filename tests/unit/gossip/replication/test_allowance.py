@@ -21,6 +21,7 @@ from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import UptimeCounted
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.wire.frames import FeedRanges, Have, Want
+from testbed.member_list import ManualMemberList
 from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
 from tests.unit.gossip.replication.builders import (
@@ -85,7 +86,14 @@ def test_there_is_no_allowance_outside_a_team() -> None:
 def test_sender_outside_a_team_has_no_allowance_to_use_up() -> None:
     config = ReplicationConfig(allowance_bytes=1000)
 
-    core = Replication(LOCAL_KEY, config, Random(1), {}, received={LOCAL_KEY: 2000})
+    core = Replication(
+        LOCAL_KEY,
+        config,
+        Random(1),
+        {},
+        received={LOCAL_KEY: 2000},
+        members=ManualMemberList(LOCAL_KEY).view,
+    )
 
     assert core.own_allowance_used == 0
 
@@ -94,7 +102,13 @@ def test_own_usage_is_measured_against_the_allowance_of_a_node_without_uptime() 
     """Otherwise, newcomers would pause a server before it has warned anyone."""
     config = ReplicationConfig(allowance_bytes=1000)
     core = Replication(
-        LOCAL_KEY, config, Random(1), {}, roster=ROSTER, received={LOCAL_KEY: 900}
+        LOCAL_KEY,
+        config,
+        Random(1),
+        {},
+        roster=ROSTER,
+        received={LOCAL_KEY: 900},
+        members=ManualMemberList(LOCAL_KEY).view,
     )
 
     core.handle(UptimeCounted(TEN_YEARS), now=0.0)
@@ -166,6 +180,7 @@ def test_new_node_accepts_ten_years_from_a_busy_person_who_began_a_feed_daily() 
         feeds={feed_id: Feed(feed_id, floor=1) for feed_id in ids},
         roster=ROSTER,
         received={FEED.author: 1000 * days * message_cost},
+        members=ManualMemberList(LOCAL_KEY).view,
     )
 
     assert core.state.inventory.has_room_for(FeedId(FEED.author, 2 * days))

@@ -40,6 +40,7 @@ from gossipchat.gossip.replication.events import Effect, Event, ForkSeen, Load, 
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.replication.state import TimerKey
 from gossipchat.gossip.wire.frames import encode_frame
+from testbed.member_list import ManualMemberList
 from tests.unit.gossip.replication.builders import (
     FEED,
     LOCAL_KEY,
@@ -110,6 +111,9 @@ class Fuzzer:
             rng=Random(1),
             feeds={},
             author=local_author,
+            members=ManualMemberList(
+                local_author.feed.author if local_author else LOCAL_KEY
+            ).view,
         )
         self._now = 0.0
         self._pending: deque[Event | Load] = deque()

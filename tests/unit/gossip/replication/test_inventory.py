@@ -31,6 +31,7 @@ from gossipchat.gossip.replication.config import ReplicationConfig
 from gossipchat.gossip.replication.events import FloorRaised, ForkSeen, Load, Loaded
 from gossipchat.gossip.replication.machine import Replication
 from gossipchat.gossip.wire.frames import Digest, FeedRanges, Have, Lack
+from testbed.member_list import ManualMemberList
 from tests.unit.gossip.replication.builders import (
     FEED,
     ReplicationHarness,
@@ -343,7 +344,14 @@ def test_forked_feed_is_listed_as_changed_until_its_last_branch_has_expired() ->
 def test_node_starts_a_new_epoch_when_another_process_writes_to_its_feed() -> None:
     """The epoch changes even if the node has not written a conflicting entry yet."""
     writer = author(1)
-    core = Replication(FEED.author, ReplicationConfig(), Random(1), {}, author=writer)
+    core = Replication(
+        FEED.author,
+        ReplicationConfig(),
+        Random(1),
+        {},
+        author=writer,
+        members=ManualMemberList(FEED.author).view,
+    )
     core.handle(events.LinkOpened(1, peer=key(2), dialed=True), now=0.0)
     from_clone = next_batch(author(1))
 
@@ -359,7 +367,14 @@ def test_node_keeps_its_feed_when_a_neighbor_repairs_one_of_its_own_batches() ->
     writer = author(1)
     batch = next_batch(writer)
     feeds = {FEED: Feed(FEED, [Segment.of(batch)])}
-    core = Replication(FEED.author, ReplicationConfig(), Random(1), feeds, writer)
+    core = Replication(
+        FEED.author,
+        ReplicationConfig(),
+        Random(1),
+        feeds,
+        writer,
+        members=ManualMemberList(FEED.author).view,
+    )
     core.handle(events.LinkOpened(1, peer=key(2), dialed=True), now=0.0)
     core.handle(events.CorruptionFound(FEED, Segment.of(batch)), now=0.0)
     assert core.entries == 0

@@ -6,9 +6,10 @@ from typing import Any
 
 import pytest
 
-from gossipchat.base.types import AuthorKey, FeedId
+from gossipchat.base.types import AuthorKey, FeedId, NodeName
 from gossipchat.gossip.log.feed import REGISTERS, Feed, Segment
 from gossipchat.gossip.log.ranges import Ranges, span
+from gossipchat.gossip.membership.events import MemberForgotten
 from gossipchat.gossip.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.gossip.replication.events import EndLink
 from gossipchat.gossip.replication.history import MAX_RECENT_EVENTS
@@ -238,6 +239,9 @@ def test_replication_state_stays_bounded_when_many_members_join_and_die() -> Non
         for number in numbers:
             node.update_members(invented_key(number))
             node.update_members(invented_key(number), is_live=False)
+            # Membership has its own limit on the list that replication reads.
+            forgotten = MemberForgotten(NodeName(invented_key(number).hex()))
+            node.handle(node.member_list.apply(forgotten))
 
     join_and_die(range(MAX_RECENT_EVENTS))
     when_full = count_items(node.core)

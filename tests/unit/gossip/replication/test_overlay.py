@@ -6,14 +6,13 @@ Members are identified by the numbers of their keys. The local node is number 10
 
 import pytest
 
-from gossipchat.base.types import AuthorKey, NodeName, relayed_address
+from gossipchat.base.types import AuthorKey, relayed_address
 from gossipchat.gossip.effects import (
     CloseLink,
     Count,
     KeepLinks,
     LeaveRequest,
     LinkLost,
-    MemberIdentified,
     Notify,
     SendOverLinks,
     Stalled,
@@ -197,7 +196,7 @@ def test_inbound_and_successor_links_are_never_closed_as_surplus() -> None:
 def add_relayed_members(node: ReplicationHarness, numbers: range) -> None:
     for number in numbers:
         address = relayed_address(key(number))
-        node.handle(MemberIdentified(NodeName("n"), key(number), address))
+        node.update_members(number, address=address)
 
 
 def test_relayed_members_are_not_dialed_and_do_not_count_toward_the_link_target() -> (

@@ -17,7 +17,6 @@ from gossipchat.gossip.effects import (
 )
 from gossipchat.gossip.membership.events import (
     Member,
-    MemberChanged,
     OpenStream,
     SendPacket,
     Status,
@@ -50,6 +49,7 @@ from gossipchat.gossip.wire.datagrams import (
 )
 from gossipchat.gossip.wire.frames import Keepalive, Routed, RoutingFrame
 from gossipchat.gossip.wire.memberlist import NO_NAME, Ack, Ping
+from testbed.member_list import ManualMemberList
 
 T = TypeVar("T")
 
@@ -148,6 +148,8 @@ class RoutingHarness:
         self.routing = Routing(
             key_of("me"), address, setting, Random(1), counters or {}
         )
+        self.member_list = ManualMemberList(key_of("me"), "me")
+        self.routing.follow(self.member_list.view)
         self.unresponsive: set[str] = set()
         self._timers: list[tuple[float, int, Any]] = []
         self._numbers = count(1)
@@ -190,7 +192,7 @@ class RoutingHarness:
 
     def learn(self, *members: Member) -> None:
         for member in members:
-            self.handle(MemberChanged(member, previous_status=None))
+            self.handle(self.member_list.apply(member, now=self.now))
 
     def link(self, *names: str, dialed: bool = True) -> Output:
         output = Output()

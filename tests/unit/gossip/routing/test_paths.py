@@ -4,11 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import Count, MemberForgotten
+from gossipchat.gossip.effects import Count
 from gossipchat.gossip.membership.events import (
     AddressChanged,
     CheckIdentity,
     IdentityChecked,
+    MemberForgotten,
     OpenStream,
     PacketReceived,
     SendPacket,
@@ -171,7 +172,7 @@ def test_renamed_member_keeps_its_route_when_its_previous_name_is_forgotten() ->
     node.learn(replace(BOB, name=NodeName("robert")))
     node.learn(replace(BOB, status=Status.SUSPECT), replace(BOB, status=Status.DEAD))
 
-    node.handle(MemberForgotten(BOB.name))
+    node.handle(node.member_list.apply(MemberForgotten(BOB.name)))
 
     assert node.hops(node.receive("anna", routed("anna", "bob"))) == ["bob"]
 

@@ -4,6 +4,7 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
@@ -12,18 +13,20 @@ from gossipchat.base.warnings import CLOCKS_DISAGREE, UDP_BLOCKED
 from gossipchat.gossip.effects import (
     ExpiredEntries,
     ExpiryNoticed,
-    MemberForgotten,
     WarningCleared,
     WarningRaised,
 )
 from gossipchat.gossip.membership.events import (
     Joined,
     JoinFailed,
+    ListChange,
     Member,
     MemberChanged,
+    MemberForgotten,
     PacketRejected,
     Status,
 )
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.member.monitoring.log_events import (
     MAX_LINE_BURST,
     MAX_LOGGED_SINGLY,
@@ -35,6 +38,7 @@ from gossipchat.member.monitoring.status import (
     UndecodablePackets,
 )
 from gossipchat.member.monitoring.warning_list import MAX_WARNINGS, WarningList
+from testbed.member_list import ManualMemberList
 
 BOB = NodeName("bob")
 SEED = Address("10.0.0.1", 1)
@@ -44,7 +48,9 @@ JOIN_FAILED = JoinFailed(SEED, "connection refused")
 JOINED = Joined(SEED, members=2)
 UDP_WARNING = WarningRaised(BOB, "UDP is blocked", kind=UDP_BLOCKED)
 CLOCK_WARNING = WarningRaised(BOB, "clock is ahead", kind=CLOCKS_DISAGREE)
-BOB_DIED = MemberChanged(Member(BOB, SEED, Status.DEAD, 1), Status.ALIVE)
+BOB_DIED = MemberChanged(
+    Member(BOB, SEED, Status.DEAD, 1), Member(BOB, SEED, Status.ALIVE, 1)
+)
 BOB_LEFT = MemberChanged(Member(BOB, SEED, Status.LEFT, 1), None)
 SPOOFED_PACKETS = [
     PacketRejected(Address(f"fd00::{number}", 1), "type: got 99")
@@ -53,6 +59,10 @@ SPOOFED_PACKETS = [
 WRONG_KEY_PACKETS = [
     PacketRejected(Address("10.0.0.9", port), "", unknown_key=True) for port in (1, 2)
 ]
+
+
+def report_of(change: ListChange) -> MembersChanged:
+    return ManualMemberList(AuthorKey(bytes(32))).view.report([change])
 
 
 def play(steps: list[Any]) -> tuple[list[str], list[str]]:
@@ -71,8 +81,9 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
             if isinstance(step, float):
                 clock.advance(step)
             else:
-                event_log.write(step)
-                active.handle_event(step)
+                event = report_of(step) if isinstance(step, ListChange) else step
+                event_log.write(event)
+                active.handle_event(event)
             if isinstance(step, PacketRejected):
                 undecodable.record(step)
 
@@ -217,7 +228,8 @@ def test_members_that_fail_and_return_together_are_logged_in_a_few_lines() -> No
             for previous, status in pairwise(statuses):
                 for number in range(50):
                     member = Member(NodeName(f"n{number}"), SEED, status, 1)
-                    event_log.write(MemberChanged(member, previous))
+                    change = MemberChanged(member, replace(member, status=previous))
+                    event_log.write(report_of(change))
             clock.advance(60)
 
         assert len(logged) <= 3 * (MAX_LOGGED_SINGLY + 1)
@@ -232,7 +244,8 @@ def test_partition_that_is_detected_slowly_does_not_get_a_line_per_member() -> N
     with capturedLogs() as logged:
         for number in range(120):
             member = Member(NodeName(f"n{number}"), SEED, Status.DEAD, 1)
-            event_log.write(MemberChanged(member, Status.SUSPECT))
+            change = MemberChanged(member, replace(member, status=Status.SUSPECT))
+            event_log.write(report_of(change))
             clock.advance(0.25)
 
     singles = [line for line in logged if line["text"].startswith("member ")]

@@ -114,7 +114,9 @@ class Target:
         self._database.executescript(SCHEMA)
         rng = Random(1)
         membership = Membership(local_node(), MembershipConfig(), rng)
-        replication = Replication(self.key, ReplicationConfig(), rng, {}, author)
+        replication = Replication(
+            self.key, ReplicationConfig(), rng, {}, author, members=membership.view
+        )
         self.peer = Peer(
             membership,
             replication,
@@ -126,6 +128,7 @@ class Target:
                 RNG.randbytes,
                 log=replication,
                 encryption_key=encryption_key_for(author.signing_key),
+                members=membership.view,
             ),
         )
         self.writers = [Author(flooder_key(n), epoch=1) for n in range(FLOODERS)]

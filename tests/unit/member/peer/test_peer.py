@@ -1,7 +1,6 @@
 """Tests for how ``Peer`` routes events and effects, using fake state machines."""
 
 from collections.abc import Callable, Sequence
-from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -9,22 +8,16 @@ from msgspec.structs import replace
 
 from gossipchat.base.types import Address, AuthorKey, NodeName
 from gossipchat.chat.machine import Chat
-from gossipchat.gossip.effects import (
-    BatchesArrived,
-    Count,
-    MemberForgotten,
-    MemberIdentified,
-    Moment,
-    Notify,
-    Started,
-)
+from gossipchat.gossip.effects import BatchesArrived, Count, Moment, Notify
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.events import (
     Member,
+    MemberForgotten,
     PacketReceived,
     SendPacket,
     Status,
 )
+from gossipchat.gossip.membership.member_list import MembersChanged
 from gossipchat.gossip.replication.events import FrameReceived, FramesReceived
 from gossipchat.gossip.wire.datagrams import (
     DatagramMessage,
@@ -34,6 +27,7 @@ from gossipchat.gossip.wire.datagrams import (
 from gossipchat.gossip.wire.frames import Claims, Digest, UnknownFrame
 from gossipchat.gossip.wire.memberlist import Ack, encode
 from gossipchat.member.peer import Peer
+from testbed.member_list import ManualMemberList
 
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))
 ADDRESS = Address("127.0.0.1", 7946)
@@ -60,16 +54,12 @@ class FakeStateMachine:
         # The attributes that Peer reads from the real state machines.
         self.name = NodeName("local")
         self.local_key = LOCAL_KEY
-        self.member_list: list[Member] = []
-        devices = SimpleNamespace(is_known=lambda key: key == BENS_KEY)
-        self.people = SimpleNamespace(devices=devices)
+        self.member_list = ManualMemberList(LOCAL_KEY)
+        self.view = self.member_list.view
 
     def handle(self, event: object, now: object) -> Sequence[object]:
         self.received.append(event)
         return self.respond(event)
-
-    def members(self) -> list[Member]:
-        return self.member_list
 
     def peer_on(self, link: int) -> AuthorKey:
         return BENS_KEY
@@ -90,17 +80,11 @@ class PeerHarness:
 
     def report(self, *changes: Member | MemberForgotten) -> None:
         """Make membership report that members have changed or have been forgotten."""
-        notifications = [_notification_for(change) for change in changes]
+        notifications = [Notify(self.membership.member_list.apply(*changes))]
         self.membership.respond = lambda event: notifications
         # Any event for membership will do as the trigger.
         self.peer.handle(events.JoinClusterRequest(ADDRESS), NOW)
         self.membership.respond = lambda event: []
-
-
-def _notification_for(change: Member | MemberForgotten) -> Notify:
-    if isinstance(change, Member):
-        return Notify(events.MemberChanged(change, None))
-    return Notify(change)
 
 
 @pytest.mark.parametrize(
@@ -147,38 +131,16 @@ def test_packet_is_split_among_state_machines_and_unknown_parts_are_counted() ->
     assert node.replication.received[1:] == [valid]
 
 
-@pytest.mark.promise("names")
-def test_identity_key_of_a_renamed_node_resolves_to_its_current_name() -> None:
-    """
-    The member record with the old name is declared dead and later forgotten, which must
-    not affect the record with the new name.
-    """
+def test_each_state_machine_gets_one_report_of_all_changes() -> None:
     node = PeerHarness()
-    renamed = replace(BEN, name=NodeName("ben2"), address=OTHER_ADDRESS, incarnation=2)
-    node.report(BEN, renamed)
+    eve = replace(BEN, name=NodeName("eve"), key=EVES_KEY)
 
-    for status in (Status.SUSPECT, Status.DEAD, Status.LEFT):
-        node.report(replace(BEN, status=status))
-        expected = MemberIdentified(renamed.name, BENS_KEY, OTHER_ADDRESS)
-        assert node.chat.received[-1] == expected
+    node.report(BEN, eve, replace(BEN, status=Status.SUSPECT))
 
-    node.report(MemberForgotten(BEN.name))
-    assert node.peer.name_of(BENS_KEY) == renamed.name
-    node.report(MemberForgotten(renamed.name))
-    assert node.peer.name_of(BENS_KEY) is None
-
-
-def test_key_shared_by_two_members_resolves_to_the_live_one() -> None:
-    """If neither member is alive, the key resolves to the one that went down last."""
-    node = PeerHarness()
-    clone = replace(BEN, name=NodeName("clone"), address=OTHER_ADDRESS, incarnation=2)
-
-    node.report(BEN, clone, replace(clone, status=Status.DEAD))
-    assert node.peer.name_of(BENS_KEY) == BEN.name
-
-    node.report(replace(BEN, status=Status.LEFT))
-    ben_left = MemberIdentified(BEN.name, BENS_KEY, ADDRESS, reachable=False, left=True)
-    assert node.replication.received[-1] == ben_left
+    (report,) = node.chat.received
+    assert node.replication.received == [report]
+    assert isinstance(report, MembersChanged)
+    assert [each.member.name for each in report.updates] == ["ben", "eve", "ben"]
 
 
 def test_exception_from_one_frame_is_reported_and_other_effects_survive() -> None:
@@ -204,17 +166,3 @@ def test_exception_from_one_frame_is_reported_and_other_effects_survive() -> Non
     assert [failure.item for failure in failures] == [bad, arrived]
     counters = [effect.name for effect in effects if isinstance(effect, Count)]
     assert counters == ["healed", "healed", "before", "after"]
-
-
-def test_dead_members_that_use_chat_are_reported_at_startup() -> None:
-    """Otherwise a message sent after a restart would appear delivered to everyone."""
-    node = PeerHarness()
-    dead = replace(BEN, status=Status.DEAD)
-    without_chat = replace(dead, name=NodeName("eve"), key=EVES_KEY)
-    left = replace(dead, name=NodeName("carl"), status=Status.LEFT)
-    node.membership.member_list = [dead, without_chat, left]
-
-    node.peer.handle(Started(), NOW)
-
-    identified = MemberIdentified(BEN.name, BENS_KEY, ADDRESS, reachable=False)
-    assert node.chat.received == [Started(), identified]

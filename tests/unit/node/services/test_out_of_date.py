@@ -7,8 +7,6 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock
 
-from gossipchat.base.types import Address, NodeName
-from gossipchat.gossip.effects import MemberIdentified
 from gossipchat.gossip.replication.health import CHECK_INTERVAL, WARNING_DELAY
 from gossipchat.gossip.wire.datagrams import DeliveryQuestion
 from gossipchat.gossip.wire.frames import Digest, FeedRanges
@@ -90,11 +88,8 @@ def test_neighbors_answer_does_not_excuse_entries_that_only_an_unlinked_member_h
     node = ReplicationHarness()
     node.open_link(NEIGHBOR)
     hub = key(NEIGHBOR + 1)
-    address = Address("192.0.2.1", 7946)
     health = node.core.health
-    health.member_changed(
-        MemberIdentified(name=NodeName("hub"), key=hub, address=address)
-    )
+    node.update_members(hub)
     offer = FeedRanges.of(author(offered_author).feed, ((1, 10),))
     health.receive_question(
         hub, DeliveryQuestion(session=1, serial=1, digest=b"", offers=(offer,))

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.base.types import NodeName
-from gossipchat.gossip.effects import MemberForgotten, RequestRejected, WantLink
+from gossipchat.gossip.effects import RequestRejected, WantLink
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import MembershipConfig
 from gossipchat.gossip.membership.core.admission import MAX_NAMES_PER_DEVICE
@@ -90,7 +90,7 @@ def test_removed_device_is_permanently_forgotten_instead_of_being_declared_dead(
     node = team_node("bert", "carl")
 
     effects = change_roster(node, roster_of("bert"))
-    assert effects.notified(MemberForgotten) == [MemberForgotten(NodeName("carl"))]
+    assert effects.forgotten() == ["carl"]
     assert effects.of(events.ForgetMember) == [events.ForgetMember(NodeName("carl"))]
 
     node.effects.clear()
@@ -138,7 +138,7 @@ def test_new_name_of_a_device_at_its_limit_replaces_its_longest_dead_name() -> N
     effects = node.receive(alias("robert", of="bert"))
 
     assert node.status("robert") is Status.ALIVE
-    assert effects.notified(MemberForgotten) == [MemberForgotten(NodeName("bert1"))]
+    assert effects.forgotten() == ["bert1"]
 
 
 def test_device_cannot_take_over_this_nodes_address_even_after_a_handshake() -> None:

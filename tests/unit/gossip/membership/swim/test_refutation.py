@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.base.warnings import NETWORK_SETUP
-from gossipchat.gossip.effects import WarningCleared
+from gossipchat.gossip.effects import Notify, WarningCleared
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.core.diagnosis import OWN_DEATHS
 from gossipchat.gossip.membership.core.members import MAX_INCARNATION, LocalNode
@@ -61,9 +61,8 @@ def test_false_report_about_this_node_is_refuted_unless_outdated(
 
     refuted = expected_incarnation > 1
     assert effects.sent(Alive) == [my_alive(expected_incarnation)]
-    assert (
-        effects[0] == PersistCounter("incarnation", expected_incarnation)
-    ) == refuted
+    first = next(each for each in effects if not isinstance(each, Notify))
+    assert (first == PersistCounter("incarnation", expected_incarnation)) == refuted
     assert node.membership.state.health_score == (1 if refuted else 0)
 
 

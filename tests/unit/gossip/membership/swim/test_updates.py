@@ -8,11 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.base.types import Address, AuthorKey
-from gossipchat.gossip.effects import MemberForgotten
 from gossipchat.gossip.membership import events
 from gossipchat.gossip.membership.config import DAY, MembershipConfig
 from gossipchat.gossip.membership.core.members import MAX_INCARNATION, digest_term
-from gossipchat.gossip.membership.events import Status
+from gossipchat.gossip.membership.events import MemberForgotten, Status
 from gossipchat.gossip.wire.memberlist import Alive, Dead, Message, State, Suspect
 from gossipchat.gossip.wire.serf import JoinIntent, LeaveIntent, encode_tags
 from tests.unit.gossip.membership import builders as b
@@ -267,7 +266,7 @@ def test_forgetting_a_dead_member_frees_its_name_for_a_different_key() -> None:
 
     effects = node.handle(events.ForgetMemberRequest(BOB))
     assert effects.of(events.ForgetMember) == [events.ForgetMember(BOB)]
-    assert effects.notified(MemberForgotten) == [MemberForgotten(BOB)]
+    assert effects.forgotten() == [BOB]
     # A name that is not in the member list may still be on disk.
     assert events.ForgetMember(EVE) in node.handle(events.ForgetMemberRequest(EVE))
 
@@ -301,7 +300,7 @@ def test_dead_and_departed_members_are_reaped_after_their_respective_timeouts(
 
     effects = node.advance(7)
 
-    assert effects.notified(MemberForgotten) == [MemberForgotten(BOB)]
+    assert effects.forgotten() == [BOB]
     assert node.status(BOB) is None
 
 
