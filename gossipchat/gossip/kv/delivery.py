@@ -8,8 +8,7 @@ keeps no conversation. Each writer tells the others by datagram which write was 
 latest, and a member that goes on lacking that write warns.
 """
 
-from bisect import bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator
 from math import inf
 
 from msgspec import Struct
@@ -115,7 +114,8 @@ class StuckCheck:
         """An owned write that is later than ``_latest``, if there is one."""
         self._next_round_at = -inf
         self._next_repair_at = -inf
-        self._last_recipient = AuthorKey(b"")
+        self._recipients: list[AuthorKey] = []
+        """The members that have yet to get a report in this pass over the list."""
         self._missing: dict[AuthorKey, _Missing] = {}
 
     # --- Reporting --------------------------------------------------------------------
@@ -133,16 +133,17 @@ class StuckCheck:
         """Return whether it is time to call ``report``."""
         return now >= self._next_round_at and self._write_to_report() is not None
 
-    def report(self, members: Sequence[AuthorKey], now: float) -> list[SendDatagram]:
+    def report(
+        self, live_members: Callable[[], list[AuthorKey]], now: float
+    ) -> list[SendDatagram]:
         """Tell the next few of the live members about our latest write."""
         self._next_round_at = now + REPORT_INTERVAL
         write = self._write_to_report()
-        if write is None or not members:
+        if write is None:
             return []
-        ring = sorted(members)
-        start = bisect_right(ring, self._last_recipient)
-        recipients = (ring[start:] + ring[:start])[:REPORTS_PER_ROUND]
-        self._last_recipient = recipients[-1]
+        waiting = self._recipients or sorted(live_members())
+        self._recipients = waiting[REPORTS_PER_ROUND:]
+        recipients = waiting[:REPORTS_PER_ROUND]
         return [SendDatagram(to=each, datagram=write) for each in recipients]
 
     def _write_to_report(self) -> LatestWrite | None:

@@ -63,8 +63,9 @@ class WorkMeter:
             for time, observer, event in self.cluster.notifications:
                 if observer == name:
                     clock.advance(max(0.0, time - clock.seconds()))
-                    is_change = isinstance(event, ListChange)
-                    event_log.write(members.report([event]) if is_change else event)
+                    if isinstance(event, ListChange):
+                        event = members.report([event])
+                    event_log.write(event)
             clock.advance(60)
         return len(lines)
 

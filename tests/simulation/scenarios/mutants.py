@@ -483,14 +483,14 @@ class AlwaysWarns(DeliveryHealth):
         return [
             Blockage(
                 peer=key,
-                name=standing.member.name,
+                name=history.member.name,
                 is_incoming=True,
                 is_outgoing=True,
                 seconds=WARNING_DELAY,
                 can_store=True,
                 fault=replication.LinkFault.UNKNOWN,
             )
-            for key, standing in self._standings.items()
+            for key, history in self._histories.items()
         ]
 
 

@@ -78,10 +78,13 @@ def spread(state: MembershipState, spreads: list[Spread], now: float) -> list[Ef
             state.broadcasts.put_claim(message)
         elif not each.is_gossiped:
             state.broadcasts.claims.drop(message.node)
-        if not _is_confirmation(state, message):
-            item = _record_claim(state, message, now, is_new_record=each.is_new_record)
-            if not each.is_flooded:
-                _enqueue(state, item)
+        if _is_confirmation(state, message):
+            continue
+        member = state.members.get(message.node)
+        if member is not None:
+            member.spread_at = now
+        if not each.is_flooded:
+            _enqueue(state, _shorten(message, member, is_new_record=each.is_new_record))
     return _schedule(state, now)
 
 
@@ -194,17 +197,10 @@ def _enqueue(state: MembershipState, item: FloodItem) -> None:
         state.flood.queue.put(item, set())
 
 
-def _record_claim(
-    state: MembershipState,
-    claim: Alive | Suspect | Dead,
-    now: float,
-    *,
-    is_new_record: bool,
+def _shorten(
+    claim: Alive | Suspect | Dead, member: MemberRecord | None, *, is_new_record: bool
 ) -> FloodItem:
-    """Note that a claim is being spread, and return its shortest adequate form."""
-    member = state.members.get(claim.node)
-    if member is not None:
-        member.spread_at = now
+    """Return the shortest adequate form of a claim."""
     if isinstance(claim, Alive):
         if is_new_record or member is None:
             return claim

@@ -359,7 +359,9 @@ def test_live_members_are_never_forgotten_and_cached_values_stay_correct(
         for member in state.members:
             if member.is_live:
                 record = (member.incarnation, member.name, member.checksum)
-                live_digest ^= digest_term(*record, int(member.is_leaving))
+                live_digest ^= digest_term(
+                    " ".join(map(str, (*record, int(member.is_leaving))))
+                )
             elif member.status is Status.DEAD:
                 dead_digest ^= digest_term(member.name)
         assert state.members.live_digest == live_digest
